@@ -225,7 +225,10 @@ class Simulation:
         return self._report(violation)
 
     def _rng(self, purpose: str) -> Random:
-        """A random generator for one purpose, so that more draws for it do not change the others."""
+        """Return an independent random stream, so that extra draws from it do not affect the others.
+
+        ``purpose`` is part of the stream's seed, so changing the string changes every recorded run.
+        """
         return Random(f"{self._case.seed} {purpose}")
 
     def _make_node(self, view: DiskView | None) -> SimNode:
@@ -397,7 +400,7 @@ class Simulation:
             if responses and self._reports_convergence(responses[0]):
                 break
         else:
-            raise Violation("Convergence", f"all nodes hold the same, but the check answers {responses}")
+            raise Violation("Convergence", f"the nodes have converged, but the check returns {responses}")
 
     def _wait_for_watchers(self) -> None:
         """Run until every watcher has caught up."""
@@ -405,7 +408,7 @@ class Simulation:
         end_us = self._scheduler.now_us + WATCHED_US_MAX
         while not self._watchers.are_caught_up:
             if self._scheduler.now_us >= end_us:
-                raise Violation("WatchersSeeAll", "a watcher is not shown what its node holds")
+                raise Violation("WatchersSeeAll", "a watcher did not catch up with its node")
             self._step()
 
     def _reports_convergence(self, checked: ConvergenceReport) -> bool:

@@ -21,7 +21,7 @@ class AvailableAlone(Checker):
         assert operation.completed_us is not None
         waited_ms = (operation.completed_us - operation.invoked_us) // MS
         if waited_ms > RESPONSE_MS_MAX and not operation.is_excused:
-            raise self.fail(f"{operation} waited {waited_ms} ms for its answer, with a good disk")
+            raise self.fail(f"{operation} waited {waited_ms} ms for its response, with a healthy disk")
 
     def on_rejected(self, operation: ClientWrite) -> None:
         if operation.is_excused:
@@ -32,10 +32,10 @@ class AvailableAlone(Checker):
         if operation.rejection is RejectReason.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
             return  # the other siblings may have been staged
         raise self.fail(
-            f"{operation} was refused ({operation.rejection}), although nothing was wrong with its node"
+            f"{operation} was rejected ({operation.rejection}), although nothing was wrong with its node"
         )
 
     def on_settled(self, states: list[NodeState]) -> None:
         for operation in self._history.operations:
             if operation.outcome is WriteOutcome.PENDING:
-                raise self.fail(f"{operation} was never answered")
+                raise self.fail(f"{operation} never got a response")

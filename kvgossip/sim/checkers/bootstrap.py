@@ -24,8 +24,8 @@ from kvgossip.sim.world.history import History
 class WholeBeforeServing(Checker):
     """Checks that a node's copy of the data is complete before the node serves clients."""
 
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._peer_keys: dict[str, dict[str, set[Key]]] = {}
         """For each node, the keys that each of its peers stored when it started."""
         self._inherited_baselines: dict[str, list[set[Key]]] = {}
@@ -35,7 +35,7 @@ class WholeBeforeServing(Checker):
         self._given_up: set[str] = set()
         """Incomplete nodes that have logged that they cannot reach a complete source."""
         self._damaged: set[str] = set()
-        self._required = RequiredKeys(ledger)
+        self._required = RequiredKeys(oracle)
 
     def on_bootstrap_state(self, node: str, state: BootstrapState) -> None:
         if missing := self._missing(node, self._required.update(node, state)):

@@ -77,9 +77,9 @@ class Convergence(Checker):
                 if (operation.key, operation.value) == (write.key, write.value)
             ]
         if not candidates:
-            raise self.fail(f"{node} holds {write}, which no client asked for")
+            raise self.fail(f"{node} holds {write}, which no client wrote")
         if all(operation.outcome is WriteOutcome.REJECTED for operation in candidates):
-            raise self.fail(f"{node} holds {write} of {candidates[0]}, which was refused")
+            raise self.fail(f"{node} holds {write} of {candidates[0]}, which was rejected")
 
     def _may_have_expired_early(self, operation: ClientWrite) -> bool:
         """True for a PUT whose value may have expired before its first commit: its node was frozen."""

@@ -24,8 +24,8 @@ from kvgossip.sim.world.history import History
 
 
 class ChangesAddUp(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._has_lost_rows = False
 
     def on_disk_damaged(self, node: str) -> None:

@@ -14,8 +14,8 @@ from kvgossip.wire.messages import DeliveryConfirmation
 class AllHaveIt(Checker):
     """Checks each delivery confirmation against the acknowledgments that were really sent."""
 
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._acked_positions: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
         """For each (origin, peer), the positions in the origin's log that the peer has acknowledged."""
 

@@ -25,8 +25,8 @@ class _Leave:
 
 
 class LeavingHandsOver(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._stored_dots: dict[str, NodeClock] = {}
         """For each node, all dots that its disk covered while it was not leaving."""
         self._leaving: set[str] = set()

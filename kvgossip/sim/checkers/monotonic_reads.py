@@ -13,8 +13,8 @@ from kvgossip.sim.world.history import History
 
 
 class MonotonicReads(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._stale_reads = StaleReadDetector(history)
         self._last_read: dict[tuple[str, Key], set[Dot]] = {}
         """The dots of the values that each client last read."""

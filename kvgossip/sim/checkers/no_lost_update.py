@@ -37,7 +37,7 @@ class NoUnseenLoss(Checker):
             raise self.fail(f"what {node} has seen of {key!r} went back: {old} and then {new}")
         for dot, value in ((s.dot, s.value) for s in old.siblings):
             if self._causality.is_lost(key, dot, value, new):
-                raise self.fail(f"{node} dropped {dot} of {key!r}, {value}: nobody who saw it replaced it")
+                raise self.fail(f"{node} dropped {dot} of {key!r}, {value}: no observer overwrote it")
 
     def _check_known(self, node: str, key: Key, entry: MvRegister) -> None:
         """Check that every acknowledged write that the entry has seen is there, or was replaced."""
@@ -46,4 +46,4 @@ class NoUnseenLoss(Checker):
                 continue
             if self._causality.is_lost(key, operation.dot, operation.value, entry):
                 problem = f"{node} has seen {operation} and does not show it"
-                raise self.fail(f"{problem}, and nobody who saw it replaced it: {entry}")
+                raise self.fail(f"{problem}, and no observer overwrote it: {entry}")

@@ -25,8 +25,8 @@ SeenDeletes = defaultdict[tuple[str, Key], dict[int, ClientWrite]]
 
 
 class NoResurrection(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._on_disk: SeenDeletes = defaultdict(dict)
         self._read: SeenDeletes = defaultdict(dict)
         """The deletes that reads have reflected. Reads may lag behind the disk, but must never regress."""
@@ -72,7 +72,7 @@ class NoResurrection(Checker):
     def _check(self, deletes: SeenDeletes, node: str, key: Key, entry: Register) -> None:
         for operation in deletes[node, key].values():
             if operation.outcome is WriteOutcome.ACKED and self._has_deleted_value(operation, entry):
-                raise self.fail(f"{node} held {operation} and shows {entry} again")
+                raise self.fail(f"{node} applied {operation} and shows {entry} again")
 
     def _reflects(self, delete: ClientWrite, entry: Register) -> bool:
         """Return True if ``entry`` is this delete or a later state.

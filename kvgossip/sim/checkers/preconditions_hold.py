@@ -17,8 +17,8 @@ from kvgossip.sim.world.history import ClientWrite, History
 
 
 class PreconditionsHold(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._replaced: dict[tuple[str, bytes, str], ClientWrite] = {}
 
     def on_disk_replaced(self, node: str) -> None:
@@ -43,7 +43,7 @@ class PreconditionsHold(Checker):
             return
         condition = operation.condition
         if condition is None:
-            raise self.fail(f"{operation} had no precondition, and was refused for one")
+            raise self.fail(f"{operation} had no precondition, and was rejected for one")
         disk = self._oracle.disks[operation.node]
         row = disk.rows.get(operation.key)
         values = [] if row is None else [w.value for w in writes_in(operation.key, row) if w.value]
@@ -51,4 +51,4 @@ class PreconditionsHold(Checker):
             return  # there may be no live value, in which case no ETag matches
         stored_etag = f"{disk.row_digests[operation.key]:032x}"
         if stored_etag == operation.version_before and stored_etag in (condition.if_match or ()):
-            raise self.fail(f"{operation} was refused, although {stored_etag} is what its node holds")
+            raise self.fail(f"{operation} was rejected, although {stored_etag} is what its node holds")

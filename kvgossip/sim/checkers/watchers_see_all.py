@@ -21,8 +21,8 @@ If most clocks were set back, the watcher may also have seen a value expire that
 
 
 class WatchersSeeAll(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._stale_reads = StaleReadDetector(history)
 
     def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
@@ -31,7 +31,7 @@ class WatchersSeeAll(Checker):
         if is_older and not all(
             self._oracle.was_unseen_at_gc(dot, write) for dot in entry.dots() for write in earlier
         ):
-            raise self.fail(f"{watcher} held {before} of {key!r}, and was shown {entry}")
+            raise self.fail(f"{watcher} had {before} of {key!r}, and then received {entry}")
 
     def on_watch_caught_up(
         self, watcher: str, received: dict[Key, Register], rows: dict[Key, Register]

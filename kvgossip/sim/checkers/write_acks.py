@@ -8,8 +8,8 @@ from kvgossip.sim.world.history import History
 
 
 class CopiesAreReal(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._replaced: set[str] = set()
 
     def on_disk_replaced(self, node: str) -> None:

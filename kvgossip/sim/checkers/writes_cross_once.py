@@ -35,8 +35,8 @@ class _SteadyWrite:
 
 
 class WritesCrossOnce(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._may_push: set[tuple[str, Key]] = set()
         self._may_relay: set[tuple[str, Key, str]] = set()
         self._steady: dict[Value, _SteadyWrite] = {}

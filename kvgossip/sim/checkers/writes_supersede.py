@@ -36,10 +36,10 @@ class WritesSupersede(Checker):
         self, operation: ClientWrite, before: Register | None, returned: VersionVector
     ) -> None:
         if not returned.covers(operation.dot):
-            raise self.fail(f"the answer to {operation} does not cover it: {returned}")
+            raise self.fail(f"the response to {operation} does not cover it: {returned}")
         sent = operation.context or VersionVector()
         if not returned.includes(sent) and len(returned.cloud) < CONTEXT_CLOUD_MAX:
-            raise self.fail(f"the answer to {operation} lacks some of the context sent: {returned}")
+            raise self.fail(f"the response to {operation} lacks some of the context sent: {returned}")
         if operation.is_blind_delete and isinstance(before, MvRegister):
             if before.is_tombstone and self._oracle.is_collected(operation.key, before):
                 return  # the tombstone was read just as it was being collected
@@ -50,7 +50,7 @@ class WritesSupersede(Checker):
         siblings = row.siblings if isinstance(row, MvRegister) else ()
         for dot, value in ((s.dot, s.value) for s in siblings):
             if value is not None and value != operation.value and returned.covers(dot):
-                raise self.fail(f"the answer to {operation} covers {dot}, which stands beside it: {returned}")
+                raise self.fail(f"the response to {operation} covers its sibling {dot}: {returned}")
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:

@@ -28,8 +28,8 @@ JUMP_MS_MAX = 2 * DRIFT_MS_MAX + SLACK_MS
 
 
 class WrongClocksAreCorrected(Checker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._last_samples: list[ClockSample] = []
         self._corrected: set[str] = set()
         """Nodes that a vote found wrong since they started."""
@@ -80,7 +80,7 @@ class WrongClocksAreCorrected(Checker):
         for sample in self._last_samples:
             if not low - limit_ms <= sample.corrected_offset_ms <= high + limit_ms:
                 raise self.fail(
-                    f"at the end {sample.node} goes by a time that is {sample.corrected_offset_ms} ms"
+                    f"at the end {sample.node} uses a time that is {sample.corrected_offset_ms} ms"
                     f" ahead, corrected by {sample.correction_ms}; the clocks of all are {offsets} ms ahead"
                 )
 
@@ -97,7 +97,7 @@ class WrongClocksAreCorrected(Checker):
             return
         if abs(sample.corrected_offset_ms - before.corrected_offset_ms) > JUMP_MS_MAX:
             raise self.fail(
-                f"{sample.node} was corrected and went by a time {before.corrected_offset_ms} ms ahead;"
-                f" now it hears {sample.live_count} other nodes and goes by one"
+                f"{sample.node} was corrected and used a time {before.corrected_offset_ms} ms ahead;"
+                f" now it hears {sample.live_count} other nodes and uses one"
                 f" {sample.corrected_offset_ms} ms ahead"
             )

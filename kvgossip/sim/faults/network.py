@@ -105,8 +105,8 @@ class NetworkFaults:
             )
         nodes, quality = self._cluster.nodes, self._cluster.network.quality
         later = rng.sample(nodes, rng.randrange(1, len(nodes)))
-        quality.later = frozenset(node.address for node in later)
-        return partial(setattr, quality, "later", frozenset())
+        quality.newer_nodes = frozenset(node.address for node in later)
+        return partial(setattr, quality, "newer_nodes", frozenset())
 
     def _poison(self, rng: Random, duration_us: int) -> None:
         """Forge frames of known peers, each with an entry that cannot be decoded."""

@@ -26,7 +26,7 @@ class NodeFaults:
             Fault.CRASH: partial(self._crash, Fault.CRASH),
             Fault.POWER_LOSS: partial(self._crash, Fault.POWER_LOSS),
             Fault.MASS_RESTART: self._restart_all,
-            Fault.COMMIT_REFUSED: partial(self._break_disk, "refusal_rate", 0.3),
+            Fault.COMMIT_REFUSED: partial(self._break_disk, "rejection_rate", 0.3),
             Fault.DISK_FULL: partial(self._break_disk, "is_full", True),
             Fault.OUTCOME_UNKNOWN: partial(self._break_disk, "fails_next_sync", True),
             Fault.SLOW_DISK: self._slow_disk,
@@ -95,7 +95,7 @@ class NodeFaults:
 
     def _repair_disk(self, node: SimNode, rng: Random) -> None:
         node.disk.is_full = False
-        node.disk.refusal_rate = 0.0
+        node.disk.rejection_rate = 0.0
         node.disk.fails_next_sync = False
         if node.is_up and node.disk.is_in_doubt:
             self._cluster.crash(node, is_power_loss=rng.random() < 0.5)

@@ -34,8 +34,8 @@ BATCHES = 3
 
 
 class HistoryIsComplete(Checker):
-    def __init__(self, history: History, ledger: DiskOracle, lineage: Lineage) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle, lineage: Lineage) -> None:
+        super().__init__(history, oracle)
         self.recorded: list[ClientWrite] = []
         """The acknowledged writes that must have a record."""
         self._lineage = lineage

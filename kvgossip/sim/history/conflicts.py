@@ -23,8 +23,8 @@ from kvgossip.sim.world.history import History
 
 
 class ConflictsAreExact(Checker):
-    def __init__(self, history: History, ledger: DiskOracle, lineage: Lineage) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle, lineage: Lineage) -> None:
+        super().__init__(history, oracle)
         self.lost: set[VersionId] = set()
         """The writes that the final check confirmed as lost."""
         self._lineage = lineage

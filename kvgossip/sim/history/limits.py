@@ -62,8 +62,8 @@ class HistoryIsBounded(CleanupChecker):
 
 
 class PurgedValuesStayGone(CleanupChecker):
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
-        super().__init__(history, ledger)
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
+        super().__init__(history, oracle)
         self._unreported: dict[str, set[Key]] = {}
         """The rows of each node's last batch, which its reads may not show yet."""
 

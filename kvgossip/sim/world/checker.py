@@ -118,10 +118,10 @@ class BootstrapState:
 class Checker:
     """Base class with no-op event handlers. A checker overrides those that its invariant needs."""
 
-    def __init__(self, history: History, ledger: DiskOracle) -> None:
+    def __init__(self, history: History, oracle: DiskOracle) -> None:
         self._history = history
-        self._oracle = ledger
-        self._causality = Causality(history, ledger)
+        self._oracle = oracle
+        self._causality = Causality(history, oracle)
 
     def on_durable(self, durable: DurableBatch) -> None:
         """A batch became durable. The disk oracle already includes it."""

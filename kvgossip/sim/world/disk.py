@@ -72,7 +72,7 @@ class SimDisk:
         self.store = store
         self.sync_us = SYNC_US
         self.is_full = False
-        self.refusal_rate = 0.0
+        self.rejection_rate = 0.0
         """The share of commits that fail and store nothing."""
         self.fails_next_sync = False
         """True if the outcome of the next commit will be unknown."""
@@ -125,7 +125,7 @@ class SimDisk:
             return
         if self.is_full:
             self._fail(pending, Fault.DISK_FULL, _CommitState.REJECTED)
-        elif self.refusal_rate and self._rng.random() < self.refusal_rate:
+        elif self.rejection_rate and self._rng.random() < self.rejection_rate:
             self._fail(pending, Fault.COMMIT_REFUSED, _CommitState.REJECTED)
         else:
             pending.state = _CommitState.CACHED

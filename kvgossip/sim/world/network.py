@@ -65,7 +65,7 @@ class NetworkQuality:
     """The minimum and maximum extra delay."""
     replay: float = 0.0
     """The probability that sending a frame also replays an earlier frame."""
-    later: frozenset[Address] = frozenset()
+    newer_nodes: frozenset[Address] = frozenset()
     """Nodes that imitate a later release by appending an unknown field to their messages."""
     bytes_per_s: int | None = None
 
@@ -178,7 +178,7 @@ class SimNetwork:
     def _transmit(self, frame: _Frame) -> None:
         quality, rng = self.quality, self._rng
         source, target, data, _ = frame
-        if source in quality.later and 0x90 <= data[1] < 0x9F:
+        if source in quality.newer_nodes and 0x90 <= data[1] < 0x9F:
             self._injected[Fault.FUTURE_VERSION] += 1
             data = _with_extra_field(data)
         self._schedule_arrival(source, target, data, self._arrival_us(frame))

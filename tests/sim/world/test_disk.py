@@ -100,10 +100,10 @@ def test_durable_unreported_commit_survives_a_power_loss() -> None:
 
 def test_rejected_commit_stores_nothing_and_the_next_succeeds() -> None:
     harness = DiskHarness()
-    harness.disk.refusal_rate = 1.0
+    harness.disk.rejection_rate = 1.0
     harness.commit("a")
     harness.advance_us(SECOND)
-    harness.disk.refusal_rate = 0.0
+    harness.disk.rejection_rate = 0.0
     harness.disk.is_full = True
     harness.commit("b")
     harness.advance_us(SECOND)

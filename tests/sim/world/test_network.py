@@ -120,7 +120,7 @@ def test_control_frames_overtake_and_a_full_wan_link_drops_only_bulk_frames() ->
 
 def test_message_with_an_extra_field_still_decodes() -> None:
     harness = NetworkHarness()
-    harness.network.quality.later = frozenset([A])
+    harness.network.quality.newer_nodes = frozenset([A])
     message = RumorAnswer(7, b"\x01")
     harness.network.send(A, B, encode(message))
     harness.scheduler.run_until(SECOND)
