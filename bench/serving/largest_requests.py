@@ -246,6 +246,7 @@ def _operator_cases(peer: str, dot: str) -> Iterator[Case]:
     yield Case("POST", f"/v1/cluster/join/{peer}", statuses=(200, 202, 204))
     yield Case("POST", "/v1/cluster/retirement", "collect all tombstones", statuses=(200, 202))
     yield Case("POST", "/v1/compact", statuses=(200, 202))
+    yield Case("POST", "/v1/cluster/declare-complete")
     yield Case("POST", "/v1/cluster/forget/n2", "a live node (rejected)", statuses=(409,))
     yield Case("POST", "/v1/cluster/leave", statuses=(200, 202, 204))
 
