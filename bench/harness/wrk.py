@@ -20,7 +20,7 @@ def max_rate(
 ) -> float:
     """Return the requests per second, of which the share ``reads`` are GETs and the others PUTs.
 
-    The keys are those of ``bench.harness.prefilled_store.name_of``. Raises ``RuntimeError`` if any request failed.
+    The keys are those of ``prefilled_store.name_of``. Raises ``RuntimeError`` if any request failed.
     """
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", *flags, "-s", str(_SCRIPT)]
     output = subprocess.check_output([*command, url, "--", str(keys), str(reads)], text=True)

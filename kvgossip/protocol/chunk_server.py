@@ -38,9 +38,8 @@ class ChunkServer:
             if data is None or not is_stored:
                 self._outbox.send(sender, Chunk(request.key, request.digest, request.offset, b""))
                 return
-            if (
-                len(data) <= CHUNK_BYTES < len(self._cached_data)
-            ):  # keep the entry that has more chunks to serve
+            # A single-chunk entry must not evict a cached entry that has more chunks to serve.
+            if len(data) <= CHUNK_BYTES < len(self._cached_data):
                 self._outbox.send(
                     sender, Chunk(request.key, request.digest, request.offset, data[request.offset :])
                 )

@@ -100,7 +100,7 @@ class ClockOffsets:
 
     def check_invariants(self) -> None:
         is_agreed = not self.correction_ms or self._agreed_base_ms is not None
-        assert is_agreed, "a clock is corrected, and nobody has agreed on a time"
+        assert is_agreed, "the clock is corrected without an agreed time"
 
     def _observe_local_clocks(self, wall_ms: int, monotonic_ms: int) -> int:
         """Return wall time minus monotonic time. If the wall clock has jumped, discard all offsets."""

@@ -239,16 +239,14 @@ class GcAgreement:
         if round_ is not None:
             is_latest = (number, leader) == (round_.number, None)
             assert is_latest, "this node leads a round, and takes part in a later one"
-            assert round_.awaited <= set(round_.participants), (
-                "an answer is missing that nobody was asked for"
-            )
+            assert round_.awaited <= set(round_.participants), "awaiting a non-participant"
             is_open = bool(round_.awaited) or not clock.includes(round_.seen)
             assert is_open, "all have seen everything, and the round does not end"
-            assert round_.until <= round_.report.until, "a frontier goes beyond what this node has promised"
-            assert round_.seen.includes(round_.report.clock), "a frontier leaves out what this node has seen"
+            assert round_.until <= round_.report.until, "the horizon exceeds the local timestamp"
+            assert round_.seen.includes(round_.report.clock), "the horizon does not cover the local clock"
         if self._draft is not None:
-            assert leader is not None, "nobody waits for the answer to a draft"
-            assert not clock.includes(self._draft), "a leader waits for an answer that could be sent"
+            assert leader is not None, "a draft has no leader"
+            assert not clock.includes(self._draft), "a covered draft was not confirmed"
 
     # -- internals
 

@@ -3,7 +3,7 @@
 import json
 
 from kvgossip.sim.experiments import report
-from kvgossip.sim.swim import report as plan
+from kvgossip.sim.swim import report as swim_report
 from tests.docs.markdown import ROOT, read
 
 DIRECTORY = ROOT / "docs" / "experiments"
@@ -22,4 +22,4 @@ def test_full_replicas_match_the_gossip_only_model_at_1_000_nodes() -> None:
 
 
 def test_membership_page_matches_its_results() -> None:
-    assert read(plan.REPORT) == plan.format_report(json.loads(read(plan.RESULTS)))
+    assert read(swim_report.REPORT) == swim_report.format_report(json.loads(read(swim_report.RESULTS)))

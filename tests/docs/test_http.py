@@ -34,7 +34,8 @@ LIMITS = {
     "average upload rate": f"at least {body.BODY_BYTES_PER_S_MIN >> 10} KiB/s",
     "open connections": f"{connection.CONNECTIONS_MAX:,}",
     "open watches": (
-        f"the process's open file limit minus {listener.RESERVED_FILES:,}, but at least {listener.WATCHES_MIN}"
+        f"the process's open file limit minus {listener.RESERVED_FILES:,},"
+        f" but at least {listener.WATCHES_MIN}"
     ),
     "idle time of a connection": f"{config.Tuning().connection_idle_ms // 1_000} s",
     "writes queued for the disk": f"{config.Tuning().staged_bytes_max >> 20} MiB",

@@ -1,6 +1,6 @@
 """Defers gossip about updates that their writer is already sending to every peer.
 
-The writer's later pushes carry a delivery confirmation (``DeliveryConfirmation``): the log positions that all of its live
+The writer's later pushes carry a ``DeliveryConfirmation``: the log positions that all of its live
 peers have acknowledged (``replication_log.py``). It is valid only if both nodes have the same set of live
 members. Confirmed updates need no gossip and are dropped. So that no write depends on its writer alone, an
 unconfirmed update becomes a rumor:

@@ -3,9 +3,9 @@
 Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
 acknowledgments advance, so the bookkeeping per write does not grow with the number of peers.
 
-**Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live peers have
-acknowledged, and a fingerprint of those peers. A receiver with the same live members need not gossip these
-writes (``deferred_rumors.py``). If no push follows soon, an empty one carries the confirmation.
+**Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live
+peers have acknowledged, and a fingerprint of those peers. A receiver with the same live members need not
+gossip these writes (``deferred_rumors.py``). If no push follows soon, an empty one carries the confirmation.
 
 **Replay.** The position of an unresponsive or down peer is retained, together with the entries after it. When
 the peer returns, it resumes at the end of the log, and the missed entries are replayed alongside new writes

@@ -231,7 +231,7 @@ class MemberTable:
         """Replace this node's record and increment its version. A new replica ID starts at version 1."""
         if local_member.replica != self.local_member.replica:
             existing = self.peers.pop(local_member.replica, None)
-            assert existing is None, "a new replica id is nobody's"
+            assert existing is None, "the new replica ID is already in use"
             self._set_local_row(replace(local_member, version=1), MemberClaim(local_member.generation))
             self._is_leaving = False
         else:
