@@ -176,7 +176,7 @@ def test_one_exchange_repairs_random_differences(seed: int) -> None:
 @pytest.mark.parametrize("hash_count", [1, 2, 5, 40])
 @pytest.mark.parametrize("seed", range(10))
 def test_hash_collisions_do_not_prevent_convergence(seed: int, hash_count: int) -> None:
-    """``test_exchange_ties.py`` has more of this."""
+    """``test_hash_collisions.py`` has more of this."""
     a, b = diverged(seed, keys=90, hash_count=hash_count)
     written = written_by(a, b)
     exchange_once(a, b)
