@@ -6,7 +6,7 @@
 * ``IGNORE_EXCEPTIONS``: while no node is available, reads are misses and writes are dropped.
 
 Integers are stored as counters, so concurrent increments at different nodes all count. Other values are
-pickled, as in Django's other back ends: whoever may write these keys can run code in the application.
+pickled, as in Django's other back ends: anyone who can write these keys can run code in the application.
 """
 
 import logging

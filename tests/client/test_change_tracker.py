@@ -40,7 +40,7 @@ def test_keys_not_resent_after_a_reset_are_reported_as_deleted():
     feed(tracker, put("a", "1"), put("b", "1"), {"event": "present", "token": "t"})
     assert tracker.request().target == "/v1/kv?watch&token=t"
     assert feed(tracker, {"event": "reset", "reason": "it was away"}, put("b", "1")) == []
-    assert tracker.request().target == "/v1/kv?watch", "nothing says any more what was seen"
+    assert tracker.request().target == "/v1/kv?watch", "the reset drops the token"
     assert feed(tracker, put("b", "1"), {"event": "present", "token": "u"}) == [("a", None)]
 
 
@@ -119,7 +119,7 @@ def test_replaying_the_changes_gives_the_nodes_state(seed):
 
     def deliver(*events):
         for key, value in feed(tracker, *events):
-            assert reported.get(key) != value, "nothing is told twice"
+            assert reported.get(key) != value, "no change is reported twice"
             reported.pop(key, None)
             if value is not None:
                 reported[key] = value

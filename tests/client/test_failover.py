@@ -71,7 +71,7 @@ def test_failover_happens_only_if_a_retry_is_safe(request_, outcomes, attempt_co
     tried, response = run_attempts(send_with_failover(order, request_, 1), *outcomes)
     assert tried == ["n0", "n1", "n2"][:attempt_count]
     assert response is outcomes[-1]
-    assert order.first.host == tried[-1], "who answered is asked first"
+    assert order.first.host == tried[-1], "the node that responded is preferred"
 
 
 @pytest.mark.parametrize("outcome", [DISCONNECTED, TIMED_OUT, PROXY])

@@ -34,7 +34,7 @@ def test_a_mapping_follows_every_change(kv):
     with kv.follow("flags/", json=True, on_change=lambda *change: reported.append(change)) as flags:
         assert values_of(flags) == {"old": "on"}
         kv.set("flags/new-ui", False)
-        until(lambda: flags.get("new-ui") is False, "it is told")
+        until(lambda: flags.get("new-ui") is False, "the change arrives")
         kv.delete("flags/old")
         until(lambda: values_of(flags) == {"new-ui": False}, "it is gone")
         assert reported == [("old", "on"), ("new-ui", False), ("old", None)]
@@ -46,7 +46,7 @@ def test_a_failing_callback_does_not_stop_the_follower(kv, caplog):
     with kv.follow("failing/", on_change=lambda *_: 1 / 0) as keys:
         for value in ("1", "2"):
             kv.set("failing/a", value)
-            until(lambda value=value: keys.get("a") == value, "it is told")
+            until(lambda value=value: keys.get("a") == value, "the change arrives")
         kv.delete("failing/a")
     assert "on_change failed for 'a'" in caplog.text
 
@@ -88,7 +88,7 @@ def test_a_snapshot_is_brought_up_to_date_by_another_node(connect, tmp_path, mon
         kv = connect(url_of(server))
         kv.set("flags/b", 2)
         with kv.follow("flags/", saved=saved) as flags:
-            until(lambda: values_of(flags) == {"b": 2}, "what was not shown again is gone")
+            until(lambda: values_of(flags) == {"b": 2}, "keys that were not resent are gone")
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[1]", '{"format": 1}'])
@@ -108,7 +108,7 @@ def test_a_watch_reports_changes_and_can_skip_existing_keys(kv):
     with ThreadPoolExecutor(1) as thread:
         new = kv.watch("w/", only_new=True)
         reported = thread.submit(next, new)
-        until(lambda: kv.set("w/b", time.time()) and reported.done(), "a write that comes later is told")
+        until(lambda: kv.set("w/b", time.time()) and reported.done(), "a later write is reported")
         assert reported.result().key == "w/b"
         new.close()
 
@@ -134,7 +134,7 @@ def test_renewing_a_ttl_does_not_call_on_change(kv):
         kv.set("renewed/a", 1, ttl=60)
         kv.set("renewed/a", 1, ttl=60)
         kv.set("renewed/a", True)
-        until(lambda: keys.get("a") is True, "it is told")
+        until(lambda: keys.get("a") is True, "the change arrives")
     assert reported == [("a", 1), ("a", True)]
 
 
@@ -151,7 +151,7 @@ def test_a_change_interrupted_by_a_fork_reaches_the_child(server):
                 if not child:
                     has_seen_change = False
                     try:
-                        until(lambda: keys.get("a") == 1, "it is told")
+                        until(lambda: keys.get("a") == 1, "the change arrives")
                         has_seen_change = True
                     finally:
                         os._exit(0 if has_seen_change else 1)
@@ -171,7 +171,7 @@ def test_a_forked_process_starts_its_own_reader(server):
         child = os.fork()
         if not child:
             try:
-                until(lambda: flags.get("a") == 1, "it is told")
+                until(lambda: flags.get("a") == 1, "the change arrives")
                 os.write(writing, json.dumps([kv.get("forked/a"), dict(flags)]).encode())
             finally:
                 os._exit(0)
@@ -187,7 +187,7 @@ def test_a_value_that_is_not_json_is_decoded_as_get_decodes_it_with_one_warning(
     kv.set("texts/flag", "off")
     with kv.follow("texts/", json=True) as flags:
         kv.set("texts/flag", "on")
-        until(lambda: flags.get("flag") == kv.get("texts/flag") == "on", "it is told")
+        until(lambda: flags.get("flag") == kv.get("texts/flag") == "on", "the change arrives")
         assert flags.get("form") is True
     assert caplog.text.count("is not JSON") == caplog.text.count("'texts/flag'") == 1
 
@@ -211,5 +211,5 @@ def test_sys_exit_in_a_callback_is_logged_and_does_not_end_the_thread(server, ca
     with kv.follow("exiting/", on_change=lambda *_: sys.exit()) as keys:
         for value in (1, 2):
             kv.set("exiting/a", value)
-            until(lambda value=value: keys.get("a") == value, "it is told")
+            until(lambda value=value: keys.get("a") == value, "the change arrives")
     assert "on_change failed for 'a'" in caplog.text

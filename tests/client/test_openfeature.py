@@ -36,7 +36,7 @@ def test_flags_have_types_and_defaults_and_emit_change_events(server, monkeypatc
     assert (missing.value, missing.error_code) == (True, ErrorCode.FLAG_NOT_FOUND)
     assert (wrong.value, wrong.error_code) == (True, ErrorCode.TYPE_MISMATCH)
     kv.set("flags/ui", False)
-    until(lambda: not flags.get_boolean_value("ui", True), "the change is told")
+    until(lambda: not flags.get_boolean_value("ui", True), "the change arrives")
     until(lambda: "ui" in changed, "and so is its name")
     assert flags.get_boolean_details("ui", True).reason == Reason.STATIC
     monkeypatch.setattr(kvgossip.openfeature, "STALE_S", -1)
@@ -56,7 +56,7 @@ def test_the_provider_becomes_ready_once_a_node_starts(monkeypatch):
     assert flags.get_boolean_details("ui", False).error_code == ErrorCode.PROVIDER_NOT_READY
     with serving(memory_node(), port=port):
         kv.set("flags/ui", True)
-        until(lambda: flags.get_boolean_value("ui", False), "the flag is told")
+        until(lambda: flags.get_boolean_value("ui", False), "the flag arrives")
         until(lambda: flags.get_provider_status() == ProviderStatus.READY, "the provider says so")
     api.shutdown()
 

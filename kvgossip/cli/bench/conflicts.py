@@ -36,7 +36,7 @@ class Conflicts:
 
 
 async def read_conflicts(nodes: Sequence[NodeClient], prefix: str, workload: Workload) -> Conflicts:
-    """Ask every node which writes have lost. Keys with a failed write are counted, but not checked."""
+    """Read the lost writes from every node. Keys with a failed write are counted, but not checked."""
     result, expected, wrong = Conflicts(), workload.losses(), set[str]()
 
     def record_problem(key: str, node: NodeClient, problem: str) -> None:

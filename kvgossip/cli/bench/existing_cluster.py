@@ -1,4 +1,4 @@
-"""A cluster that belongs to the user, borrowed for one run of a benchmark.
+"""Prepares the user's own cluster for a benchmark run, and cleans up afterwards.
 
 Requests, and therefore credentials, go only to the URLs that the user gave. The run writes under a random
 prefix of its own. However it ends, the partition is healed first, then the history that the run has
@@ -90,7 +90,7 @@ async def _clean_up(
     progress: Progress,
     problems: list[str],
 ) -> None:
-    """Add what fails to ``problems``, and warn of it. Raising would hide the error that ended the run."""
+    """Warn of failures and add them to ``problems``. Raising would hide the error that ended the run."""
     progress.begin(f"Cleaning up {prefix}")
     expiry = f"any remaining fault rules of this run expire within {LEASE_S:.0f} s"
     remedy = f"delete the remaining keys with `kvgossip delete --prefix {quote(prefix)}`, and again with --mv"

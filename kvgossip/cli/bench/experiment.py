@@ -2,7 +2,7 @@
 
 Time zero is the moment at which healing begins. The nodes have *converged* when their Merkle roots are equal.
 Roots may never be equal while other clients are writing, so it also counts if the clock of every node covers
-all that any node held at time zero. Clients read from all nodes from before the partition until after that.
+every write that existed at time zero. Clients read from all nodes throughout the partition and the heal.
 """
 
 import asyncio

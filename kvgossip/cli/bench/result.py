@@ -23,7 +23,7 @@ class BenchmarkResult:
     is_local: bool
     outcomes: Sequence[RunMeasurements]
     runs: Sequence[Figures]
-    """The figures of each outcome."""
+    """The metrics of each run."""
 
     @property
     def node_count(self) -> int:
@@ -97,7 +97,7 @@ def _examples_of(outcome: RunMeasurements) -> dict[str, object]:
 
 
 def figures_of(outcome: RunMeasurements) -> Figures:
-    """The figures of one run. Those that it could not measure are left out."""
+    """Return the metrics of one run, omitting any that could not be measured."""
     differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
     missing_bytes = outcome.missing_bytes
     figures: Figures = {

@@ -29,7 +29,7 @@ def open_input(name: str) -> Iterator[IO[bytes]]:
 
 @contextmanager
 def seekable(file: IO[bytes]) -> Iterator[IO[bytes]]:
-    """``file``, or a temporary copy of it if it is a pipe."""
+    """Yield ``file``, or a seekable temporary copy if it is a pipe."""
     if file.seekable():
         yield file
     else:

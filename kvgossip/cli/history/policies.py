@@ -138,6 +138,6 @@ def _row(policy: HistoryPolicy, *, is_plain: bool) -> tuple[str, ...]:
 
 
 def _keep_text(policy: HistoryPolicy) -> str:
-    """The retention period, exactly and as ``--keep`` takes it."""
+    """Format a retention period without rounding, in the syntax of ``--keep``."""
     unit = next(unit for unit, unit_ms in _UNITS_MS.items() if policy.keep_ms % unit_ms == 0)
     return f"{policy.keep_ms // _UNITS_MS[unit]}{unit}"

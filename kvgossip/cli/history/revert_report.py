@@ -132,7 +132,7 @@ def _warn(result: Reverted) -> None:
 
 
 def _document(result: Reverted, *, is_dry_run: bool) -> dict[str, object]:
-    """The fields of the HTTP API, for all pages together."""
+    """Return the combined result of all pages in the HTTP API's JSON format."""
     return {
         "to": exact_time(result),
         "dry_run": is_dry_run,

@@ -18,12 +18,12 @@ def format_time(time_ms: int) -> str:
 
 
 def since_text(text: str) -> str:
-    """The argument of ``--since`` as a node reads it. Raises ``CommandError``."""
+    """Convert ``--since`` to the API's time format. Raises ``CommandError``."""
     return _with_zone(text, ".000", "a time", _EXAMPLES)
 
 
 def to_text(text: str) -> str:
-    """The argument of ``--to`` as a node reads it. Raises ``CommandError``.
+    """Convert ``--to`` to the API's time format. Raises ``CommandError``.
 
     A time from the table stands for the end of that second, so that it includes the version of its row.
     """

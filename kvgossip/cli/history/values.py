@@ -1,4 +1,4 @@
-"""The values of listed versions: fetching the large ones, and telling text from binary data."""
+"""Fetches the values that a version listing omits, and distinguishes text from binary data."""
 
 from dataclasses import replace
 

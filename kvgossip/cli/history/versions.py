@@ -92,7 +92,7 @@ def _print_lines(lines: Sequence[str]) -> None:
 
 
 def _document(version: Version, differ: Differ | None) -> dict[str, object]:
-    """A version with the fields of the HTTP API, and its value whatever the size."""
+    """Return a version in the HTTP API's JSON format, including its value even if that is large."""
     document: dict[str, object] = {
         "key": version.key,
         "version": version.id,

@@ -118,7 +118,7 @@ class OutageReporter:
         """The watches that have failed and not caught up since."""
         self._is_reported = False
         self._causes: set[str] = set()
-        """The causes that have had a line of their own."""
+        """The causes that have already been reported separately."""
         self._quiet_until_s = 0.0
 
     def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
@@ -145,12 +145,12 @@ def follow(
 
     Raises ``CommandError`` only before the first event.
     """
-    outage, events, reconnecting = (
+    outage, events, reconnect_policy = (
         outage or OutageReporter(),
         _Events(target, only_new),
         ReconnectPolicy(client.pool.node_order),
     )
-    for step in read_forever(client.pool, events, reconnecting):
+    for step in read_forever(client.pool, events, reconnect_policy):
         if isinstance(step, list):
             if step[-1]["event"] in ("present", "mark"):
                 outage.record_recovery(target)
@@ -166,7 +166,7 @@ def follow(
                 outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
                 client.reload_credentials()
             jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
-            time.sleep(reconnecting.next_delay_s(events, error) * jitter)
+            time.sleep(reconnect_policy.next_delay_s(events, error) * jitter)
 
 
 class _Events(Subscription[Event]):

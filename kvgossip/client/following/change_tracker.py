@@ -68,9 +68,8 @@ class ChangeTracker(Subscription[Change]):
             return [Change(key, None)] if self.etags.pop(key, None) is not None else []
         if self._keys_since_reset is not None:
             self._keys_since_reset.add(key)
-        entry = (
-            event["entry"] if "entry" in event else Entry.of_json(key, event)
-        )  # an embedded node passes an Entry directly
+        # An embedded node passes an Entry directly.
+        entry = event["entry"] if "entry" in event else Entry.of_json(key, event)
         if self.etags.get(key) == entry.etag:
             return []
         self.etags[key] = entry.etag

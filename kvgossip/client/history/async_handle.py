@@ -12,7 +12,7 @@ from kvgossip.client.history.results import HistoryPolicy, Reverted, Version
 
 
 class AsyncHistory:
-    """The earlier versions of keys, and the way back to them. docs/HISTORY.md is the guide.
+    """Reads earlier versions of keys, and reverts keys to them. See docs/HISTORY.md.
 
     >>> await kv.history.enable("config/", keep=timedelta(days=30))
     >>> await kv.history.revert_prefix("config/", to=timedelta(minutes=10))

@@ -14,7 +14,7 @@ from kvgossip.client.history.results import HistoryPolicy, Reverted, Version
 
 
 class History:
-    """The earlier versions of keys, and the way back to them. docs/HISTORY.md is the guide.
+    """Reads earlier versions of keys, and reverts keys to them. See docs/HISTORY.md.
 
     >>> kv.history.enable("config/", keep=timedelta(days=30))
     >>> kv.history.revert_prefix("config/", to=timedelta(minutes=10))

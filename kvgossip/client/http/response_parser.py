@@ -80,9 +80,8 @@ def parse_simple_response(method: str, data: bytes) -> HttpResponse | None:
     length = 0 if method == "HEAD" or status in (204, 304) else head[2]
     if length is None or int(length) != len(body):
         return None
-    return tuple.__new__(
-        HttpResponse, (status, Headers(head[0].decode("latin-1")), body, None)
-    )  # saves a call
+    # Bypassing the NamedTuple constructor saves a Python call.
+    return tuple.__new__(HttpResponse, (status, Headers(head[0].decode("latin-1")), body, None))
 
 
 class ResponseParser:

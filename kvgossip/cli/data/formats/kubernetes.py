@@ -100,7 +100,7 @@ def read_resources(documents: Sequence[object], options: ConflictOptions) -> Par
 
 
 def _flatten(document: object, default_kind: str) -> Iterator[tuple[str, Fields]]:
-    """The resource, or those in a list, each with its kind. Items of a ``SecretList`` may omit it."""
+    """Expand lists into resources, each with its kind. Items of a ``SecretList`` may omit it."""
     kind = document.get("kind", default_kind) if isinstance(document, Fields) else None
     if not (isinstance(document, Fields) and isinstance(kind, str) and kind):
         raise ImportFormatError(

@@ -94,7 +94,7 @@ class ImportReport:
         return "; ".join(parts)
 
     def skipped_lines(self) -> Iterator[str]:
-        """Each reason with its count, and below it a few names."""
+        """Format each reason for skipping with its count, followed by a few example names."""
         for (noun, reason), group in sorted(self._skipped.items(), key=lambda item: -item[1].count):
             more = group.count - len(group.examples)
             yield f"kvgossip: skipped {pluralize(group.count, noun)}: {reason}"

@@ -64,7 +64,7 @@ class Writer:
         return write_changes(client, self._find_stale_ttls(pages)) | failed
 
     def _find_stale_ttls(self, pages: Sequence[KeyPage]) -> list[KeyChange]:
-        """Touches for the collections that have a TTL on the node, but none in Redis.
+        """Plan to clear the TTL of collections that have one on the node, but none in Redis.
 
         An element that was just written shows that TTL. Clearing it blindly would store an extra row for
         every collection.
