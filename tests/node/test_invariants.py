@@ -109,18 +109,14 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "takes part in a later one": lambda c: set_fields(
         c.gc_coordinator.agreement, _latest_round=(8, UNKNOWN_PEER)
     ),
-    "that nobody was asked for": lambda c: set_fields(
+    "awaiting a non-participant": lambda c: set_fields(
         c.gc_coordinator.agreement._round, awaited={UNKNOWN_PEER}
     ),
     "the round does not end": lambda c: set_fields(c.gc_coordinator.agreement._round, awaited=set()),
-    "beyond what this node has promised": lambda c: set_fields(
-        c.gc_coordinator.agreement._round, until=STAMP_MAX
-    ),
-    "leaves out what this node has seen": lambda c: set_fields(
-        c.gc_coordinator.agreement._round, seen=UNSEEN
-    ),
-    "nobody waits for the answer": lambda c: set_fields(c.gc_coordinator.agreement, _draft=UNSEEN),
-    "for an answer that could be sent": lambda c: set_fields(
+    "exceeds the local timestamp": lambda c: set_fields(c.gc_coordinator.agreement._round, until=STAMP_MAX),
+    "does not cover the local clock": lambda c: set_fields(c.gc_coordinator.agreement._round, seen=UNSEEN),
+    "a draft has no leader": lambda c: set_fields(c.gc_coordinator.agreement, _draft=UNSEEN),
+    "a covered draft was not confirmed": lambda c: set_fields(
         c.gc_coordinator.agreement, _round=None, _latest_round=(8, UNKNOWN_PEER), _draft=NodeClock()
     ),
     # -- replication
@@ -166,7 +162,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "node has confirmed its own writer ID": lambda c: set_fields(
         c.writer_id_check, _confirmations={c.local_member.identity.replica: 1}
     ),
-    "nobody has agreed on a time": lambda c: set_fields(c.clock.offsets, correction_ms=5),
+    "without an agreed time": lambda c: set_fields(c.clock.offsets, correction_ms=5),
     # -- clients
     "no timer is set for a query deadline": lambda c: set_fields(c.write_acks, _wake_ms=None),
     "durable write was not acknowledged": lambda c: c.write_acks._waiting.update(
