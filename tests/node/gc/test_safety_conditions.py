@@ -77,7 +77,7 @@ def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> 
         mutant_without(
             "a slow member delays the collection of expiry rows",
             "protocol/gc_agreement.py",
-            "        round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)\n",
+            "        round_.closed_ms = min(round_.closed_ms, response.cleared_ms)\n",
             "",
             f"{COLLECTOR_TEST}expiry_row_stays_until_all_members_have_removed_the_elements",
         ),
@@ -93,7 +93,7 @@ def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> 
 def test_removing_a_safety_condition_fails_its_test(mutant: Mutant, case: str) -> None:
     with mutated_package(mutant) as (directory, environment):
         environment["PYTHONPATH"] = os.pathsep.join((directory, str(ROOT)))
-        command = (sys.executable, "-m", "pytest", "-q", "--import-mode=append", "--rootdir", ROOT)
+        command = (sys.executable, "-m", "pytest", "-q", "-m", "", "--import-mode=append", "--rootdir", ROOT)
         done = subprocess.run(
             [*command, ROOT / case], env=environment, cwd=directory, capture_output=True, text=True
         )
