@@ -49,9 +49,10 @@ SESSION = RequestKey[SessionReply]("session")
 
 
 def find_session(sessions: SessionCache, request: Request) -> tuple[SessionToken | None, bool, bool]:
-    """Return the session of a request, and whether it has the header and the cookie.
+    """Return a request's session, and whether it has the session header and the session cookie.
 
-    Raises ``TokenError``."""
+    Raises ``TokenError`` for an invalid header. An invalid cookie starts a new session.
+    """
     token, cookies = request.headers.get(SESSION_HEADER), request.headers.get("Cookie", "")
     cookie = None
     if SESSION_COOKIE in cookies:

@@ -154,7 +154,7 @@ class StreamingResponse(Response):
         await self.write_eof()
 
     def _write_chunk(self, parts: Sequence[bytes | memoryview]) -> None:
-        """A chunk without parts is the last one."""
+        """Send ``parts`` as one chunk. An empty chunk ends the body."""
         assert self._request is not None  # ``prepare`` comes first
         if self._is_chunked:
             parts = (b"%x\r\n" % sum(map(len, parts)), *parts, b"\r\n")

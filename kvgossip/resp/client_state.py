@@ -18,10 +18,11 @@ from kvgossip.service.service import Service
 Handler: TypeAlias = "Callable[..., Reply | Steps[Reply] | Coroutine[None, None, Reply]]"
 H = TypeVar("H", bound=Handler)
 BYTES_PER_NAME = 1_024
+"""The memory charged to a client for each watched key, channel or pattern."""
 
 
 class CommandMode(Enum):
-    """How a command runs."""
+    """How a command runs. Each value is the flag that COMMAND INFO reports."""
 
     NO_DATA = "fast"
     """It uses no data, so it works on a node that is not ready."""
@@ -53,7 +54,10 @@ class CommandTable(dict[bytes, RedisCommand]):
     def add(
         self, name: str, arity: int, mode: CommandMode, keys: tuple[int, int, int] | None = None
     ) -> Callable[[H], H]:
-        """A decorator. By default, a command that uses data has one key, which is its first argument."""
+        """Return a decorator that registers a command handler.
+
+        By default, a command that uses data has one key, which is its first argument.
+        """
         default_keys = (1, 1, 1) if mode in (CommandMode.READ, CommandMode.WRITE) else NO_KEYS
 
         def register(handler: H) -> H:

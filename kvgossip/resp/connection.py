@@ -90,7 +90,7 @@ class RedisConnection(asyncio.Protocol):
             self._advance()
 
     def eof_received(self) -> bool:
-        """A client may close its side and still wait for the replies, as ``nc`` does."""
+        """Handle a half-close. The client may still be waiting for its replies, as ``nc`` does."""
         self.client.is_half_closed = True
         if self._closing is not None or not self._transport.can_write_eof():
             return False
@@ -150,6 +150,7 @@ class RedisConnection(asyncio.Protocol):
     # -- command execution
 
     def _advance(self) -> None:
+        """Run the pipeline, unless the connection is busy, closing or blocked on unread replies."""
         if self.is_busy or self.blocked_since_s < inf or self._closing_error is not None:
             self._can_use_cache = False
             self._apply_backpressure()
@@ -187,6 +188,7 @@ class RedisConnection(asyncio.Protocol):
         self._after_commit = self._pipeline.run(transaction)
 
     def _handle_commit(self, result: Result | KvGossipError) -> None:
+        """Confirm or fail the replies of a finished transaction, and continue with the next step."""
         step = self._after_commit
         if isinstance(result, Rejected):
             is_stopping = step is None and not self.client.node.is_ready

@@ -79,7 +79,8 @@ class CommandParser:
     def next(self) -> list[bytes] | None:
         """Return the next command, or None if more input is needed. Raises ``CommandError``.
 
-        An empty list means that something else was read, such as a blank line. So a call takes bounded time.
+        An empty list means that the call completed no command, for example because it read a blank line. The
+        caller should call again. Returning early bounds the time that one call takes.
         """
         if (
             self._bytes_to_skip or len(self._data) - self._offset < self._needed_bytes
@@ -96,8 +97,9 @@ class CommandParser:
         return arguments
 
     def _refill(self) -> bool:
-        """Discard skipped bytes, and join chunks once enough have arrived, so that each is copied only
-        once.
+        """Discard skipped bytes, and return True if enough input has arrived to continue parsing.
+
+        Chunks are joined only then, so that each is copied only once.
         """
         while self._bytes_to_skip:
             dropped = min(self._bytes_to_skip, len(self._data) - self._offset)
@@ -136,7 +138,7 @@ class CommandParser:
             )
 
     def _read_arguments(self) -> bool:
-        """True if the last argument of the command was read."""
+        """Parse the buffered arguments. Return True if the command is complete."""
         data, offset, arguments, remaining, size = (
             self._data,
             self._offset,
@@ -194,6 +196,7 @@ class CommandParser:
         return CommandError(NOAUTH if self.needs_auth else f"ERR {cause}")
 
     def _await_header(self, cause: str) -> None:
+        """Wait for the rest of a length header. Raise ``ProtocolError`` if it is already too long."""
         self._needed_bytes = len(self._data) - self._offset + 1
         if self._needed_bytes > _HEADER_BYTES_MAX:
             raise ProtocolError(cause)

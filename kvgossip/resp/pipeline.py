@@ -55,9 +55,11 @@ class NextStep(Enum):
     """The step that the connection must take after a run."""
 
     INPUT = auto()
+    """Wait for more input from the client."""
     YIELD = auto()
     """Run again after other connections have had a time slice."""
     TRANSACTION = auto()
+    """Run again inside a transaction, because the next command writes."""
     WAIT = auto()
     """Call ``CommandPipeline.wait`` for a blocking command."""
     CLOSE = auto()
@@ -89,6 +91,7 @@ class CommandPipeline:
         """The positions of the replies that depend on the commit."""
 
     def run(self, transaction: Transaction | None = None) -> NextStep:
+        """Execute one run of commands. Without a ``transaction``, stop before the first write."""
         client, keyspace = self._client, self._keyspace
         self._reply_bytes = keyspace.cost = 0
         is_started = transaction is not None
@@ -163,7 +166,7 @@ class CommandPipeline:
     def _take_command(self) -> bool:
         """Parse the next command, or return False if there is none.
 
-        Invalid or queued ones get their reply here.
+        A command that is invalid, or is queued by MULTI, gets its reply here.
         """
         client, parser = self._client, self._parser
         parser.needs_auth, command = client.needs_auth, None

@@ -83,6 +83,7 @@ class RedisConnections:
         return True
 
     def record_buffered_bytes(self, connection: RedisConnection, size: int) -> None:
+        """Record a connection's memory use. If the total exceeds the limit, close the largest one."""
         self._buffered_bytes += size - self._buffered_by_connection.pop(connection, 0)
         if size:
             self._buffered_by_connection[connection] = size

@@ -37,7 +37,7 @@ class Permit:
 
     @property
     def account_name(self) -> str:
-        """Empty on a node without accounts."""
+        """The name of the account, or an empty string on a node without accounts."""
         return "" if self._account is None else self._account.name
 
     def require(self, actions: Collection[Action], name: bytes = b"") -> None:
@@ -70,7 +70,7 @@ class Permit:
             self._in_use = [permission for permission in self.permissions if permission.action in KEY_ACTIONS]
 
     def require_key(self, action: Action, key: Key) -> None:
-        """Check one key or element."""
+        """Check the permission for one key or element, without tracking it for revocation."""
         name = (collection_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
         if not (
             self.permissions.may_write(name) if action is Action.WRITE else self.permissions.may_read(name)
@@ -182,5 +182,5 @@ class AccessControl:
 
 
 def _permission_error(permission: Permission) -> OperationError:
-    """The detail is the line that an operator would add to the account."""
+    """Build the error for a missing permission. Its detail is the line to add to the account."""
     return OperationError(Reason.MISSING_RIGHT, str(permission))

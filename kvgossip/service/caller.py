@@ -87,7 +87,11 @@ class Caller:
             await self._wait_for_session(self._client_token, wait_s)
 
     def check(self) -> None:
-        """Between the steps of a long operation, raise ``OperationError`` or ``ConnectionResetError``."""
+        """Check between the steps of a long operation that it may continue.
+
+        Raises ``OperationError`` if a permission was revoked or the node is not ready, and
+        ``ConnectionResetError`` if the client has disconnected.
+        """
         self.permit.check()
         if self._is_disconnected():
             raise ConnectionResetError("the client has disconnected")
@@ -145,9 +149,10 @@ class Caller:
             )
 
     async def _wait_until_fresh(self, staleness_s: float, wait_s: float) -> None:
-        """The age of the data is estimated as the time since the last complete anti-entropy round.
+        """Wait until the local data is at most ``staleness_s`` old.
 
-        That is no guarantee, because the peer of that round may have missed writes too.
+        Its age is estimated as the time since the last complete anti-entropy round. That is no guarantee,
+        because the peer of that round may have missed writes too.
         """
         node, loop = self.node, asyncio.get_running_loop()
         started_s = loop.time()

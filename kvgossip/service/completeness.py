@@ -1,8 +1,9 @@
 """The rule for an incomplete node: no result may depend on the absence of data.
 
-A node is incomplete while it knows that its cluster has data that it has not copied. If it has lost its
-source, it returns the values that it has and accepts unconditional writes. An operation on a key without a
-value, or on a range of keys, fails with ``Reason.INCOMPLETE`` before it stores anything.
+A node is incomplete while it knows that its cluster has data that it has not copied. If it cannot reach a
+node to copy from, it still returns the values that it has and accepts unconditional writes. Any other
+operation on a key without a value, or on a range of keys, fails with ``Reason.INCOMPLETE`` before it stores
+anything.
 
 A node can become incomplete while it serves, so long operations check before each step.
 """

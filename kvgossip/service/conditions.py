@@ -16,7 +16,7 @@ _LIST_ITEM = re.compile(r'[ \t,]*(W/)?"([!\x23-\x7e\x80-\uffff]*)"[ \t]*(?:,[ \t
 
 
 def parse_condition(if_match: Sequence[str] | None, if_none_match: Sequence[str] | None) -> Condition:
-    """Raises ``OperationError``."""
+    """Parse the values of ``If-Match`` and ``If-None-Match``. Raises ``OperationError`` if malformed."""
     if if_match is None and if_none_match is None:
         return NO_CONDITION
     return Condition(

@@ -56,7 +56,7 @@ class Page(NamedTuple):
 
 
 async def browse(caller: Caller, key_filter: KeyFilter, limit: int, cursor: str | None) -> Page:
-    """Raises ``OperationError`` or ``CorruptRowError``."""
+    """Return a page of up to ``limit`` items. Raises ``OperationError`` or ``CorruptRowError``."""
     scan = MergedScan(caller, key_filter.kinds, key_filter.prefix)
     if cursor:
         scan.resume(_read_position(cursor, key_filter))

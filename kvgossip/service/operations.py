@@ -36,7 +36,7 @@ WriteOutcome = Written | NoChange | KvGossipError
 
 
 def read(caller: Caller, key: Key) -> View:
-    """Raises ``OperationError`` or ``CorruptRowError``."""
+    """Read the local state of a key or element. Raises ``OperationError`` or ``CorruptRowError``."""
     if caller.permit.is_restricted:
         caller.permit.require_key(Action.READ, key)
     view = read_view(caller.node.replica, key, caller.wall_ms)
@@ -187,7 +187,10 @@ def _resolve(future: asyncio.Future[list[WriteOutcome]], outcomes: list[WriteOut
 
 
 async def _group_into_commits(caller: Caller, writes: Sequence[Write]) -> list[Sequence[Write]]:
-    """A small request can name a thousand fields of 1 MiB each, which one commit would read at once."""
+    """Split writes into commits that each replace at most ``REPLACED_BYTES_MAX`` of stored rows.
+
+    A small request can name a thousand fields of 1 MiB each, which one commit would read at once.
+    """
     if len(writes) * ENTRY_BYTES_MAX <= REPLACED_BYTES_MAX or writes[0].key[0] == Kind.SET:
         return [writes]
     groups: list[Sequence[Write]] = []

@@ -32,7 +32,7 @@ from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.operations import write_each
 
 PAGE_ROWS_MAX = 20_000
-"""How many rows one page reads, which takes half a second."""
+"""The maximum number of rows that one page reads. Reading that many takes about half a second."""
 PAGE_BYTES_MAX = 64 << 20
 """How many bytes of values one page reads."""
 PAGE_VALUES_BYTES_MAX = 4 << 20
@@ -144,7 +144,7 @@ async def sum_numbers(caller: Caller, scan: Scan) -> tuple[int, int]:
 
 
 def collection_expiry_ms(caller: Caller, collection: Key) -> int:
-    """When a set or map expires; 0 for never."""
+    """Return the expiry time of a set or map, or 0 if it has no TTL."""
     caller.permit.require_key(Action.READ, collection)
     return expiry_ms(read_collection_expiry(caller.node.replica, collection), caller.wall_ms())
 

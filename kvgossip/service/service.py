@@ -1,4 +1,4 @@
-"""The state that all front ends of a node share: access control and decoded session tokens."""
+"""The state that all clients of a front end share: access control and decoded session tokens."""
 
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import AccessControl

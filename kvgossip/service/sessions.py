@@ -9,7 +9,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.node import Node
 
 NEW = "new"
-"""Starts a session."""
+"""The value that a client sends instead of a token to start a session."""
 CACHED_TOKENS_MAX = 1_024
 
 

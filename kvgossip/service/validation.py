@@ -31,7 +31,7 @@ def put(
     context: VersionVector | None = None,
     condition: Condition = NO_CONDITION,
 ) -> Write:
-    """Store a value under a key or in a field, or add a member to a set."""
+    """Build a write that stores a value under a key or in a field, or adds a member to a set."""
     if body and key[0] == Kind.SET:
         detail = "a set member cannot have a value; send an empty body, or use a map"
         raise OperationError(Reason.BAD_BODY, detail)
@@ -62,7 +62,7 @@ def increment(
 
 
 def touch(key: Key, expires_ms: int, condition: Condition = NO_CONDITION) -> Touch:
-    """Reset the TTL of a key, a set or a map; 0 clears it."""
+    """Build a change that resets the TTL of a key, a set or a map. An expiry of 0 clears it."""
     if is_collection_key(key) and condition is not NO_CONDITION:
         detail = "a whole set or map has no ETag; remove If-Match and If-None-Match"
         raise OperationError(Reason.BAD_PRECONDITION, detail)

@@ -7,7 +7,7 @@ from kvgossip.runtime.node import Node
 
 
 async def get(node: Node, request: Request) -> BufferedResponse:
-    """On a node without accounts, ``name`` is null and the caller has all permissions."""
+    """Describe the caller. On a node without accounts, ``name`` is null and everything is permitted."""
     permit = permit_of(request)
     return json_response(
         {

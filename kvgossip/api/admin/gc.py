@@ -1,4 +1,4 @@
-"""``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and who blocks it."""
+"""``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and its blockers."""
 
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response

@@ -48,7 +48,7 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
     reject_encoded_body(request)
     if not request.content.is_eof():
         handle_expect_header(request)
-    # before the first await, during which a permission could be revoked
+    # This must precede the first await, during which a permission could be revoked
     caller.permit.track_key_permissions()
     response, session = (
         StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE}),
@@ -97,7 +97,7 @@ async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[byt
         async for lines in read_lines(request, bytes_max=LINE_BYTES_MAX):
             for raw in lines:
                 line_number += 1
-                # counts invalid lines too
+                # Invalid lines count too, so that they cannot monopolize the event loop.
                 if not line_number % YIELD_CHECK_LINES or (raw and len(raw) > YIELD_CHECK_BYTES):
                     await node.streams.time_slices.take()
                 if raw != BLANK and (parsed := _parse_line(caller, idempotency, raw)) is not None:

@@ -104,7 +104,7 @@ WriteOperation = Put | Delete | Add | Touch
 
 
 def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
-    """Raises ``ProblemError`` or ``OperationError``."""
+    """Validate a write operation and build its change. Raises ``ProblemError`` or ``OperationError``."""
     if isinstance(operation, Delete):
         return Write(key, None, parse_context(caller.node.secret, operation, key))
     now_ms = 0 if operation.ttl is UNSET else caller.wall_ms()
@@ -150,7 +150,10 @@ def parse_context(secret: ClusterSecret, operation: Get | Put | Delete, key: Key
 
 
 def to_write(put: Put, key: Key, now_ms: int, context: VersionVector | None = None) -> Write:
-    """A ``ttl`` starts at ``now_ms``. Raises ``ProblemError`` or ``OperationError``."""
+    """Build the write for a put, whose ``ttl`` starts at ``now_ms``.
+
+    Raises ``ProblemError`` or ``OperationError``.
+    """
     if put.kind == "set" and put.value is UNSET and put.value_base64 is UNSET:
         put.value = ""  # a member has no value
     if (put.value is UNSET) is (put.value_base64 is UNSET):
@@ -159,7 +162,7 @@ def to_write(put: Put, key: Key, now_ms: int, context: VersionVector | None = No
     assert isinstance(body, bytes)
     if body and put.kind == "set":
         raise ProblemError(Problem.BAD_LINE, "a set member cannot have a value; use a map instead")
-    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # add and touch accept both, as released
+    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # add and touch allow both (legacy)
         raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
     return validation.put(key, body, put.type, _expiry_of(put, now_ms), context)
 

@@ -56,7 +56,7 @@ class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
 
 
 def as_put(line: ShorthandLine) -> Put:
-    """Raises ``ValueError`` if the line does not have exactly one value."""
+    """Convert a shorthand line to a put. Raises ``ValueError`` unless it has exactly one value."""
     (source,) = _values_of(line)
     default_kind: Literal["kv", "mv"] = "kv" if source is line else "mv"
     return Put(
@@ -77,9 +77,8 @@ def _values_of(line: ShorthandLine) -> Sequence[ShorthandLine | ShorthandSibling
     if line.values is not UNSET:
         return line.values
     if isinstance(line.siblings, list):
-        return [
-            _decode_base64_value(value) for value in line.siblings[:2]
-        ]  # a second one is already too many
+        # Two siblings are enough to reject the line, so the rest are not decoded.
+        return [_decode_base64_value(value) for value in line.siblings[:2]]
     is_empty = line.value is UNSET and line.value_base64 is UNSET and line.member is UNSET
     return [] if is_empty else [line]
 

@@ -90,7 +90,7 @@ def to_json(value: Value) -> Json:
 
 
 def from_json(value: Json) -> Value:
-    """The value to store for a JSON value. Raises ``ProblemError`` (400) for an object."""
+    """Convert JSON to a stored value. Raises ``ProblemError`` (400) for objects other than ``base64``."""
     if isinstance(value, str):
         return Value(_encode_utf8(value), TEXT_TYPE)
     if isinstance(value, dict):
@@ -110,7 +110,7 @@ def from_json(value: Json) -> Value:
 
 
 def element_key(collection: Key, name: str) -> Key:
-    """Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
+    """Build an element's storage key. Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
     return make_element_key(collection, _encode_utf8(name))
 
 

@@ -4,7 +4,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.service.errors import Reason, classify
 
 _CLOSE_CONNECTION_REASONS = (Reason.NOT_READY, Reason.BAD_CONTENT_TYPE)
-"""These occur before the body is read."""
+"""These errors close the connection, because they occur before the body is read."""
 
 
 def problem_of(error: Exception, *, what: str = "a request") -> ProblemError:

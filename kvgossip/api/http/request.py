@@ -27,7 +27,7 @@ class ClientConnection(BodySource, Protocol):
         ...
 
     def write(self, data: bytes) -> None:
-        """Raises ``ConnectionResetError`` if the client has disconnected."""
+        """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
         ...
 
     async def drain(self) -> None:

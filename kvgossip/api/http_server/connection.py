@@ -178,7 +178,7 @@ class Connection(asyncio.Protocol):
         return self._state >= CLOSING
 
     def write(self, data: bytes) -> None:
-        """Raises ``ConnectionResetError`` if the client has disconnected."""
+        """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
         if self._transport is None or self._state is CLOSING or self._transport.is_closing():
             raise ConnectionResetError("the client has disconnected")
         self._transport.write(data)

@@ -33,7 +33,7 @@ class StreamedSiblings(NamedTuple):
 def siblings_response(
     siblings: tuple[Sibling, ...], representation: Representation, headers: Mapping[str, str]
 ) -> BufferedResponse | StreamedSiblings:
-    """200 for one value, 300 for several."""
+    """Build a response that lists the siblings, with status 200 for one value and 300 for several."""
     status = 300 if len(siblings) > 1 else 200
     if representation is Representation.JSON:
         content_type, body = JSON, _encode_json_array(siblings)

@@ -64,13 +64,16 @@ BUFFERED_PAGE_BYTES_MAX = 64 << 10
 SHARED_BYTES_MIN = 4 << 10
 """The event of a smaller value is cheaper to encode than to share."""
 CHUNK_BYTES = 16 << 10
-"""The most that one watch copies for its own connection."""
+"""The maximum number of bytes that a watch copies to its connection at a time."""
 _EVENT_PREFIX = b'{"event": "'
 _PAGE_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
 
 
 class _EncodedEvent(NamedTuple):
-    """``fields`` is its JSON object without the token and the closing brace. Other watches may share it."""
+    """An encoded watch event.
+
+    ``fields`` is its JSON object without the token and the closing brace, so that watches can share it.
+    """
 
     fields: bytes
     token: str | None
@@ -312,7 +315,7 @@ class _SseEncoder:
         self._token = ""
 
     def encode(self, event: _EncodedEvent) -> tuple[bytes, ...]:
-        """The data fits on one line, because JSON escapes line breaks in strings."""
+        """Encode one event. The data fits on one line, because JSON escapes line breaks in strings."""
         token = event.token or ""
         id_ = b"" if token == self._token else b"id: %b\n" % token.encode()
         self._token = token

@@ -15,7 +15,7 @@ _REDIRECT_BODY = b"The page of this node is at /ui, and its API is described at 
 
 
 class _UnsandboxedResponse(BufferedResponse):
-    """Omits the CSP sandbox, which prevents stored values from running scripts."""
+    """A response without the default CSP sandbox, so that the UI's scripts can run."""
 
     def encode(self, *, is_head: bool, connection: str) -> bytes:
         return super().encode(is_head=is_head, connection=connection).replace(_SANDBOX_LINE, b"", 1)
@@ -33,7 +33,7 @@ async def dashboard(node: Node, request: Request) -> BufferedResponse:
 
 
 async def lab(node: Node, request: Request) -> BufferedResponse:
-    """The lab queries each node directly, because no single node sees both sides of a partition."""
+    """Serve the lab page. It queries all nodes, because no single one sees both sides of a partition."""
     if node.laboratory is None:
         raise ProblemError(
             Problem.UNKNOWN_PATH, "the lab is available only on nodes started with --allow-faults"

@@ -20,7 +20,7 @@ _PONG = status("PONG")
 
 @COMMANDS.add("ping", -1, CommandMode.NO_DATA)
 def ping(client: RedisClient, *message: bytes) -> Reply:
-    """A node that is not ready fails this, so that a health check sends clients elsewhere."""
+    """Reply with PONG, or fail if the node is not ready, so that health checks divert clients."""
     if len(message) > 1:
         raise wrong_arity("ping")
     check_ready(client.node)
@@ -37,7 +37,7 @@ def echo(_: RedisClient, message: bytes) -> Reply:
 @COMMANDS.add("readwrite", 1, CommandMode.NO_DATA)
 @COMMANDS.add("readonly", 1, CommandMode.NO_DATA)
 def ignore(_: RedisClient) -> Reply:
-    """Every node serves reads and writes."""
+    """Accept READONLY and READWRITE without effect, because every node serves reads and writes."""
     return OK
 
 
@@ -144,7 +144,7 @@ async def wait(client: RedisClient, replicas: bytes, timeout: bytes) -> Reply:
 
 @COMMANDS.add("waitaof", 4, CommandMode.WAIT)
 async def waitaof(client: RedisClient, local: bytes, replicas: bytes, timeout: bytes) -> Reply:
-    """Every write is on the disk of this node before it is acknowledged, if the node has one."""
+    """Wait until peers have the client's writes on disk. Local writes are synced before their reply."""
     has_disk, replica_count, timeout_s = (
         client.node.settings.data_dir is not None,
         parse_integer(replicas),
@@ -173,7 +173,11 @@ async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Rep
 
 
 async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None:
-    """Clients send the name ``default`` if they were given only a password, which may be any token."""
+    """Authenticate the client and replace its permit.
+
+    Clients send the user name ``default`` if they were given only a password. In that case, the secret may
+    also be the token of any account.
+    """
     access, address, caller = client.server.service.access, client.address[0], client.keyspace.caller
     credentials = f"Bearer {secret.decode('latin-1')}"
     if name != b"default" or access.authenticate_cached(credentials, address) is None:

@@ -28,7 +28,7 @@ def parse_event_flags(text: bytes) -> bytes:
 
 
 async def _subscribe(command: bytes, client: RedisClient, *names: bytes) -> Reply:
-    """The confirmation is sent only once every later change will be reported."""
+    """Subscribe to channels or patterns, and confirm only once every later change will be reported."""
     is_pattern = command == b"psubscribe"
     subscribed, limit = (client.patterns, PATTERNS_MAX) if is_pattern else (client.channels, CHANNELS_MAX)
     if len(subscribed.keys() | names) > limit or max(map(len, names)) > PATTERN_BYTES_MAX:
@@ -73,7 +73,10 @@ for _name in ("unsubscribe", "punsubscribe"):
 
 @COMMANDS.add("pubsub", -2, CommandMode.NO_DATA)
 def pubsub(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
-    """The channels of other clients name keys, so only an account that may read all keys sees them."""
+    """Describe subscriptions.
+
+    Channel names contain keys, so only an account that may read all keys sees those of other clients.
+    """
     sees_all = client.keyspace.caller.permit.permissions.may_read(b"")
     clients = [
         subscriber
@@ -115,7 +118,7 @@ async def _start_notifier(client: RedisClient) -> None:
 
 
 async def _notify(client: RedisClient, events: KeyEvents) -> None:
-    """A subscriber that may have missed changes is disconnected, so that it reads everything again."""
+    """Push notifications. If some may have been lost, disconnect the client so that it resynchronizes."""
     try:
         while True:
             pushes = PushMessages()

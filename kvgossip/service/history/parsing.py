@@ -17,7 +17,10 @@ TIME_FORMATS = "a duration such as 10m or 2d, or an RFC 3339 time such as 2026-1
 
 
 def parse_time_ms(text: str, wall_ms: int) -> int | None:
-    """Return None for an invalid time. An offset may start with a space, which is a URL-decoded '+'."""
+    """Return the time in Unix milliseconds, or None if ``text`` is invalid.
+
+    A UTC offset may start with a space, which is a URL-decoded '+'.
+    """
     ago_ms = parse_duration_ms(text)
     if ago_ms is not None:
         return max(wall_ms - ago_ms, 0)
@@ -44,7 +47,10 @@ def is_version(text: str) -> bool:
 
 
 def matches_dot(text: str, dot: str) -> bool:
-    """True if ``text`` matches the dot. A counter that follows an ellipsis is the end of a longer one."""
+    """Return True if ``text`` is the dot or an abbreviation of it.
+
+    The writer ID may be shortened to a prefix, and the counter to an ellipsis and its last digits.
+    """
     match, (writer, _, counter) = _VERSION.fullmatch(text), dot.partition("-")
     if match is None or not writer.startswith(match[1]):
         return False

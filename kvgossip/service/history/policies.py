@@ -17,12 +17,12 @@ KEEP_MS_MIN = 1_000
 
 
 def prefix_key(kind: Kind, prefix: bytes) -> Key:
-    """Raises ``KvGossipError`` for a prefix that no key can have."""
+    """Return the storage key for a prefix. Raises ``KvGossipError`` if no key can start with it."""
     return make_key(kind, prefix) if prefix else Key(bytes([kind]))
 
 
 def list_policies(caller: Caller) -> list[Policy]:
-    """The policies that concern a key which the caller may read, or all for an observer."""
+    """Return the policies that cover keys the caller may read, or all with the observe permission."""
     check_complete(caller)
     permit = caller.permit
     policies = caller.node.replica.history_policies.by_prefix.values()
@@ -39,7 +39,10 @@ def find_policy(caller: Caller, key: Key) -> Policy | None:
 
 
 async def set_policy(caller: Caller, prefix: Key, keep: str, versions: str | None) -> None:
-    """Without ``versions``, a policy that is changed keeps its limit. Raises ``KvGossipError``."""
+    """Set the history policy of a prefix. ``keep`` is a retention period, or ``off``.
+
+    Without ``versions``, an existing policy keeps its version limit. Raises ``KvGossipError``.
+    """
     caller.permit.require((Action.OPERATE,))
     check_complete(caller)
     policies = caller.node.replica.history_policies.by_prefix

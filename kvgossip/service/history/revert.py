@@ -46,7 +46,7 @@ KEYS_PER_COMMIT = 64
 COLLECTIONS_MAX = 100
 """The maximum number of sets, and of maps, that a revert reports as not covered."""
 FUTURE_MS_MAX = 60_000
-"""A later time is probably in the wrong time zone."""
+"""How far in the future a target time may be. Anything later probably has the wrong time zone."""
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class RevertResult:
 
 
 async def revert_key(caller: Caller, key: Key, to: str, *, ttl: str | None, is_dry_run: bool) -> RevertResult:
-    """``to`` is a version or a time. Raises ``KvGossipError``."""
+    """Revert one key to the version or time in ``to``. Raises ``KvGossipError``."""
     caller.permit.require_key(Action.WRITE, key)
     check_complete(caller)
     result = RevertResult(

@@ -29,13 +29,17 @@ class RevertAction(Enum):
     EXPIRED = "expired"
     """The value at the target time has since expired."""
     NOT_REACHED = "not-reached"
+    """The history does not reach back to the target time."""
     INCREMENTED = "incremented"
+    """The key was changed by increments, which the history does not record."""
     PURGED = "purged"
     CHANGED = "changed"
     """Another client wrote the key during the revert."""
 
 
 class RevertStep(NamedTuple):
+    """The plan for one key. ``is_unrecorded`` means that the revert's own write has no history record."""
+
     key: Key
     action: RevertAction
     versions: Sequence[Dot] = ()

@@ -29,7 +29,7 @@ async def synchronize(caller: Caller) -> list[str]:
         node.refresh()
         await asyncio.sleep(POLL_S)
         caller.check()
-        # unreachable members slow each check
+        # Unreachable members make a check slow, so in that case repeat it only after half the timeout.
         if not unreachable or node.now().monotonic_ms - started_ms > SYNC_TIMEOUT_S * 500:
             members = (await node.check()).members
     return sorted(member.name for member in pending.values())

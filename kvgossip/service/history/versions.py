@@ -80,7 +80,7 @@ class RecordedKeys:
 
 
 def parse_filter(caller: Caller, since: str | None, *, only_conflicts: bool) -> VersionFilter:
-    """Raises ``OperationError``."""
+    """Build the filter of a version listing. Raises ``OperationError`` if ``since`` is invalid."""
     since_ms = 0 if since is None else parse_time_ms(since, caller.wall_ms())
     if since_ms is None:
         raise OperationError(Reason.BAD_PARAMETER, f"since must be {TIME_FORMATS}")
@@ -88,7 +88,7 @@ def parse_filter(caller: Caller, since: str | None, *, only_conflicts: bool) -> 
 
 
 async def read_history(caller: Caller, key: Key) -> KeyHistory:
-    """Raises ``KvGossipError``."""
+    """Read all versions of a key, yielding to the event loop between steps. Raises ``KvGossipError``."""
     caller.permit.require_key(Action.READ, key)
     reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
     while not reader.is_done:

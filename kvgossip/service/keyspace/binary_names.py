@@ -1,4 +1,4 @@
-"""Fields and members of any bytes, as Redis clients use them. Stored element names must be UTF-8.
+"""Escapes the binary fields and members of Redis clients, because stored element names must be UTF-8.
 
 A name that is valid UTF-8 is stored as it is. Any other is stored as ``MARKER`` and its Base64 form, and so
 is a name that would be mistaken for such a form. The mapping is therefore one-to-one.

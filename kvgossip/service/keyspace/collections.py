@@ -64,6 +64,7 @@ def get_all(keyspace: Keyspace, collection: Key, *, has_values: bool = True) -> 
 
 
 def count(keyspace: Keyspace, collection: Key, stop_at: float = inf) -> Steps[int]:
+    """Count the live elements, stopping after the scan step that reaches ``stop_at``."""
     scan, total = Scan(element_bounds(collection)[0]), 0
     while total < stop_at and not scan.is_done:
         check_complete(keyspace.caller)

@@ -42,6 +42,7 @@ class KeyFingerprint(NamedTuple):
 
 
 def find(keyspace: Keyspace, name: bytes) -> Steps[ResolvedKey | None]:
+    """Resolve a name of any type to its storage key and expiry time, or None if it does not exist."""
     kind, value = yield from keyspace.look_up(name)
     if value is not None:
         return ResolvedKey(keyspace.key_of(name), value.expires_ms)

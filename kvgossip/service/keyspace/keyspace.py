@@ -46,6 +46,8 @@ class WrongTypeError(KvGossipError):
 
 
 class Keyspace:
+    """Reads and writes rows for one client, and tracks their cost and the size of the result."""
+
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
         self.rows: RowSource = caller.node.replica
@@ -118,6 +120,7 @@ class Keyspace:
         return None if value is None else Kind.KV, value
 
     def may_be_collection(self, name: bytes) -> bool:
+        """Return False if no hash or set can have this name. This reads no rows."""
         return self.caller.node.replica.may_have_collections and b"\0" not in name
 
     def has_elements(self, kind: Kind, name: bytes) -> Steps[bool]:
@@ -157,6 +160,7 @@ class Keyspace:
             yield
 
     def step(self, scan: Scan) -> list[View]:
+        """Return the live keys of the next scan step. Raises ``OperationError`` on an incomplete node."""
         check_complete(self.caller)
         rows_before, bytes_before = scan.rows_read, scan.bytes_read
         views = scan.step(self.rows, self.wall_ms).views

@@ -145,6 +145,7 @@ def _cursor_at(keyspace: Keyspace, key: Key) -> int:
 
 
 def _find_position(keyspace: Keyspace, cursor: int, prefix: bytes) -> Key:
+    """Return the key at which a cursor resumes, or an empty key to restart the listing."""
     first = cursor << CURSOR_SHIFT_BITS
     if not 0 < first <= ID_MAX:
         return Key(b"")

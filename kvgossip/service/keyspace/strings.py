@@ -15,7 +15,7 @@ from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, 
 
 
 def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Steps[Value | None]:
-    """Raises ``WrongTypeError`` if the name holds a hash or a set."""
+    """Return a string, or None if it is missing. Raises ``WrongTypeError`` for a hash or a set."""
     kind, value = yield from keyspace.look_up(name, is_type_check=is_type_check)
     if value is None and kind is not None:
         raise WrongTypeError

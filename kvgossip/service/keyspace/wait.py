@@ -10,7 +10,7 @@ from kvgossip.service.caller import check_ready
 from kvgossip.service.keyspace.keyspace import Keyspace
 
 FIRST_ROUND_S = 0.2
-"""If this was not enough, the node starts anti-entropy, which also covers writes that were overwritten."""
+"""How long to wait for acks before starting anti-entropy, which also covers overwritten writes."""
 ROUND_S = 1.0
 
 
