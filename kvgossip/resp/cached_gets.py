@@ -21,12 +21,12 @@ _LABEL = ("redis", "get", 0)
 def cached_replies(client: RedisClient, data: bytes) -> bytes | None:
     """Return the replies to ``data``, which starts with one of ``GET_HEADS``, if all of them are cached."""
     node, caller = client.node, client.keyspace.caller
-    cache, is_limited, replies = node.read_cache, caller.permit.is_restricted, []
+    cache, is_restricted, replies = node.read_cache, caller.permit.is_restricted, []
     for encoded_key in data.split(data[:HEAD_BYTES])[1:]:
         cached = cache.find(encoded_key)
         if cached is None or cached.label is not _LABEL:
             return None
-        if (is_limited or cached.expires_ms) and not accept_hit(caller, cached):
+        if (is_restricted or cached.expires_ms) and not accept_hit(caller, cached):
             return None
         cached.is_used = True
         replies.append(cached.head)

@@ -29,7 +29,7 @@ COMMAND_TIMEOUT_S = 60.0
 LINGERING_MAX = 100
 SWEEP_INTERVAL_S = 1.0
 _POLL_S = 0.01
-_WITHOUT_TLS = encode_error("ERR this port requires TLS; use rediss:// instead of redis:// in the URL")
+_TLS_REQUIRED_REPLY = encode_error("ERR this port requires TLS; use rediss:// instead of redis:// in the URL")
 
 
 @dataclass(slots=True)
@@ -177,5 +177,5 @@ class RedisConnections:
 async def start_redis(node: Node, listening: socket.socket) -> ClientListener:
     """Serve ``node`` on a socket that listens already. The socket is closed with the listener."""
     return await listen(
-        listening, RedisConnections(node), node.client_tls, tls_required_response=_WITHOUT_TLS
+        listening, RedisConnections(node), node.client_tls, tls_required_response=_TLS_REQUIRED_REPLY
     )

@@ -206,8 +206,8 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
 
 
 def encode_cursor(position: Key, *, reverse: bool) -> str:
-    kind_prefix = bytes([_CURSOR_FORMAT | (_REVERSE if reverse else 0)])
-    return urlsafe_b64encode(kind_prefix + position).decode().rstrip("=")
+    format_byte = bytes([_CURSOR_FORMAT | (_REVERSE if reverse else 0)])
+    return urlsafe_b64encode(format_byte + position).decode().rstrip("=")
 
 
 def decode_cursor(text: str, *, reverse: bool) -> Key:

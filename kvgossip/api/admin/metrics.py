@@ -157,17 +157,19 @@ class NodeCollector(Collector):
             status.entry_count,
         )
         if status.entry_counts is not None:
-            census = status.entry_counts
-            yield _gauge("keys", "Keys that have a value, as of the last background scan.", census.key_count)
+            entry_counts = status.entry_counts
+            yield _gauge(
+                "keys", "Keys that have a value, as of the last background scan.", entry_counts.key_count
+            )
             yield _gauge(
                 "tombstones",
                 "Tombstones of deleted keys, as of the last background scan.",
-                census.tombstone_count,
+                entry_counts.tombstone_count,
             )
             yield _gauge(
                 "siblings",
                 "Values in keys that have concurrent values, as of the last background scan.",
-                census.sibling_count,
+                entry_counts.sibling_count,
             )
         gc_status = node.replica.retirement()
         yield _gauge("forgets", "Always 1: tombstone garbage collection is enabled.", 1)

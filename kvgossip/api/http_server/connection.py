@@ -47,7 +47,7 @@ FIRST_REQUEST_S = 0.2
 """How long a stopping node waits for the first request on a new connection."""
 PIPELINED_BYTES_MAX = 64 << 10
 """Reading pauses when more than this is buffered behind the current request."""
-_G = ord("G")
+_GET_FIRST_BYTE = ord("G")
 
 
 class Connection(asyncio.Protocol):
@@ -115,7 +115,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         state, reader = self._state, self._reader
-        if data[0] == _G:
+        if data[0] == _GET_FIRST_BYTE:
             line, _, rest = data.partition(b"\r\n")
             cached = self._find_cached(line)
             if (

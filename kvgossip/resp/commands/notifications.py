@@ -101,10 +101,10 @@ def pubsub(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
 
 
 async def _start_notifier(client: RedisClient) -> None:
-    port = client.server
-    if port.subscriber_count >= port.subscribers_max:
+    server = client.server
+    if server.subscriber_count >= server.subscribers_max:
         raise CommandError(
-            f"ERR the limit of {port.subscribers_max} subscribers is reached; use another node"
+            f"ERR the limit of {server.subscribers_max} subscribers is reached; use another node"
         )
     events = KeyEvents(client.keyspace.caller)
     try:
@@ -112,7 +112,7 @@ async def _start_notifier(client: RedisClient) -> None:
     except BaseException:
         events.close()
         raise
-    port.subscriber_count += 1
+    server.subscriber_count += 1
     client.notifier = asyncio.create_task(_notify(client, events))
     client.notifier.add_done_callback(lambda _: events.close())
 

@@ -75,8 +75,10 @@ def estimate_names(keyspace: Keyspace, rows_max: int) -> Steps[int]:
     for _ in list_names(keyspace, lambda kind, _: counts.update((kind,))):
         if keyspace.cost > cost_max:
             can_read_all = keyspace.caller.permit.permissions.may_read(b"")
-            census = keyspace.caller.node.replica.status().entry_counts
-            return max(counts.total(), census.key_count if census is not None and can_read_all else 0)
+            entry_counts = keyspace.caller.node.replica.status().entry_counts
+            return max(
+                counts.total(), entry_counts.key_count if entry_counts is not None and can_read_all else 0
+            )
     yield
     return counts.total()
 
