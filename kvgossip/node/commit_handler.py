@@ -20,6 +20,7 @@ from kvgossip.store.interface import Batch
 from kvgossip.wire.messages import RumorAnswer
 
 RESTAGE_MS = 1_000
+"""The delay after a failed commit before the lost metadata records are staged again."""
 
 
 class CommitHandler:
@@ -58,7 +59,10 @@ class CommitHandler:
             self._finish_job(job, pending, now_ms)
 
     def fail(self, error: StoreError, now_ms: int) -> None:
-        """Reject the in-flight batch and the one staged on top of it. The first may still be on disk."""
+        """Reject the in-flight batch and the one staged on top of it.
+
+        If the outcome is unknown, the in-flight batch may have reached the disk nonetheless.
+        """
         failure = classify_failure(error)
         if failure.is_fatal:
             self._admission.close(failure.detail)
@@ -170,7 +174,11 @@ class CommitFailure:
 
 
 def classify_failure(error: StoreError) -> CommitFailure:
-    """Classify a store error. A definite failure may be temporary, but an unknown outcome is fatal."""
+    """Classify a store error.
+
+    A definite failure may be temporary. An unknown outcome is fatal, because the node can no longer trust
+    what the disk reports.
+    """
     if isinstance(error, StoreFullError):
         detail = f"the disk is full, so nothing was stored; writes will resume when there is space ({error})"
         return CommitFailure(False, detail, (RejectReason.DISK_FULL, RejectReason.DISK_FULL))

@@ -304,7 +304,7 @@ class Components:
         self.registry = self._build_registry()
 
     def staleness_ms(self, now: Now) -> int | None:
-        """Return the time since this node was last fully in sync with any peer.
+        """Return the time since this node last had all the data of at least one peer.
 
         This estimates how stale its data may be. It is None if the node has not synced since it started, and
         0 if there is no other node.

@@ -134,4 +134,5 @@ def _round_staleness(staleness_ms: int) -> int:
 
 
 def _damp(old: int, new: int) -> int:
+    """Return ``old`` unless ``new`` differs from it by more than ``CHANGE_THRESHOLD``."""
     return new if abs(new - old) > CHANGE_THRESHOLD * old else old

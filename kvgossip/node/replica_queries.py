@@ -221,7 +221,7 @@ class ReplicaQueries:
     # -- replication
 
     def staleness_ms(self, now: Now) -> int | None:
-        """Return the time since this node was last fully in sync with any peer.
+        """Return the time since this node last had all the data of at least one peer.
 
         This estimates how stale its data may be. It is None if the node has not synced since it started, and
         0 if there is no other node.
@@ -229,7 +229,7 @@ class ReplicaQueries:
         return self._components.staleness_ms(now)
 
     def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
-        """Return the members with which this node has fully synced after ``monotonic_ms``."""
+        """Return the members from which anti-entropy has delivered all their data as of ``monotonic_ms``."""
         return self._components.convergence_checks.synchronized_since(monotonic_ms)
 
     def lag(self, now: Now) -> Lag | None:
@@ -275,14 +275,20 @@ class ReplicaQueries:
 
     @property
     def may_be_copy(self) -> bool:
-        """True if the data directory was last used elsewhere and lists members, so it may be a clone."""
+        """True if the data directory was last used elsewhere and lists members.
+
+        It may then be a clone, and starting it could disrupt those members.
+        """
         return self._group_commit.writer.has_moved and bool(self._peers.membership.table.peers)
 
     # -- status and metrics
 
     @property
     def troubles(self) -> tuple[str, ...]:
-        """This node's health problems: those last announced, plus the current state of its disk."""
+        """This node's health problems: those last announced, plus the current state of its disk.
+
+        Other nodes do not choose a member to serve requests while it has any.
+        """
         announced = self._peers.membership.table.local_member.troubles
         disk_problem = self._admission.health_problem
         return announced if disk_problem is None else tuple(sorted({*announced, disk_problem}))

@@ -1,7 +1,8 @@
 """Cluster time: a conservative wall time for deciding which expired values to remove from disk.
 
 If a fast clock makes a read treat a value as expired, the value reappears once the clock is fixed. Removing
-the value is irreversible on every node, so removal relies on the clocks of a majority.
+the value is irreversible on every node, so removal relies on the clocks of a majority. The aim is never to
+remove a value that other nodes still serve.
 
 * While a majority is reachable, cluster time is the median of its clocks. With an even number of clocks,
   either half could be wrong, so the lower median is used. The correction of the local clock

@@ -52,6 +52,7 @@ TAKEOVER_INTERVALS = 2
 """How many round intervals a member waits for each lower replica ID before it leads a round itself."""
 LARGE_CLUSTER = 16
 LARGE_FACTOR = 5
+"""With more than ``LARGE_CLUSTER`` members, the interval between rounds is this many times longer."""
 NEW_DOT_INTERVALS_MAX = 32
 """More new writers and restarts than this since the last GC horizon trigger a new round."""
 
@@ -299,6 +300,7 @@ class GcCoordinator:
             self._outbox.send(peer.member.peer, messages.FrontierShare(gc_horizon.encode()))
 
     def _build_report(self) -> GcReport:
+        """Return this node's contribution to an agreement round, based on committed state."""
         group_commit = self._group_commit
         last = group_commit.hlc.committed
         return GcReport(

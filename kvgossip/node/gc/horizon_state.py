@@ -5,8 +5,9 @@ A node adopts a horizon once its committed node clock covers all writes in it. U
 its own anti-entropy exchanges and declares that it is behind, so that the peer checks its entries for stale
 rows (``model/gc/resurrection.py``).
 
-While the node is dropping these stale rows, some are gone and others remain. No other node can serve an
-equivalent state until it has the later horizon, which matters for sessions and watches.
+While the node is dropping these stale rows, some are gone and others remain. A client that has read this
+state can continue its session only on a node that has the later horizon, and a watch cannot resume here until
+the node has caught up.
 
 The initial horizon collects nothing and applies from the first start. Rows written before that by an earlier
 release are then added to the GC index (``model/gc/deadline.py``).

@@ -4,11 +4,13 @@ The store indexes rows by GC deadline (``model/gc/deadline.py``), so no full sca
 processed in small steps, between which the node does its other work.
 
 * A periodic sweep replaces each expired value by a tombstone with the same dot and timestamp. That tombstone
-  wins a merge with the value, so each node can sweep independently and no peer brings the value back.
+  wins a merge with the value, so each node can sweep independently, even during a partition, and no peer
+  brings the value back.
 * Tombstones and fully expired counters are removed once the effective GC horizon covers them
   (``node/gc/horizon_state.py``). The deleted totals of a counter are kept (``node/gc/counter_resets.py``).
-* When the expiry of a set or map becomes final, its elements become tombstones and are collected too. Its
-  expiry row is removed one horizon later, when no member has such elements left (``model/gc/horizon.py``).
+* When the expiry of a set or map becomes *final* (no node can renew it any more), its elements become
+  tombstones and are collected too. Its expiry row is removed one horizon later, when no member has such
+  elements left (``model/gc/horizon.py``).
 * A merge can store a *late* row: one that is already collectable. Nodes that have collected it reject it, so
   Merkle roots differ while it exists. It is removed after ``LATE_ROW_DELAY_MS``.
 * A node that has no cluster time, for example after a restart, misses its peers' sweeps. It detects this with
@@ -50,10 +52,12 @@ from kvgossip.node.write_path.group_commit import GroupCommit, PendingBatch, Pre
 from kvgossip.store.interface import RowSummary, Store
 
 META_EXPIRED = "expired"
+"""The wall time up to which expired values are swept."""
 STEP_ROWS = 64
 STEP_MS = 10
 """The pause between two steps. A step takes about 2 ms, so it never delays other work for long."""
 CORRUPT_ROW_PAUSE_MS = 60_000
+"""The pause after a step has failed on an unreadable row."""
 LATE_ROW_DELAY_MS = 2_000
 """How long a late row stays, so that the exchange that delivered it can return it to its sender."""
 MISSED_SWEEP_CHECK_MS = 1_000
@@ -301,6 +305,7 @@ class TombstoneCollector:
         return bool(self._scans or self._collection_sweeps) or not self._gc_index.is_complete
 
     def _start_expiry_sweep(self, now: Now) -> None:
+        """Queue a scan for the values that have expired by cluster time, and schedule the next sweep."""
         cluster_ms, interval_ms = self._cluster_time.read(now), 2 * self._expiry_grace_ms
         if cluster_ms is None:
             self._next_sweep_ms = now.monotonic_ms + self._expiry_grace_ms

@@ -32,6 +32,8 @@ _POLICY = int(Kind.POLICY)
 
 
 class PolicyTable:
+    """An in-memory copy of the committed history policies, updated after each commit."""
+
     def __init__(self, store: Store, group_commit: GroupCommit, effects: EffectQueue) -> None:
         self._store = store
         self._group_commit = group_commit

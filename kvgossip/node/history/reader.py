@@ -134,6 +134,7 @@ class HistoryReader:
 
 
 def purged_before(rows: RowSource, key: Key) -> Stamp:
+    """Return the timestamp before which the versions of ``key`` were purged."""
     marker = rows.get(purge_key(key))
     return STAMP_ZERO if marker is None else marker.stamp
 

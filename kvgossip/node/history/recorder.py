@@ -49,6 +49,8 @@ PARENT_SCAN_ROWS = (1, 8, 64)
 
 
 class HistoryRecorder:
+    """Wraps the write path for the keys that a history policy covers."""
+
     def __init__(
         self,
         store: Store,
@@ -120,6 +122,7 @@ class HistoryRecorder:
         *,
         is_being_collected: bool,
     ) -> None:
+        """Stage ``record``, linked to its parents: the versions in ``replaced`` that it supersedes."""
         retention = record.retention
         old = None if replaced is None else decode_entry(key, replaced)
         versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)

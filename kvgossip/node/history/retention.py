@@ -46,7 +46,10 @@ from kvgossip.store.interface import Store
 
 STEP_MS = 10
 STEP_COST = 256
-"""The work budget of a step: a few milliseconds. Four records, or ``BYTES_PER_COST`` bytes, cost 1."""
+"""The work budget of a step, which amounts to a few milliseconds.
+
+Scanning four records costs one unit, and so does reading ``BYTES_PER_COST`` bytes.
+"""
 BYTES_PER_COST = 4 << 10
 WRITE_COST = 3
 KEY_COST = 8
@@ -75,6 +78,8 @@ class _KeyCursor:
 
 
 class HistoryCleaner:
+    """Trims, purges and expires history records, one key at a time."""
+
     def __init__(
         self,
         store: Store,
@@ -112,6 +117,7 @@ class HistoryCleaner:
     # -- inputs
 
     def request(self, key: Key, *, is_thorough: bool = False) -> None:
+        """Queue ``key`` for cleaning. If the queue is full, the periodic scan cleans it instead."""
         if len(self._requested) < QUEUE_MAX:
             self._requested[key] = is_thorough or self._requested.get(key, False)
         self.has_work = True
@@ -187,6 +193,7 @@ class HistoryCleaner:
         return True
 
     def _check_arrival(self, row_key: Key, now: Now) -> None:
+        """Check whether a record from a peer must be purged, or its retention period must start."""
         row, key = self._rows.find(row_key), key_of(row_key)
         self._cost += KEY_COST // 2 + len(row.data) // BYTES_PER_COST
         if row.entry is None or row.value is None:
@@ -227,7 +234,10 @@ class HistoryCleaner:
                 )
 
     def _read_limits(self, cursor: _KeyCursor, newest: HistoryRow) -> None:
-        """Use the local policy's limits, or the newest record's if this node has not seen its policy."""
+        """Use the local policy's limits, or the newest record's if this node has not seen its policy.
+
+        In that case the local policy may be outdated or missing.
+        """
         assert newest.value is not None
         retention = decode_record(newest.key, newest.value.body).retention
         if self._group_commit.committed_clock.covers(retention.policy_dot):

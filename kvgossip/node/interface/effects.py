@@ -22,7 +22,7 @@ class Now(NamedTuple):
 
     @property
     def steady_ms(self) -> int:
-        """The monotonic time including suspensions."""
+        """The monotonic time including suspensions: a clock that is never adjusted and never stops."""
         return self.monotonic_ms + self.suspended_ms
 
 
@@ -102,7 +102,7 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A structured log event. It reports a change of state, and is never emitted once per round.
+    """A structured log event. It is emitted when something changes, not on every protocol round.
 
     ``name`` is a stable identifier such as ``member-alive``, and ``fields`` are plain values.
     """
@@ -125,6 +125,8 @@ class MemberEvent(Event):
 
 @dataclass(frozen=True, slots=True)
 class Notify:
+    """Pass ``event`` to the driver, for logs, metrics or traces."""
+
     event: Event | Visible | Replicated | Arrived
 
 

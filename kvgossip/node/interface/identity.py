@@ -38,7 +38,11 @@ class NodeProfile:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The identity of one run of a node. It must be durable before any message is sent under it."""
+    """The identity of one run of a node. It must be durable before any message is sent under it.
+
+    ``generation`` counts the starts of the data directory. ``start_number`` is not persisted, and tells apart
+    two runs that have the same replica ID and generation, such as those of a cloned directory.
+    """
 
     replica: ReplicaId
     generation: Generation

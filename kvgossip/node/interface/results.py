@@ -58,7 +58,11 @@ class RejectReason(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A rejected local write. ``context`` is the causal context of the request, unchanged."""
+    """A rejected local write.
+
+    ``context`` is the causal context of the request. It is unchanged, because the client has seen nothing
+    new.
+    """
 
     reason: RejectReason
     detail: str

@@ -37,7 +37,7 @@ class ReplicaStatus:
     root: str
     """The Merkle root, as 32 hexadecimal digits.
 
-    Two nodes have equal roots exactly if their data is equal.
+    Two nodes have equal roots if and only if their data is equal.
     """
     entry_count: int
     """The number of rows, including tombstones."""

@@ -39,7 +39,7 @@ from kvgossip.wire import messages
 
 SAMPLE_INTERVAL_MS = 1_000
 FEW_ENTRIES = 32
-"""Anti-entropy repairs this many entries now and then in a healthy cluster."""
+"""Up to this many overdue entries are not lag. Even a healthy cluster occasionally repairs that many."""
 FEW_BYTES = 1 << 20
 BRIEF_MS = 1_000
 """A catch-up that is over within this time is not reported."""

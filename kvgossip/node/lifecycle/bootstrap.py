@@ -4,7 +4,8 @@ A missing key looks deleted. A client that finds nothing may write a default, wh
 value on every node. Two kinds of node bootstrap.
 
 **An empty node**, which is new or has a new disk. The first Hello from a peer shows whether the cluster has
-data. If so, the node serves only after an anti-entropy exchange with a peer that has a complete copy:
+data. If not, the node starts serving. If so, it serves only after an anti-entropy exchange with a *source*,
+which is a peer that has a complete copy:
 
     DISCOVERING ── no response for DISCOVERY_MS, or no data ──> ALONE ── peers have no data ──> COMPLETE
          └──────────────── a peer has data ───────────────────> COPYING ── exchange finished ──────┘
@@ -15,7 +16,8 @@ nodes both accepted writes before they met, the one that adopts the other's clus
 
 Empty nodes that are partitioned from their seeds become complete among themselves. When they later join a
 cluster with data, each of them bootstraps, even if it has accepted writes. A node of an established cluster
-stays ready meanwhile, but counts as incomplete too. Only a peer with the new cluster ID can be a source.
+stays ready meanwhile, but counts as incomplete too. Only a peer with the new cluster ID can be a source. The
+peer from which a node learned that the cluster has data is its *introducer*.
 
 Discovery continues while a connection to a seed is in progress, for up to ``CONNECT_MS_MAX``. That can be too
 short if the seeds are cached DNS names, which stay stale for half a minute after all nodes restart. With

@@ -46,6 +46,7 @@ GRACE_MS = 1_000
 RETRY_MS_MIN, RETRY_MS_MAX = 5, 250
 """The delay between two rounds of requests doubles from the first value up to the second."""
 PEERS_PER_ROUND = 4
+"""How many peers are queried per round, in addition to the first one that responded."""
 
 _InstanceId = tuple[ReplicaId, Generation]
 _EMPTY_CLOCK = NodeClock()
@@ -160,7 +161,10 @@ class GracefulLeave:
             self._request_clocks(leave, now_ms)
 
     def count_unconfirmed(self) -> int:
-        """Count the writes that a member may be missing, based only on earlier exchanges."""
+        """Count the writes that a member may be missing, based only on earlier exchanges.
+
+        ``LeaveResult`` reports this number if the node cannot query its peers.
+        """
         members = [peer.member.peer for peer in self._table.expected_members()]
         return self._count_by_earlier_exchanges(self._group_commit.committed_clock, members)
 

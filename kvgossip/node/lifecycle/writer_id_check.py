@@ -22,7 +22,7 @@ from kvgossip.wire.messages import WriterAnswer, WriterAsk
 RETRY_MS = 500
 """The delay between request rounds while all unconfirmed members are live."""
 MEMBER_DOWN_RETRY_MS = 5_000
-"""The delay while one of them is not."""
+"""The delay between checks while an unconfirmed member is not live. No requests are sent meanwhile."""
 
 
 class WriterIdCheck:

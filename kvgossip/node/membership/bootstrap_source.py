@@ -16,6 +16,8 @@ _HEADER = struct.Struct(">Q??")
 
 @dataclass(frozen=True, slots=True)
 class BootstrapSource:
+    """The *introducer*: the peer that told this node that its cluster has data."""
+
     address: Address
     replica: ReplicaId
     is_upstream: bool

@@ -2,6 +2,9 @@
 
 This module links the address book (the Hello handshake with each address) to SWIM membership. A frame counts
 as a sign of life only for the replica that sent a Hello from its address.
+
+The handshake is complete once each side has reported what it knows about the other. No data is sent before
+that, because the report may reveal that a data directory is a clone.
 """
 
 from collections.abc import Sequence
@@ -80,7 +83,7 @@ class PeerRegistry:
         }
         """The wall time at which each absent member went down, left or was forgotten."""
         self._reported_gone_since_ms: dict[ReplicaId, int] = {}
-        """The same times as reported by a peer, for members that this node has only just learned of."""
+        """The departure times reported by a peer, for members that this node has only just learned of."""
         self.membership = Membership(
             local_member.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
@@ -288,8 +291,9 @@ class PeerRegistry:
     def _forget_expired(self, now: Now) -> None:
         """Forget members that have been gone for a long time, provided that a majority is present.
 
-        Without a majority, this node may be the one that is partitioned. The record of a forgotten member is
-        kept for the same period again, so that a returning node does not bring the member back.
+        The majority is counted among the members that have not left. Without it, this node may be the one
+        that is partitioned. The record of a forgotten member is kept for the same period again, so that a
+        returning node does not bring the member back.
         """
         if not self._gone_since_ms:
             return
@@ -342,7 +346,8 @@ class PeerRegistry:
     def feature_rejection(self, feature_level: int = TYPES_SINCE) -> Rejected | None:
         """Return a rejection if any member is too old for writes of ``feature_level``, or else None.
 
-        A member of release 0.2.0 has no link to this node, but may have one to a node of 0.3.0.
+        A member that runs release 0.2.0 cannot connect to this node, but could still receive the write
+        through a node that runs 0.3.0.
         """
         for peer in self.membership.table.expected_members():
             member = peer.member

@@ -6,8 +6,8 @@ settles once it has data and all its seeds have responded as members. Until then
 that started during a network partition can still merge.
 
 A settled node uses its seeds to reach its own cluster, and admits a seed that is empty or still looking for a
-cluster. A node restored from a backup admits no seed, because its seeds may belong to the cluster in which an
-operator is only trying out the backup.
+cluster. A node restored from a backup admits no seed, because an operator may only be testing the backup,
+with seeds that belong to a live cluster.
 """
 
 from collections.abc import Callable, Collection, Sequence

@@ -21,7 +21,7 @@ from kvgossip.node.read_path.view import RowSource, View, peek_element, read_col
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
 COUNTED_ROWS = 1_024
-"""The rows of a step that counts elements, which is ten times cheaper than reading them."""
+"""The number of rows per step when counting elements, which is ten times cheaper than reading them."""
 
 
 class ScanStep(NamedTuple):

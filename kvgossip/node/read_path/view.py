@@ -64,7 +64,7 @@ class View(NamedTuple):
 
     @property
     def is_deleted(self) -> bool:
-        """False if the key was never written, and if its value has only expired."""
+        """True if the row is a tombstone. False if there is no row, or its value has merely expired."""
         return self.entry is not None and self.entry.is_tombstone
 
     @property
@@ -101,7 +101,11 @@ class View(NamedTuple):
 def view_of(
     key: Key, entry: Entry | None, version: str, wall_ms: int, collection_expiry: Expiry | None = None
 ) -> View:
-    """Return the view of a row. ``version`` is the digest of the encoded entry."""
+    """Return the view of a row.
+
+    ``version`` is the digest of the encoded entry. For an element, ``collection_expiry`` is the expiry of its
+    set or map.
+    """
     if isinstance(entry, LwwRegister):
         dot, stamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:

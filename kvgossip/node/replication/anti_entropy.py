@@ -121,7 +121,10 @@ class ExchangeManager:
     # -- messages
 
     def receive(self, sender: Address, message: messages.ExchangeMessage, now: Now) -> None:
-        """Handle an anti-entropy message. ``RemoteError`` or ``CorruptRowError`` ends its session."""
+        """Handle an anti-entropy message.
+
+        Raises ``RemoteError`` or ``CorruptRowError``. Either one ends the message's session.
+        """
         self._abort_if_horizon_changed()
         match message:
             case messages.ExchangeOpen():

@@ -1,10 +1,10 @@
 """Chooses how each committed update reaches the other nodes: replication log, rumor or gateway.
 
 A client's write goes into the replication log if this node can send it directly to all peers. That requires a
-single zone, at most ``own_fanout`` peers, and push gossip with informed targets. Everything else spreads by
-rumor mongering: writes in any other kind of cluster, large entries, and updates received from peers. An
-update from a peer's log is deferred instead, and is not gossiped if that peer confirms that all nodes have
-it.
+single zone, at most ``own_fanout`` peers, and gossip that pushes only to the peers that may lack an update
+(``RumorTargets.INFORMED``). Everything else spreads by rumor mongering: writes in any other kind of cluster,
+large entries, and updates received from peers. An update from a peer's log is deferred instead, and is not
+gossiped if that peer confirms that all nodes have it.
 
 Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, which
 gossips it there like a local write. No other node sends it across zones, unless the writer requests a relay
@@ -67,7 +67,7 @@ class Disseminator:
         self._rumors = rumors
         self._cross_zone = cross_zone
         self._zones = ZoneMap()
-        """Empty with direct mail, which ignores zones."""
+        """The members by zone. It is empty with ``RumorTargets.MAIL``, which ignores zones."""
         self._log = ReplicationLog(tuning, outbox, start_number, is_limited)
         self._deferred: DeferredRumors[_Update] = DeferredRumors(tuning, self._gossip_deferred)
         self._may_log = (
@@ -83,6 +83,7 @@ class Disseminator:
 
     @property
     def hot_count(self) -> int:
+        """The number of updates that this node is still spreading ("hot rumors" in Demers et al.)."""
         return max(self._rumors.hot_count, self._cross_zone.backlog_count) + self._log.hot_count
 
     @property

@@ -218,6 +218,7 @@ class Merger:
     def _stage(
         self, job: MergeJob, index: int, entry: InlineEntry, remote: Entry, summaries: RowSummaries, now: Now
     ) -> None:
+        """Filter one entry, merge it with the local row, and stage the result if the row has changed."""
         key, data = entry
         group_commit = self._group_commit
         summary = group_commit.find_summary(key, summaries)
@@ -262,7 +263,11 @@ class Merger:
         job.updates.append((key, digest))
 
     def _stage_superseded_dots(self, job: MergeJob, index: int) -> None:
-        """Add the dots that an applied entry has superseded to the node clock."""
+        """Add the dots that an applied entry has superseded to the node clock.
+
+        This is safe because a node that has the effect of an entry also has the effect of every write that
+        the entry replaced.
+        """
         if index in job.superseded:
             self._group_commit.stage_clock(job.superseded[index])
 

@@ -52,8 +52,7 @@ class AckGoal:
     count: int | Quorum
     zone: str | None = None
     first_counter: int = 0
-    """If nonzero, a replica counts only if it also has all writes of the same writer from this dot counter
-    on.
+    """If nonzero, a replica must also have the same writer's earlier writes, starting at this counter.
 
     Nodes of release 0.3.0 do not support this.
     """

@@ -213,6 +213,7 @@ class Watch:
         self._start_token: WatchToken | None = None
         """The token from which the watch resumed."""
         self._scanned_prefixes = 0
+        """How many of the target's prefixes the scan has finished."""
         self._cursor = target.prefixes[0] if target.prefixes else Key(b"")
         self._delivering: dict[Key, ChangeReason] = {}
         self._pending: dict[Key, ChangeReason] = {}
@@ -314,6 +315,7 @@ class Watch:
         return self._scanned_prefixes < len(self.target.prefixes)
 
     def _restart(self, reason: str) -> None:
+        """Scan the target from the beginning. A nonempty ``reason`` is sent to the client as a reset."""
         self._reset_reason, self._start_token, self._last_token = reason, None, None
         self._delivering.clear()
         self._pending.clear()
@@ -376,6 +378,7 @@ class Watch:
         return True
 
     def _resume_from(self, token: WatchToken, since_ms: int) -> None:
+        """Queue the keys that may have changed since ``token``, or rescan if they cannot be listed."""
         self._start_token = self._last_token = token
         self._expires_ms = token.expires_ms
         self._delivering.clear()

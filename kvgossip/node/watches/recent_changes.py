@@ -22,9 +22,9 @@ Both generations take about 12 MB for typical keys.
 CHECKPOINT_INTERVAL = 256
 """The changes between two checkpoints. A resuming watch examines up to this many extra keys."""
 CHECKPOINTS_MAX = 1_024
-"""A few hot keys never fill a generation.
+"""The limit on checkpoints, which would otherwise pile up if a few hot keys never fill a generation.
 
-Old checkpoints are then thinned out, so older tokens examine more keys.
+At the limit, old checkpoints are thinned out, so resuming from an old token examines more keys.
 """
 
 

@@ -42,7 +42,7 @@ from kvgossip.wire.messages import InlineEntry
 META_STAMP = "stamp"
 META_TYPES = "types"
 """Exists once the directory has stored an *extended type*, which release 0.2.0 cannot read: a counter, a
-touch, a set or a map.
+touch (TTL reset), a set or a map.
 """
 
 META_HISTORY = "history"
@@ -275,8 +275,8 @@ class GroupCommit:
 
         The caller stages the entry's dots separately. ``replaced`` is the summary of the row that ``find``
         returned, and ``old_size`` its size if known. ``keeps_data`` means that the entry is unchanged and
-        only needs its GC deadline indexed. ``superseded`` lists the dots that the sender reported the entry
-        to replace.
+        only needs its GC deadline indexed. ``superseded`` lists the dots that the entry has replaced,
+        according to its sender.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -315,10 +315,10 @@ class GroupCommit:
     def stage_value(
         self, inline: InlineEntry, entry: LwwRegister, summaries: RowSummaries, source: Address
     ) -> int | None:
-        """The fast path of ``stage_entry``, for a peer's untouched ``kv`` value that beats the stored row.
+        """The fast path of ``stage_entry``, for a peer's ``kv`` value that is newer than the stored row.
 
-        Return the digest. For any other entry, or a key that is already staged or not in ``summaries``, stage
-        nothing and return None.
+        The value must have no touch (TTL reset). Return its digest. For any other entry, or a key that is
+        already staged or not in ``summaries``, stage nothing and return None.
         """
         (key, data), value, pending = inline, entry.value, self._open_batch
         if value is None or entry.touch is not None or key[0] != _KV or key in pending.rows:
@@ -365,7 +365,7 @@ class GroupCommit:
         self.writer.record_issued(dot)
 
     def stage_dots(self, dots: Iterable[Dot]) -> None:
-        """Add dots from other nodes to the node clock. Their effects must be in the same batch."""
+        """Add dots to the node clock. Their effects must be stored by the time the open batch is durable."""
         pending = self._open_batch
         for dot in pending.clock.uncovered(dots):
             if self.writer.is_own(dot.writer) and dot not in pending.dots:
@@ -377,7 +377,10 @@ class GroupCommit:
         self.stage_dots(self._open_batch.clock.recordable_dots(dots))
 
     def stage_clock(self, clock: NodeClock) -> None:
-        """Merge a peer's node clock into the local one, for example after a complete exchange."""
+        """Merge a peer's node clock into the local one.
+
+        This node must have the effect of every dot in ``clock``, as it does after a complete exchange.
+        """
         self.detect_writer_conflict(clock.max_counter)
         previous, pending = self.clock, self._open_batch
         pending.clock = previous.join(clock)
@@ -504,7 +507,7 @@ class GroupCommit:
         return self._in_flight is None and pending.has_waiters and not self._has_changes(pending)
 
     def take_ready_responses(self) -> PendingBatch:
-        """Drain those responses. Call this only if ``has_ready_responses`` is True."""
+        """Drain the responses that need no commit. Call this only if ``has_ready_responses`` is True."""
         pending = self._open_batch
         self._open_batch = PendingBatch(pending.clock)
         return pending

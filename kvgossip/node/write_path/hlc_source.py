@@ -3,7 +3,7 @@
 Each timestamp is later than all that the node has used or seen. The exception is a timestamp that is *ahead*:
 further in the future than the drift limit, so that it must come from a wrong clock. A remote one does not
 advance the HLC. If the local clock was wrong, the HLC is reset once that becomes apparent, but never to
-before the time up to which other nodes have collected tombstones.
+before the time up to which other nodes have collected tombstones, unless that time is itself ahead.
 """
 
 from collections.abc import Sequence

@@ -76,7 +76,7 @@ class Touch(NamedTuple):
 
 
 class DropCollection(NamedTuple):
-    """Expire a set or map that has a TTL immediately, including elements that this node has not seen.
+    """Immediately expire a set or map that has a TTL, including elements that this node has not seen.
 
     The caller must delete any remaining elements one by one, and all of them if the collection has no TTL.
     """

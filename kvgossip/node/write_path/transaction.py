@@ -56,6 +56,7 @@ class StagedStore:
         return [*map(self._group_commit.find, keys)]
 
     def track(self, changes: Sequence[Change]) -> None:
+        """Add the keys of ``changes`` to the sorted index of staged keys, so that later scans find them."""
         for key in [change.key for change in changes] if self._sorted_keys else ():
             index = self._sorted_keys.get(key[0])
             if index is None:

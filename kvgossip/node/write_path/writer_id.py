@@ -3,7 +3,7 @@
 A data directory can be copied, restored, cloned or repaired without any trace of that in its contents. A node
 that continued under the old ID could give two writes the same dot, or cover writes that it has never seen.
 The writer ID is therefore separate from the replica ID. After a restart, a node reuses the *persistent ID* in
-its directory only if it can verify that no other node has written under it.
+its directory only if it can verify that no other node is writing or has written under it.
 
 * A directory that is empty or has lost rows gets a new ID immediately. So does one whose *location* (address,
   host or inode) has changed, which detects every file-by-file copy.
@@ -34,9 +34,9 @@ from kvgossip.store.interface import Store
 
 META_WRITER = "writer"
 RANGES_MAX = 200
-"""Each verified restart adds an interval to the node clock, which keeps 256 per writer.
+"""The node takes a new ID once the persistent one has this many intervals in the node clock.
 
-At this many, the node takes a new ID.
+Each verified restart adds an interval, and the clock keeps at most 256 per writer.
 """
 
 _ID = struct.Struct(">Q")
