@@ -68,25 +68,25 @@ class HealthReporter:
 
     def handle_vitals(self, vitals: Vitals, now: Now) -> None:
         """Update the member record. Health changes are gossiped at once, and load by periodic state sync."""
-        me, now_ms = self._table.local_member, now.monotonic_ms
+        local, now_ms = self._table.local_member, now.monotonic_ms
         self._measured = vitals
         self._started_ms = now_ms if self._started_ms is None else self._started_ms
         staleness_ms = self._read_staleness(now)
         self._writes_per_s = self._sample_write_rate(now_ms)
         tree = self._store.tree.root
         record = replace(
-            me,
+            local,
             troubles=self._health_problems(vitals),
-            load=self._damp_load(me.load, self.read_load()),
+            load=self._damp_load(local.load, self.read_load()),
             root=tree.sum,
             entries=tree.row_count,
             staleness_ms=_round_staleness(
                 now_ms - self._started_ms if staleness_ms is None else staleness_ms
             ),
         )
-        if record.troubles != me.troubles:
+        if record.troubles != local.troubles:
             self._table.set_local_member(record)
-        elif record != me:
+        elif record != local:
             self._table.set_local_load(record)
 
     def read_load(self) -> Load:

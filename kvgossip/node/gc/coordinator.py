@@ -281,10 +281,10 @@ class GcCoordinator:
         A tombstone can be collected only after every member has given this guarantee. It already holds if the
         committed HLC timestamp is later than the tombstones. Otherwise the HLC advances to the present.
         """
-        stamps = self._group_commit.hlc
-        stamps.reset_if_ahead(now)
-        last, current = stamps.committed, stamp_at(now.wall_ms)
-        if stamps.is_ahead(last, now) or (
+        hlc = self._group_commit.hlc
+        hlc.reset_if_ahead(now)
+        last, current = hlc.committed, stamp_at(now.wall_ms)
+        if hlc.is_ahead(last, now) or (
             last < current
             and (
                 self._store.scan_gc_deadlines(

@@ -374,10 +374,10 @@ class Bootstrap:
 
     def announce(self) -> None:
         """Publish the current phase in the member record immediately."""
-        me = self._table.local_member
-        health_problems = tuple(sorted({*me.troubles} - _BOOTSTRAP_PROBLEMS | {*self.health_problems}))
-        if health_problems != me.troubles:
-            self._table.set_local_member(replace(me, troubles=health_problems))
+        local = self._table.local_member
+        health_problems = tuple(sorted({*local.troubles} - _BOOTSTRAP_PROBLEMS | {*self.health_problems}))
+        if health_problems != local.troubles:
+            self._table.set_local_member(replace(local, troubles=health_problems))
 
     def stage_records(self) -> None:
         """Stage the metadata that a restarted node needs to resume the bootstrap."""

@@ -84,9 +84,11 @@ class ConvergenceChecks:
         assert is_active == bool(self.tickets), "the tickets do not match the running checks"
 
     def _local_root(self) -> MemberRoot:
-        me, root = self._membership.table.local_member, self._store.tree.root
+        local, root = self._membership.table.local_member, self._store.tree.root
         clock_hash = format_digest(self._group_commit.committed_clock_hash)
-        return MemberRoot(me.replica, me.name, "alive", format_digest(root.sum), root.row_count, clock_hash)
+        return MemberRoot(
+            local.replica, local.name, "alive", format_digest(root.sum), root.row_count, clock_hash
+        )
 
     def _peer_roots(self, check: RootCheck) -> list[MemberRoot]:
         others = [

@@ -215,14 +215,14 @@ class Disseminator:
             self._log.close(now_ms)
             return
         members = sorted((peer.member for peer in live), key=lambda member: (member.peer, member.replica))
-        readers = {m.peer: LogPeer(m.peer, m.replica, m.features >= BACKLOG_SINCE) for m in members}
-        readers.pop(table.local_member.peer, None)  # this node's predecessor, whose directory was deleted
+        log_peers = {m.peer: LogPeer(m.peer, m.replica, m.features >= BACKLOG_SINCE) for m in members}
+        log_peers.pop(table.local_member.peer, None)  # this node's predecessor, whose directory was deleted
         present = {member.replica for member in members}
         down = [
             peer.member.replica for peer in table.expected_members() if peer.member.replica not in present
         ]
         self._deferred.members_fingerprint = fingerprint = _fingerprint([table.local_member, *members])
-        self._log.set_peers(list(readers.values()), down=down, members=fingerprint, now_ms=now_ms)
+        self._log.set_peers(list(log_peers.values()), down=down, members=fingerprint, now_ms=now_ms)
 
     def handle_log_confirmation(
         self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int
