@@ -36,7 +36,7 @@ from kvgossip.client.settings import TIMEOUT_S
 STALE_S = 60.0
 """After this long without a node, the status goes from STALE to ERROR. Flags keep their values."""
 SDK_EVENT_DELAY_S = 0.25
-"""The SDK emits READY or ERROR itself just after ``initialize``. Our events wait this long to come later."""
+"""The SDK emits READY or ERROR itself just after ``initialize``. This delay orders our events after it."""
 VARIANT_BYTES_MAX = 64
 """A short value is its own variant. A longer one is identified by its ETag."""
 

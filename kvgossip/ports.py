@@ -1,4 +1,4 @@
-"""The client ports of one node. They are bound before it starts, so a port in use fails the start at once."""
+"""A node's client ports. They are bound before the node starts, so that a port conflict fails fast."""
 
 import asyncio
 import socket

@@ -99,7 +99,7 @@ def clear(kind: str, name: Text) -> Call[int]:
 
 
 def delete_if(kind: str, name: str, element: str, etag: str = "*") -> Call[bool]:
-    """Delete an element if it has this ETag, or any. The result is False if it did not."""
+    """Delete an element if its ETag matches (``*`` matches any). The result is True if it was deleted."""
     checked = _validate_member(name, element) if kind == "set" else _validate_field(name, element)
     etag = etag.removeprefix("W/") or "*"  # a compressing proxy weakens ETags
     operation = ClientOperation("delete", kind, name, checked, if_match=etag, is_optional=True)
@@ -204,7 +204,7 @@ def put_field(name: str, field: str, value: object, ttl: Duration | None) -> Cal
 
 
 def put_field_if_absent(name: str, field: str, value: object) -> Call[bool]:
-    """The result is False if the field exists."""
+    """Store a field unless it exists. The result is True if it was stored."""
     operation = _put_field(name, field, value)._replace(if_absent=True, is_optional=True)
     return Call(build_write_request(operation), _read_is_applied, bool)
 

@@ -73,7 +73,7 @@ def _pages(
     operation: ClientOperation | None = None,
     convert: Callable[[Any], Any] = lambda item: item,
 ) -> Listing:
-    """A page may be empty although more follow, if the node found only tombstones."""
+    """Yield a call for each page. A page that covers only tombstones is empty, but more may follow."""
     cursor: str | None = None
     item_count = 0
 

@@ -2,7 +2,7 @@
 
 A procedure is a generator that yields a ``Call`` and is sent its result, so it does no I/O itself.
 ``handles.run`` drives it. Every procedure consumes and validates its arguments before its first write.
-None is a transaction: other clients may see the state between two of its requests.
+Procedures are not atomic: other clients may see the state between two requests.
 """
 
 from collections.abc import Generator, Iterable
@@ -119,7 +119,7 @@ def toggle_members(name: str, values: Iterable[object]) -> Procedure[None]:
 
 
 def replace_members(name: str, values: Iterable[object]) -> Procedure[None]:
-    """Add before removing, so that a member that stays is never absent."""
+    """Replace all members. Adds precede removes, so a member that stays is never absent."""
     texts = element_calls.validate_members(name, flatten([values]))
     present = yield from members(name)
     yield from send_all(element_calls.add_members(name, texts))
@@ -130,7 +130,7 @@ def replace_members(name: str, values: Iterable[object]) -> Procedure[None]:
 
 
 def pairs_of(source: Any, keywords: dict[str, Any]) -> list[tuple[Any, Any]]:
-    """Return the pairs that ``dict.update(source, **named)`` would store."""
+    """Return the pairs that ``dict.update(source, **keywords)`` would store."""
     if source is MISSING:
         # In 0.3.0 the mapping could be passed by keyword: update(fields={...}).
         is_keyword = keywords.keys() == {"fields"} and hasattr(keywords["fields"], "items")
@@ -149,7 +149,7 @@ def update(name: str, pairs: Iterable[tuple[object, object]]) -> Procedure[None]
 
 
 def replace_fields(name: str, pairs: Iterable[tuple[object, object]]) -> Procedure[None]:
-    """Store before removing, so that a field that stays is never absent."""
+    """Replace all fields. Writes precede deletes, so a field that stays is never absent."""
     fields = element_calls.validate_fields(name, pairs)
     writes = element_calls.merge(name, fields)
     present = yield from _collect(listings.elements("map", name))
@@ -217,7 +217,10 @@ def pop_item(name: str) -> Procedure[tuple[str, Any]]:
 
 
 def set_default(name: str, field: str, default: Any) -> Procedure[Any]:
-    """The write is conditional, so clients of one node all get the value that was stored first."""
+    """Return a field's value, storing ``default`` first if the field is missing.
+
+    The write is conditional, so all clients of one node get the value that was stored first.
+    """
     while (entry := (yield element_calls.get_field(name, field))) is None:
         if (yield element_calls.put_field_if_absent(name, field, default)):
             return default

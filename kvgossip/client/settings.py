@@ -1,6 +1,4 @@
-"""Resolves a client's settings from its arguments, or from the environment variables that the CLI also
-uses.
-"""
+"""Resolves a client's settings from its arguments, or from the same environment variables as the CLI."""
 
 import os
 from collections.abc import Iterable

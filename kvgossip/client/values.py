@@ -21,9 +21,7 @@ def encode(value: object) -> tuple[bytes, str]:
 
 
 def decode(body: bytes, content_type: str) -> Any:
-    """Decode a body by its content type: JSON is parsed, text becomes ``str``, and the rest stays
-    ``bytes``.
-    """
+    """Decode a body by content type: JSON is parsed, text becomes ``str``, and the rest stays ``bytes``."""
     media_type, _, parameters = content_type.partition(";")
     media_type = media_type.strip().lower()
     try:

@@ -120,5 +120,5 @@ class WebSession:
         return bool(self.client.mv.get(self.key).entries)
 
     def _keys(self) -> Sequence[str]:
-        """The keys to try. The first comes twice, since a session may move there between two attempts."""
+        """Return the keys to try. The current key is tried again, in case the session has just migrated."""
         return (self.key,) if self._legacy_key is None else (self.key, self._legacy_key, self.key)

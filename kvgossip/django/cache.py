@@ -268,7 +268,10 @@ def _delete_all(kv: Client, names: Iterable[str], *, raise_errors: bool) -> None
 
 
 def _increment(kv: Client, name: str, delta: int) -> int | None:
-    """Return the sum, or None if the key has no value."""
+    """Increment a key, and return its new value, or None if the key has no value.
+
+    Uses a counter increment where possible, and otherwise falls back to compare-and-swap.
+    """
     while True:
         is_pickled = False
         if _fits_counter(delta):

@@ -147,7 +147,7 @@ class SessionStore(SessionBase):
         self._may_recreate = True
 
     def _update(self, data: dict[str, Any], *, is_changed: bool) -> bool:
-        """Return False if the session does not exist."""
+        """Rewrite, renew or expire the stored session. Return False if it does not exist."""
         web_session, age_s = self._web_session(), self.get_expiry_age()
         if age_s <= 0:
             entry = web_session.load()
@@ -168,7 +168,7 @@ class SessionStore(SessionBase):
         return split_cookie(self.session_key)[0]
 
     def _web_session(self, cookie: str | None = None) -> WebSession:
-        """Open the session that ``cookie`` names. This object's own, the default, is opened only once."""
+        """Open the session that ``cookie`` identifies, or by default this object's own, which is cached."""
         id_, token = split_cookie(cookie or self.session_key)
         if self._opened is not None and self._opened[0] == id_:
             return self._opened[1]

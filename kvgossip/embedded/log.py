@@ -1,4 +1,4 @@
-"""The log of an embedded node goes to the logger ``kvgossip.node``, each event at its own level."""
+"""Forwards an embedded node's events to the logger ``kvgossip.node``."""
 
 import logging
 from io import StringIO

@@ -97,6 +97,7 @@ async def _run_batch(caller: Caller, batch: ClientOperation) -> list[Any]:
 
 
 async def _run_on_range(caller: Caller, operation: ClientOperation) -> Any:
+    """List, count, sum or delete the keys under a prefix or the elements of a collection."""
     kind, action = Kind[operation.kind.upper()], operation.action
     lists_collections = kind in COLLECTIONS and operation.element is None
     if lists_collections:

@@ -1,7 +1,8 @@
-"""State for the laboratory UI (``--allow-faults``): injected faults, and how updates arrived.
+"""State for the laboratory, a web UI that injects partitions and shows how updates spread.
 
-The UI queries every node directly, because no node can see both sides of a partition. Pages served by any
-member's API may therefore access this node, as if listed in ``--allow-origin``.
+The UI queries every node directly, because no node can see both sides of a partition. With
+``--allow-faults``, pages served by any member's API may therefore access this node, as if they were listed in
+``--allow-origin``.
 """
 
 from collections import deque

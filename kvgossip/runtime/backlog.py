@@ -1,8 +1,8 @@
-"""Waits until the peers of a node hold its writes, while the node keeps serving: ``kvgossip leave --wait``.
+"""Waits until a node's writes are replicated, while it keeps serving (``kvgossip leave --wait``).
 
-Clients may keep writing, so the peers may never hold everything at one instant. Each pass therefore fixes the
-writes that exist at its start. The backlog counts as drained once a pass completes within ``PASS_S``: what
-has arrived during so short a pass is left to the handover of an ordinary leave.
+Clients may keep writing, so the backlog may never be empty. Each pass therefore waits only for the writes
+that existed when it started. The backlog counts as drained once a pass completes within ``PASS_S``. The few
+writes that arrived during that pass are left to the handover of a normal graceful leave.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ _POLL_S = 0.1
 
 
 async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[[], bool]) -> int:
-    """Return an upper bound of the writes that remain unreplicated, or 0 once the backlog is drained.
+    """Return an upper bound on the number of unreplicated writes, or 0 once the backlog is drained.
 
     Also returns 0 if the node starts to shut down, because its handover then reports what remains.
     """

@@ -33,7 +33,10 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> Result:
-        """Store ``value``: ``Written`` once it is durable, or ``Rejected``. Raises ``CorruptRowError``."""
+        """Store ``value``, and return ``Written`` once it is durable, or else ``Rejected``.
+
+        Raises ``CorruptRowError``.
+        """
         return await await_reply(lambda reply: self.begin_put(key, value, reply, context, condition))
 
     def begin_put(
@@ -55,7 +58,10 @@ class ClientWrites:
     async def delete(
         self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
     ) -> Result:
-        """Delete ``key``: ``Written`` once that is durable, or ``Rejected``. Raises ``CorruptRowError``."""
+        """Delete ``key``, and return ``Written`` once the delete is durable, or else ``Rejected``.
+
+        Raises ``CorruptRowError``.
+        """
         return await await_reply(lambda reply: self.begin_delete(key, reply, context, condition))
 
     def begin_delete(

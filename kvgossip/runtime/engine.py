@@ -5,6 +5,8 @@ the next loop iteration. It stages the queued writes (``write_batcher.py``), per
 and sets the single timer. All writes of one iteration therefore share a commit. On a busy node, several
 iterations do (``disk/commit_delay.py``).
 
+To *stage* a write is to add it to the next commit. The client gets its response once that commit is durable.
+
 An exception in one input or effect is logged and counted, and does not affect the others.
 """
 
@@ -216,12 +218,15 @@ class Engine:
             self._schedule_pump()
 
     def check(self, reply: Reply) -> None:
+        """Request the members' Merkle roots. ``reply`` receives a ``ConvergenceReport``."""
         self._register_reply(self._replica.check(read_now()), reply)
 
     def find_copies(self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Reply) -> None:
+        """Report which members have the write ``dot``, waiting up to ``wait_ms`` for ``goal``."""
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
     def refresh(self) -> None:
+        """Schedule an anti-entropy exchange, unless one has just run."""
         self._replica.refresh(read_now())
         self._schedule_pump()
 
@@ -262,6 +267,7 @@ class Engine:
         self._schedule_pump()
 
     def forget(self, replica: ReplicaId) -> bool:
+        """Remove a departed member from the cluster. Return False if it is still present or unknown."""
         is_forgotten = self._replica.forget(replica, read_now())
         self._schedule_pump()
         return is_forgotten
@@ -345,6 +351,7 @@ class Engine:
             self._first_commit.set_result(None)
 
     def _update_readiness(self) -> None:
+        """Recompute ``is_ready``, and clear the read cache if any state that it depends on has changed."""
         self.is_ready = self.is_started and not self._replica.is_catching_up
         replica = self._replica
         state = self.is_ready, replica.is_incomplete, self._store.digest_seed, replica.clock_correction_ms
@@ -392,6 +399,7 @@ class Engine:
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
+        """Stage queued writes unless the commit is delayed, set the timer, and perform pending effects."""
         self._is_pump_scheduled = False
         if self._is_stopped:
             return
@@ -463,7 +471,7 @@ class Engine:
                 self._write_counts[outcome.reason.value] += 1
 
     def _log_event(self, event: Event) -> None:
-        # A disk that stays full fails every commit: that is one change of state, and logged once.
+        # A disk that stays full fails every commit, so only the first failure is logged.
         if event.name == "commit-failed":
             if event.fields.get("final") == self._logged_failure:
                 return

@@ -1,7 +1,7 @@
 """The memory limit of this process, and the sizes of the caches and buffers that follow from it.
 
-A container runtime or systemd limits memory by a control group. The limit of every ancestor applies too, so
-the least one counts. Without a control group, as on macOS, there is no limit.
+A container runtime or systemd limits memory through a cgroup. The limits of its ancestors apply too, so the
+lowest one is effective. Without a cgroup, as on macOS, there is no limit.
 
 Sources: cgroups(7) for ``/proc/self/cgroup``; proc(5) for ``/proc/self/mountinfo``.
 """

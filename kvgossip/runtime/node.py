@@ -539,6 +539,7 @@ class Node(ClientWrites):
         self.read_cache.clear()
 
     async def _measure_vitals(self, engine: Engine) -> None:
+        """Report resource usage to the replica periodically, and whenever the disk state changes."""
         while True:
             engine.disk_changed.clear()
             engine.handle_vitals(self._resource_meter.read())

@@ -45,6 +45,8 @@ class CachedResponse(Struct, gc=False):
 
 
 class ReadCache:
+    """Encoded responses by request, with an index by key for invalidation."""
+
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.size_bytes = 0
@@ -92,6 +94,7 @@ class ReadCache:
         assert indexed == {(cached.key, request) for request, cached in self._by_request.items()}
 
     def _evict_for(self, size: int) -> bool:
+        """Evict responses to make room for ``size`` bytes. Return False if too few could be evicted."""
         chances = EVICTION_STEPS_MAX if size <= self.bytes_max else 0
         while chances and self.size_bytes + size > self.bytes_max:
             request, oldest = next(iter(self._by_request.items()))

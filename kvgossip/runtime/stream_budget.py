@@ -42,7 +42,7 @@ class BufferReservation:
 
 
 class StreamBudget:
-    """The memory and the time that all streams of one node share."""
+    """The memory budget and the event loop time slices that all of a node's streams share."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max

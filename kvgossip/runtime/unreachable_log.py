@@ -58,6 +58,7 @@ class UnreachableLog:
             self._cancel(address)
 
     def _classify(self, event: Event, waited_s: float) -> None:
+        """Log a failure that is ``waited_s`` old as a warning or as expected, or postpone the decision."""
         address = Address(str(event.fields["peer"]))
         self._cancel(address)
         members = [status for status in self._members() if status.member.peer == address]

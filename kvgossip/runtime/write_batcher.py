@@ -91,8 +91,9 @@ class WriteBatcher:
     def may_stage(self) -> bool:
         """Return True if the request at the head of the queue can be staged now.
 
-        Touching large values is a small request that stages many bytes. While the replica is overloaded, a
-        batch without values therefore waits for earlier writes to commit instead of being rejected.
+        A touch (a TTL update) of a large value is a small request that stages many bytes. While the replica
+        is overloaded, a batch without values therefore waits for earlier writes to commit instead of being
+        rejected.
         """
         if not self.queue or self._staged_count >= STAGED_WRITES_MAX:
             return False
@@ -111,6 +112,7 @@ class WriteBatcher:
         return replies
 
     def _stage_group(self) -> None:
+        """Stage the next few requests in one replica call, and route the outcomes to their callbacks."""
         writes: list[Change] = []
         replies: list[tuple[int | None, Reply]] = []
         count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._staged_count)

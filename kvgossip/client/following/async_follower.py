@@ -67,7 +67,7 @@ class AsyncFollower(LiveMapping):
         self._save()
 
     def _current_values(self) -> dict[str, Any]:
-        """Raises ``RuntimeError`` before ``async with``."""
+        """Return the values, restarting the task after a fork. Raises ``RuntimeError`` if never started."""
         if self._pid != os.getpid():
             if self._pid is None:
                 raise RuntimeError(

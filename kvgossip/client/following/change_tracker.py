@@ -18,6 +18,8 @@ _log = logging.getLogger("kvgossip.client")
 
 
 class ChangeTracker(Subscription[Change]):
+    """A watch of the ``kv`` keys under a prefix, which produces ``Change`` items."""
+
     def __init__(self, prefix: str, *, only_new: bool = False, token: str = "") -> None:
         """With ``only_new``, the keys that already exist are tracked, but are not reported as changes."""
         self.prefix = read_prefix_text(prefix)

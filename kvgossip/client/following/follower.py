@@ -67,10 +67,10 @@ class Follower(LiveMapping):
         saved: str | os.PathLike[str] | None = None,
         wait_s: float,
     ) -> None:
-        """Start following, and wait up to ``wait_s`` for the initial keys. Raises ``RequestError`` on
-        timeout.
+        """Start following, and wait up to ``wait_s`` for the initial keys.
 
-        It returns immediately if there is a saved copy, or if ``wait_s`` is 0.
+        Returns immediately if there is a saved copy, or if ``wait_s`` is 0. Raises ``RequestError`` on
+        timeout.
         """
         super().__init__(prefix, json=json, on_change=on_change, saved=saved)
         self._pool = asker

@@ -183,7 +183,7 @@ class LiveMapping(Mapping[str, Any]):
 
     def _save(self) -> None:
         """Write the snapshot if there are unsaved changes. A disk error does not stop the stream."""
-        # never a partial load
+        # Until the first confirmation, the initial keys may be incomplete and must not be saved.
         if self._snapshot_path is None or not self._has_unsaved or self._confirmed_at_s == -inf:
             return
         self._saved_at_s, self._has_unsaved = time.monotonic(), False

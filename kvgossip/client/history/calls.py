@@ -39,7 +39,7 @@ def policies() -> Call[list[HistoryPolicy]]:
 def set_policy(
     kind: str, prefix: Text, keep: Duration | str, limit: int | None
 ) -> Call[HistoryPolicy | None]:
-    """``keep`` may be ``off``. The result is the policy that now applies to the prefix."""
+    """Set a prefix's history policy. ``keep`` may be ``off``. The result is the policy now in effect."""
     parameters = {"keep": duration_text("keep", keep), "versions": None if limit is None else str(limit)}
     request = _prefix_request("PUT", "set-policy", f"history/{kind}", prefix, parameters)
     return _json_call(request._replace(may_repeat=True), _parse_policy)

@@ -64,9 +64,7 @@ class AsyncConnection:
 
     @property
     def is_open(self) -> bool:
-        """Whether the connection is reusable: neither side has closed it, and no unsolicited bytes
-        arrived.
-        """
+        """Whether the connection is reusable: it is still open, and no unsolicited data has arrived."""
         if self._writer is None or self._reader is None:
             return False
         if self._writer.is_closing() or self._reader.at_eof() or self._reader.unread_bytes:
@@ -95,7 +93,7 @@ class AsyncConnection:
             raise connection_error(self.url, self._credentials, error, may_be_done=may_be_done) from None
 
     async def _round_trip(self, request: Request, connect_timeout_s: float) -> HttpResponse:
-        """After an error, or if the task is cancelled, the connection is closed."""
+        """Send a request and read its response. An error or a cancellation closes the connection."""
         assert self._writer is not None
         transport, is_done = self._writer.transport, False
         try:

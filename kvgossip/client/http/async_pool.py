@@ -66,7 +66,7 @@ class AsyncConnectionPool:
         outcome: AttemptResult | None = None
         while True:
             try:
-                attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None begins it
+                attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None starts the generator
             except StopIteration as stop:
                 response: HttpResponse = stop.value
                 return response

@@ -27,7 +27,7 @@ class Headers:
     def get(self, name: str, default: T) -> str | T: ...
 
     def get(self, name: str, default: object = None) -> object:
-        """Return the value of a header, or ``default`` if there is none. Of several, it returns one."""
+        """Return the value of a header, or ``default`` if there is none. Duplicates are ignored."""
         text, label = self.text, f"\n{name}:"
         start = text.find(label)  # nearly always, the name is spelled as a node spells it
         if start < 0 and (start := text.lower().find(label.lower())) < 0:  # Latin-1 keeps its length

@@ -82,7 +82,7 @@ class ConnectionPool:
         """
         while True:
             try:
-                attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None begins it
+                attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None starts the generator
             except StopIteration as stop:
                 response: HttpResponse = stop.value
                 return response

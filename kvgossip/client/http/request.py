@@ -37,8 +37,9 @@ class Request(NamedTuple):
     """How long the node may wait for its peers before it responds. This is added to the time-out."""
 
     def with_session(self, session: str) -> "Request":
-        """Return a copy with ``session`` and ``must_be_from_node`` set, several times faster than
-        ``_replace``.
+        """Return a copy with ``session`` and ``must_be_from_node`` set.
+
+        Building the tuple directly is several times faster than ``_replace``.
         """
         (
             method,

@@ -57,6 +57,8 @@ class _AbandonedSessions:
 
 
 class Session:
+    """The tokens of one client session, which cover all that it has read and written."""
+
     def __init__(self, token: str | None = "", *, is_strict: bool = False) -> None:
         """Continue the session whose ``text`` is ``token``, from any process. None disables sessions.
 
@@ -152,7 +154,7 @@ class Session:
             self._tokens.pop(key, None)
 
     def _abandon(self, tokens: _Tokens) -> None:
-        """Drop all ``tokens``, also those that came after this request was sent: each would cost a wait."""
+        """Drop all ``tokens``, including any added since this request began, as each would cause a wait."""
         if self._tokens is tokens:
             self._tokens = {}
         abandoned, now_s = self._abandoned, time.monotonic()

@@ -7,8 +7,8 @@ id before it tries again. That has three effects:
   that belongs to the parent.
 * One thread can send a batch while another one reads its results. OpenSSL allows one call at a time for a
   connection, and a lock that was held while waiting would deadlock the two.
-* The wait is looked up in ``select`` each time, so it cooperates with gevent and eventlet even if they patch
-  that module after the client was imported.
+* ``select.poll`` is looked up for each wait, so waiting cooperates with gevent and eventlet even if they
+  patch that module after the client was imported.
 """
 
 import os
@@ -77,7 +77,7 @@ class Transport:
             remaining = memoryview(remaining)[sent:]
 
     def receive(self) -> bytes:
-        """Return the next bytes, or none if the other side has closed the connection."""
+        """Return the next bytes, or empty bytes if the other side has closed the connection."""
         return self._call(self._socket.recv, RECEIVE_BYTES, is_send=False)
 
     def round_trip(self, request: bytes) -> bytes:

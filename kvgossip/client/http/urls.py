@@ -43,7 +43,7 @@ def prefix_target(kind: str, prefix: Text, parameters: Mapping[str, object] | No
 
 
 def query_of(parameters: Mapping[str, object]) -> str:
-    """None leaves a parameter out, so required ones must be validated first (see ``arguments``)."""
+    """Build a query string. None omits a parameter, so validate required ones first (``arguments.py``)."""
     return "&".join(
         name if value is FLAG else f"{name}={quote(value if type(value) is RawText else str(value), safe='')}"
         for name, value in parameters.items()

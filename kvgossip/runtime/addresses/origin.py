@@ -61,7 +61,7 @@ class Origin(NamedTuple):
 
     @staticmethod
     def parse(text: str) -> "Origin":
-        """Raises ``OriginError``, whose message says what to write instead."""
+        """Parse an origin. Raises ``OriginError``, whose message says what to write instead."""
         if text == "*":
             raise OriginError(
                 "'*' would let every web page write to this node: list each origin, such as"

@@ -15,6 +15,6 @@ ALL_INTERFACES = f"[::]:{PEER_PORT}"
 
 
 def choose_peer_listen(seeds: Iterable[str], *, has_stored_secret: bool) -> str:
-    """``has_stored_secret`` is True if the data directory contains the cluster secret."""
+    """Return the default address. ``has_stored_secret`` is True if the data directory holds the secret."""
     has_remote_seed = any(not Endpoint.parse_seed(seed).is_loopback for seed in seeds)
     return ALL_INTERFACES if has_stored_secret or has_remote_seed else LOOPBACK_ONLY

@@ -17,6 +17,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
 AWAITED_INTERVAL_S = 1.0
+"""The lookup interval while ``--wait-for-seeds`` delays readiness."""
 
 
 class SeedResolver:

@@ -1,4 +1,4 @@
-"""``--trace FILE``: when each write became readable on this node, for benchmarks.
+"""Records when each write became readable on this node, for benchmarks (``--trace FILE``).
 
 A line is ``dot monotonic_ns``. The monotonic clock is common to all processes of one machine, so traces of
 several nodes there can be compared.

@@ -2,8 +2,8 @@
 
 A compressed frame is ``MARKER`` followed by one raw DEFLATE stream (RFC 1951). Each frame is compressed
 independently. A link therefore keeps no compression state, may start or stop compressing at any frame, and
-the size of a frame depends on no other frame. Only open links call this module, so nothing of the handshake
-is compressed, and nothing is decompressed for a peer that is not authenticated (docs/adr/0045).
+the size of a frame depends on no other frame. Only open links call this module, so the handshake is
+never compressed, and nothing is decompressed for a peer that is not authenticated (docs/adr/0045).
 """
 
 import zlib
@@ -32,7 +32,7 @@ class Compression(StrEnum):
     NEVER = "never"
 
     def negotiate(self, offered: str) -> "Compression":
-        """The mode of a link to a peer that has ``offered`` its own. Older releases offer nothing."""
+        """Return a link's mode, given the mode that the peer ``offered``. Older releases offer none."""
         if self is Compression.NEVER or offered not in (Compression.AUTO, Compression.ALWAYS):
             return Compression.NEVER
         return Compression.ALWAYS if offered == Compression.ALWAYS else self
@@ -54,7 +54,7 @@ def compress(frame: bytes) -> bytes:
 
 
 def decompress(data: bytes) -> bytes:
-    """The frame that ``compress`` turned into ``data``. Never produces more than one frame's worth of bytes.
+    """Invert ``compress``. The output is limited to ``FRAME_BYTES_MAX``.
 
     Raises ``EncodingError`` (the sender's fault).
     """
@@ -73,6 +73,6 @@ def decompress(data: bytes) -> bytes:
 
 
 def _deflate(data: bytes) -> bytes | None:
-    """None if ``data`` hardly shrinks."""
+    """Compress ``data``, or return None if that saves too little."""
     deflated = zlib.compress(data, zlib.Z_BEST_SPEED, _RAW_DEFLATE)
     return deflated if len(deflated) <= _RATIO_MAX * len(data) else None

@@ -31,10 +31,10 @@ second.
 OVERLAP_SPACING_S = 0.2
 """The minimum gap between overlapping dials across all peers. One success redials all of them."""
 CONCURRENT_DIALS_MAX = 6
-"""The limit applies per peer."""
+"""The maximum number of concurrent dials to one peer."""
 CONNECT_ROUND_TRIPS = 4
 CONNECT_S = 0.02
-"""A dial counts as hung if it has not connected after this time plus ``CONNECT_ROUND_TRIPS``."""
+"""A dial counts as hung if it has not connected after this time plus ``CONNECT_ROUND_TRIPS`` round trips."""
 DIALS_PER_S_MAX = 64.0
 """The dial rate for all peers together, so that losing hundreds of peers causes no flood."""
 HALF_RATE_LAG_S = 0.01

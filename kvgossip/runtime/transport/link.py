@@ -219,6 +219,7 @@ class Link:
         self._sock.abort()
 
     def _has_progressed(self) -> bool:
+        """Update ``_is_acknowledged``, and return True if TCP has received data or drained some backlog."""
         progress = tcp.read_progress(self._sock.get_extra_info("socket"))
         if progress is None:
             self._is_acknowledged = False

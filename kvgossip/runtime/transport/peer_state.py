@@ -37,7 +37,7 @@ class PeerState:
     has_failed: bool = False
     """True after a failed dial or a queue timeout. New frames are dropped until a link opens."""
     is_rejected: bool = False
-    """The last attempt ended with an error other than a time-out, such as a refused connection."""
+    """True if the last dial failed with an error other than a timeout, such as a refused connection."""
     logged_error: str = ""
     """The most recently logged error, or empty if the peer is healthy."""
     last_error: str = ""

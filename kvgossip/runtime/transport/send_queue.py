@@ -16,7 +16,7 @@ WRITES_BYTES_MAX = 4 << 20
 BULK_BYTES_MAX = 8 << 20
 """Enough for 32 full batches per peer."""
 TOTAL_BYTES_MAX = 64 << 20
-"""For all peers together, because the queues of hundreds of slow ones would add up."""
+"""The limit across all peers, because the queues of hundreds of slow peers would add up."""
 OVERTAKING_BYTES_MAX = 256 << 10
 """A bulk frame is sent once this many bytes of new writes have overtaken it."""
 DEDUP_BYTES_MIN = 16 << 10
@@ -27,7 +27,7 @@ _FRAME_OVERHEAD_BYTES = 64
 
 @dataclass(slots=True)
 class ByteBudget:
-    """Bytes that all queues of a node hold together."""
+    """The combined size of all of a node's send queues, and its limit."""
 
     bytes_max: int = TOTAL_BYTES_MAX
     queued_bytes: int = 0

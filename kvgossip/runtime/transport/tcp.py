@@ -111,7 +111,7 @@ def read_round_trip_s(sock: Socket | None) -> float | None:
 
 
 def read_path(sock: Socket | None) -> PathSample | None:
-    """None if the connection is gone, or the platform is not Linux 4.10 or later."""
+    """Sample the network path. Return None if the connection is closed, or without Linux 4.10 or later."""
     info = _read_info(sock)
     if info is None or len(info) < _BUSY_TIMES_OFFSET + _U64_PAIR.size:
         return None

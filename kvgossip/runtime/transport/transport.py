@@ -258,7 +258,7 @@ class Transport:
         return address in self._local_addresses
 
     def may_connect(self, address: Address) -> bool:
-        """True if a link to ``address`` is open or may still open: attempts have at most timed out."""
+        """Return True if a link to ``address`` is open or may still open. A timeout does not rule it out."""
         peer = self._peers.get(self._aliases.get(address, address))
         if peer is None:
             return not self.is_self(address)

@@ -9,16 +9,18 @@ from math import inf
 from kvgossip.runtime.transport.tcp import PathSample
 
 LONG_ROUND_TRIP_S = 0.010
-"""The limit for the minimum round trip, which the kernel keeps for five minutes."""
+"""The threshold for the minimum round-trip time, which the kernel tracks over five minutes."""
 LONG_SMOOTHED_ROUND_TRIP_S = 0.060
-"""The limit for the smoothed round trip, which shows a change at once. It is higher, because it includes
-delayed acknowledgments of 40 ms even on a LAN."""
+"""The threshold for the smoothed round-trip time, which reacts to a change quickly.
+
+It is higher because it includes delayed acknowledgments, which take 40 ms even on a LAN.
+"""
 LOW_BANDWIDTH_BYTES_PER_S = 12_500_000
 """100 Mbit/s. Above that, compression takes about as long as the transmission that it saves."""
 LOW_BANDWIDTH_INTERVALS = 3
 """The consecutive bandwidth-limited intervals required, so that a burst on a LAN does not count."""
 SLOW_HOLD_S = 60.0
-"""How long a path stays slow after the last evidence. It shows its bandwidth only under load."""
+"""How long a path counts as slow after the last slow sample. Bandwidth is measurable only under load."""
 _BUSY_SHARE_MIN = 0.8
 
 
@@ -31,7 +33,7 @@ class SlowPathDetector:
         self._slow_until_s = -inf
 
     def observe(self, sample: PathSample, now_s: float) -> bool:
-        """Take a sample into account. True if the path counts as slow."""
+        """Record a sample, and return True if the path counts as slow."""
         self._limited_count = self._limited_count + 1 if self._was_bandwidth_limited(sample, now_s) else 0
         self._last = sample, now_s
         if (

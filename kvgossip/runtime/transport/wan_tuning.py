@@ -3,8 +3,8 @@
 The path is sampled while frames are sent, so an idle link costs nothing, and a link that becomes slow long
 after it opened adapts within a few round trips. Each end decides for the direction in which it sends.
 
-BBR is used because loss-based algorithms such as CUBIC take every lost packet for congestion, and then use
-only a small part of a long link (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).
+BBR is used because loss-based algorithms such as CUBIC treat every lost packet as congestion, and so
+underuse a high-latency link (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from kvgossip.runtime.transport.wan_detection import SlowPathDetector
 from kvgossip.runtime.transport.websocket import PeerSocket
 
 SAMPLE_INTERVAL_S = 0.1
-"""The least time between two samples of a path."""
+"""The minimum time between two samples of a path."""
 LARGE_FRAME_BYTES = 8 << 10
 """A frame of this size may cause a backlog, so the path is sampled again shortly after it was sent."""
 BBR = "bbr"

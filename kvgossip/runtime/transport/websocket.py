@@ -103,6 +103,8 @@ class PeerSocket(Protocol):
 
 
 class DialedSocket(ClientWebSocketResponse):
+    """The ``PeerSocket`` of an outbound connection."""
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """Called by aiohttp, which passes the upgrade response among ``args``."""
         super().__init__(*args, **kwargs)
@@ -129,6 +131,8 @@ class DialedSocket(ClientWebSocketResponse):
 
 
 class AcceptedSocket(web.WebSocketResponse):
+    """The ``PeerSocket`` of an inbound connection."""
+
     def __init__(self, request: web.BaseRequest) -> None:
         """``request`` is the HTTP upgrade request."""
         super().__init__(

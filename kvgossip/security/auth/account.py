@@ -7,7 +7,7 @@ from kvgossip.model.permissions import Permissions
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The account as which a request has authenticated."""
+    """An authenticated account, with the credential that it used."""
 
     name: str
     credential_hash: str

@@ -80,7 +80,7 @@ class Authenticator:
         except CredentialsError:
             return None
         if self._verifier.is_throttled(client_ip):
-            # tokens are unguessable
+            # Tokens cannot be guessed, so they are exempt from the throttle.
             account = self._cache.accounts.find_by_token(credentials.secret, credentials.name)
         else:
             account = self._cache.find(credentials)

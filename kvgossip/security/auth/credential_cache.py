@@ -19,6 +19,8 @@ HEADERS_MAX = 10_000
 
 
 class CredentialCache:
+    """The active accounts, and the credentials and headers that have been verified against them."""
+
     def __init__(self, accounts: ActiveAccounts) -> None:
         self.accounts = accounts
         self._key = urandom(32)

@@ -93,6 +93,7 @@ class PasswordVerifier:
         self._queued_failures.clear()
 
     async def _check(self, credentials: Credentials, source: str, attempt: bytes) -> Account:
+        """Verify one attempt under the lock, and record its outcome. Raises ``AuthenticationError``."""
         accounts, digest = self._cache.accounts, self._cache.keyed_hash(*credentials)
         matched_hash = None
         try:
