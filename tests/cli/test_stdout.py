@@ -71,3 +71,7 @@ def test_a_pipe_without_a_reader_ends_the_command_silently(url: str) -> None:
     os.close(reader)
     with open(writer, "wb"):
         assert shell("kvgossip get --help", url, stdout=writer) == (1, "")
+
+
+def test_stdout_and_stderr_keep_their_order_in_a_shared_file(url: str) -> None:
+    assert shell("kvgossip delete --prefix small --dry-run >&2", url) == (0, "small\nwould delete 1 key\n")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NoReturn
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-_STDOUT = 1
+_STDOUT, _STDERR = 1, 2
 
 
 class StdoutError(Exception):
@@ -39,11 +39,13 @@ def checked_stdout() -> Iterator[None]:
     if sys.__stdout__ is None:  # closed: a read-only descriptor fails every write, and reserves the number
         _redirect_to_null(os.O_RDONLY)
     is_unbuffered = getattr(original, "write_through", False)
-    buffer = _CheckedBuffer(is_unbuffered=is_unbuffered)
+    # If both streams go to one file, a buffered listing would appear after its summary on stderr.
+    is_shared = sys.__stderr__ is not None and os.path.sameopenfile(_STDOUT, _STDERR)
+    buffer = _CheckedBuffer(is_unbuffered=is_unbuffered or is_shared)
     sys.stdout = checked = TextIOWrapper(
         buffer,
         encoding=getattr(original, "encoding", "utf-8"),
-        line_buffering=buffer.isatty(),
+        line_buffering=is_shared or buffer.isatty(),
         write_through=is_unbuffered,
     )
     try:
