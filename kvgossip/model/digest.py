@@ -18,13 +18,19 @@ def key_hash(seed: int, key: Key) -> int:
 
 
 def entry_digest(seed: int, key: Key, data: bytes) -> int:
-    """Return the 128-bit hash of a key, including its kind, and its encoded entry."""
+    """Return the 128-bit hash of a key, including its kind, and its encoded entry.
+
+    The encoding includes the dots, the timestamps, the tombstone flag and the value.
+    """
     digest: int = xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)
     return digest
 
 
 def entry_version(seed: int, key: Key, data: bytes) -> str:
-    """Return ``entry_digest`` as 32 hex digits, which clients see as the entry's version."""
+    """Return ``entry_digest`` as 32 hex digits, which clients see as the entry's version.
+
+    Equal entries have equal versions.
+    """
     version: str = xxh3_128_hexdigest(b"%d:%b%b" % (len(key), key, data), seed)
     return version
 

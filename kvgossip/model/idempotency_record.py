@@ -37,7 +37,7 @@ class IncrementResult(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class IdempotencyRecord:
-    """An increment by ``amount`` and its result. ``number`` is the counter's value afterwards."""
+    """An increment by ``amount`` and its result. ``counter_value`` is the counter's value afterwards."""
 
     amount: int
     counter_value: int

@@ -56,6 +56,7 @@ NO_SUPERSEDED_DOTS = SupersededDots((), STAMP_ZERO, None, ())
 
 
 def superseded_dots_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> SupersededDots:
+    """Describe ``entry`` as a version that has overwritten the in-flight writes ``superseded``."""
     if isinstance(entry, LwwRegister):
         dots = (entry.dot,) if entry.touch is None else entry.dots()
         return SupersededDots(dots, entry.stamp, None, superseded)

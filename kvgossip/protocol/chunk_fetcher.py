@@ -57,7 +57,10 @@ class _Transfer:
     unrequested: deque[int] = field(default_factory=deque)
     """The offsets of missing chunks that have not been requested from ``source``."""
     alternate: Address | None = None
-    """Another peer that offered this version. It swaps roles with ``source`` after each timeout."""
+    """Another peer that offered this version.
+
+    It swaps roles with ``source`` after each timeout, because either of them may be down.
+    """
     tries: int = 0
     """Timeouts since its source last delivered a chunk of any entry."""
 
@@ -88,7 +91,7 @@ class _Source:
     paced: deque[_Transfer] = field(default_factory=deque)
     """With ``small`` and ``large``, the transfers that have chunks left to request."""
     resume_at_ms: int | None = None
-    """When the bandwidth limit allows the next request, or None if the source is not throttled."""
+    """When the bandwidth limit allows the next request. None unless only that limit is delaying it."""
     requests: dict[tuple[_Transfer, int], _ChunkRequest] = field(default_factory=dict)
     """By transfer and offset, in the order in which they were last sent."""
     bytes_in_flight: int = 0

@@ -68,8 +68,9 @@ class ClockOffsets:
         self._offsets_ms[replica] = remote_wall_ms - wall_ms
 
     def offset_ms(self, replica: ReplicaId) -> int | None:
-        """Return how far the peer's clock is ahead, or None if there is no sample since the last local
-        jump.
+        """Return how far the peer's wall clock is ahead of the local one.
+
+        Return None if no sample has arrived since the local clock last jumped.
         """
         return self._offsets_ms.get(replica)
 

@@ -39,7 +39,11 @@ ROUND_MS_MAX = 60_000
 RETRY_MS = 3_000
 """The retransmission interval of a request."""
 MS_PER_ROUND_NUMBER = 5_000
-"""Round numbers advance once per this interval. Rounds start less often, and 32 bits last for centuries."""
+"""The wall time that one round number stands for.
+
+Members start rounds less often than this, so the numbers do not outrun the clock, and 32 bits last for
+centuries.
+"""
 CLOCK_BYTES_MAX = FRAME_BYTES_MAX * 3 // 4
 """A GC horizon contains a clock and must fit in one frame."""
 
@@ -107,7 +111,7 @@ class GcAgreement:
         self._latest_round: tuple[int, Address | None] = 0, None
         """The number and leader of the latest round that this node joined.
 
-        None means that it is the leader.
+        The leader is None if this node started the round.
         """
         self._draft: NodeClock | None = None
         """The proposed clock, which the local clock must cover before this node responds to the leader."""

@@ -64,7 +64,7 @@ class TreeHeader:
         return (1 << self.depth) + self.split_count
 
     def grown(self, total: int, row_count: int, leaf_count: int) -> "TreeHeader":
-        """The header after ``leaf_count`` more leaves, and with a new root."""
+        """Return the header after adding ``leaf_count`` leaves, with the root (``total``, ``row_count``)."""
         depth, split_count = self.depth, self.split_count + leaf_count
         if split_count == 1 << depth:
             depth, split_count = depth + 1, 0

@@ -60,9 +60,7 @@ class DiscoveryState(IntEnum):
     LOOKING = 1
     """The node has seeds at which no member has responded yet."""
     ALONE = 2
-    """The node is not searching, and may be adopted by a cluster: it has no peers, or there is no data
-    yet.
-    """
+    """The node is not searching, but a cluster may adopt it, because it has no peers or no data yet."""
     SETTLED = 3
 
 
@@ -162,7 +160,7 @@ class Record:
     member: Member
     claim: MemberClaim
     gone_ms: int = 0
-    """For how long the member has been down or gone; 0 if it is present, and from releases up to 0.3.0."""
+    """How long the member has been absent. It is 0 if it is present, or if the sender runs 0.3.0 or older."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,6 +511,8 @@ class RootAsk:
 
 @dataclass(frozen=True, slots=True)
 class RootAnswer:
+    """The response to ``RootAsk``: the Merkle root, the row count and the hash of the node clock."""
+
     sequence: int
     root: int
     row_count: int
@@ -668,6 +668,8 @@ class GatewayOutcome(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class GatewayAnswer:
+    """The response to ``GatewayAsk``: the status of the gateway's sync with ``zone``."""
+
     zone: str
     outcome: GatewayOutcome
 

@@ -184,7 +184,7 @@ def visible_value(
     number = parse_integer(initial)
     if number is None:
         return base
-    # later increments have no TTL
+    # Once the expiry time has passed, the remaining shards were written after it and have no TTL.
     expires_ms = expiry.at_ms if expiry is not None and expiry.at_ms > wall_ms else 0
     times = [time_ms for time_ms in (initial.expires_ms, expires_ms) if time_ms]
     body = b"%d" % (number + sum_shards(live_shards))

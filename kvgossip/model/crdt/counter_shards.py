@@ -32,10 +32,9 @@ class CounterShard(NamedTuple):
     total: int
     stamp: Stamp
     reset: int
-    """The dot counter of the latest increment that a PUT or DELETE observed, at a total of
-    ``reset_total``.
-    """
+    """The dot counter of the latest increment that a PUT or DELETE has observed."""
     reset_total: int
+    """The running total after the increment ``reset``."""
 
     @property
     def dot(self) -> Dot:

@@ -22,6 +22,7 @@ SHARED_EXPIRY_BIT = 1 << 62
 
 
 def gc_deadline_of(entry: Entry) -> int:
+    """Return the GC deadline of ``entry``, or ``NEVER`` if it has nothing that can expire or be collected."""
     if isinstance(entry, LwwRegister):
         return entry.value.expires_ms if entry.value is not None else tombstone_deadline(entry.last_stamp)
     if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # the common case

@@ -25,6 +25,7 @@ from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.gc.horizon import GcHorizon
 
 ROW_VALID = 0
+"""The sender may keep its entry. The ``ROW_*`` values are returned to it in ``Given.stale_decisions``."""
 ROW_DELETED = 1
 """The sender must drop its entry, and nothing replaces it."""
 ROW_REPLACED = 2

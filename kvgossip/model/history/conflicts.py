@@ -35,7 +35,10 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
 
 
 def _parent_of(record: Record) -> VersionId | None:
-    """Return the first parent, since a snapshot is listed second. The order check rules out cycles."""
+    """Return the write that ``record`` replaced. It is the first parent, because a snapshot comes second.
+
+    The parent must be older than the record, so that a corrupt record cannot form a cycle.
+    """
     return record.parents[0].id if record.parents and record.parents[0].id < record.id else None
 
 

@@ -53,7 +53,7 @@ def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Reco
 def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> bool:
     """True if a write has stopped being current on a node that holds ``entry``.
 
-    ``is_seen``: the node's version vector covers the write. Otherwise it may still be on its way.
+    ``is_seen`` means that the node clock covers the write. Otherwise the write may still be in transit.
     """
     register = entry.register if isinstance(entry, CounterEntry) else entry
     if isinstance(register, LwwRegister):

@@ -62,8 +62,10 @@ def versions_at(
 
 
 def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | UnknownReason:
-    """Apply a following snapshot: a touch corrects the expiry time, and an increment makes the value
-    unknown.
+    """Adjust ``current`` if the next record is a snapshot.
+
+    If the snapshot stems from a touch, it supplies the expiry time. If it stems from an increment, the value
+    is unknown.
     """
     if not later or later[0].source is not Source.SNAPSHOT:
         return current

@@ -83,7 +83,8 @@ class Record(NamedTuple):
     def value_stamp(self) -> Stamp:
         """The timestamp at which the value's bytes were written.
 
-        Purges use it, so a touch cannot evade one.
+        Purges compare against this timestamp, so that a later TTL change cannot keep a leaked secret in the
+        history.
         """
         return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
 

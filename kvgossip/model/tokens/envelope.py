@@ -17,6 +17,7 @@ _MAC_BYTES = 16
 
 
 def seal(secret: ClusterSecret, label: bytes, body: bytes) -> str:
+    """Sign ``body`` and encode it as a token. The body is not encrypted."""
     return urlsafe_b64encode(body + mac(secret.context_key, label + body)).decode().rstrip("=")
 
 

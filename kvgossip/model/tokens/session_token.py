@@ -33,7 +33,7 @@ from kvgossip.model.tokens.envelope import seal, unseal
 
 SESSION_FORMAT = 1
 BODY_BYTES_MAX = 1_500
-"""2,022 characters with the MAC."""
+"""With the MAC and base64 encoding, a body of this size makes a token of 2,022 characters."""
 INTERVALS_MAX = 16
 """The number of intervals per writer above which they are coalesced."""
 _LABEL = b"session:"
@@ -50,7 +50,8 @@ class Session:
     def with_dots(self, dots: Iterable[Dot], clock: NodeClock, gc_horizon: GcHorizon) -> "Session":
         """Return the session after a node with the given clock and GC horizon has returned ``dots``.
 
-        The horizon accounts for requested keys that were absent. Return ``self`` if nothing changes.
+        Any other key that the client requested was absent, which the session records by requiring this
+        horizon. Return ``self`` if nothing changes.
         """
         stable, horizon_id = gc_horizon.seen, gc_horizon.id
         new: dict[ReplicaId, list[int]] = {}
@@ -74,9 +75,7 @@ class Session:
         return Session(self.observed, gc_horizon_id) if gc_horizon_id > self.gc_horizon_id else self
 
     def is_satisfied_by(self, clock: NodeClock, gc_horizon: GcHorizon) -> bool:
-        """Return True if a node with the given clock and GC horizon is recent enough to serve this
-        session.
-        """
+        """Return True if a node with this clock and GC horizon is recent enough to serve the session."""
         return self.gc_horizon_id <= gc_horizon.id and clock.includes(self.observed)
 
 

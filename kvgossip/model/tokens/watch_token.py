@@ -81,7 +81,10 @@ def encode_token(
 
 
 def token_at(token: str, key: Key) -> str:
-    """Return the token for a scan that has reached ``key``, given the ``token`` for the start of the scan."""
+    """Return the token for a scan that has reached ``key``, given the ``token`` for the start of the scan.
+
+    That token's ``after`` must be set to the start of the key range, or ``key`` is ignored on decoding.
+    """
     return f"{token}.{urlsafe_b64encode(key).decode()}"
 
 

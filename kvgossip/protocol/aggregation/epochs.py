@@ -44,7 +44,7 @@ TAKEOVER_DELAY_MS = 3_000
 EPOCH_JUMP_MAX = 10_000
 """How far an epoch number may be ahead of the local one: about a week of epochs."""
 JOINS_MAX = 3
-"""The most epochs that a node joins per interval. Only a faulty member starts more."""
+"""The most epochs that a node joins per interval. Only a member that keeps restarting epochs exceeds it."""
 
 _NO_REPLICA = ReplicaId(0)
 _NO_EPOCH = EpochId(0, _NO_REPLICA)

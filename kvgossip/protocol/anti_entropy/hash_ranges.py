@@ -27,6 +27,7 @@ _MS_BITS = 48
 _DIGEST_AND_MS_BYTES = (DIGEST_BITS + _MS_BITS) // 8
 
 BREAK_EVEN_ROW_COUNT = FINGERPRINT_BYTES * (1 << BITS_PER_LEVEL) // (_DIGEST_AND_MS_BYTES + 7)
+"""Listing up to this many rows takes no more bytes than the fingerprints of a range's children."""
 
 RowListing = dict[int, dict[int, int]]
 """Maps key hash to salted digest to the row's HLC timestamp in milliseconds (0 if it has none)."""

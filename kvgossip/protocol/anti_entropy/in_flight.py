@@ -49,9 +49,15 @@ OPENING_MS_MAX = 16_000
 """Replaces ``UNANSWERED_MS_MAX`` while the session waits for the response to ``ExchangeOpen``."""
 OPENING_SEQUENCE = 0
 OPENING_TRIES_MAX = 3
-"""Attempts to open a session with a silent peer. Kept low, because other peers are waiting."""
+"""The most attempts to open a session with a silent peer.
+
+It is low because the peer may be unreachable, and exchanges with other peers are waiting.
+"""
 SENDS_MAX = 32
-"""The most transmissions of one request to a peer that responds only to the probes."""
+"""The most transmissions of one request to a peer that responds only to the probes.
+
+After that, the peer is assumed never to respond to the request, and the session fails.
+"""
 SLOWEST_BYTES_PER_MS = 16
 """A batch blocks the link, so the deadline is extended by its transfer time at 128 kbit/s."""
 OFFER_TIMEOUTS = 3

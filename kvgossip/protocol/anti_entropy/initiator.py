@@ -271,7 +271,10 @@ class Exchange:
             self._finish(ExchangePhase.FAILED)
 
     def handle_closed(self, *, is_busy: bool) -> None:
-        """End the session because the peer has declined it or no longer knows it."""
+        """End the session because the peer has declined it or no longer knows it.
+
+        This happens, for example, if the peer has restarted or is already serving too many sessions.
+        """
         if not self.is_finished:
             self.phase = ExchangePhase.POSTPONED if is_busy else ExchangePhase.FAILED
 

@@ -137,8 +137,9 @@ class MerkleDiff:
                 self._repair_queue.compare([child])
 
     def _diff_rows(self, comparison: RangeComparison) -> None:
-        """Fetch the rows that differ or exist only on the peer, and push those that are newer or only
-        local.
+        """Queue the repairs for a range that the peer has listed in full.
+
+        Rows that are newer here or exist only here are pushed. All other differing rows are fetched.
         """
         hash_range, remote, local = comparison.range, comparison.remote, comparison.local
         unmatched_keys = {row.hash: row.key for row in comparison.unmatched_rows}

@@ -25,10 +25,10 @@ INITIAL_BYTES_MIN = 128 << 10
 """The initial window on a low-latency link."""
 INITIAL_BYTES_MAX = 512 << 10
 INITIAL_BYTES_PER_RTT_MS = 3_500
-"""The initial window scales with the round-trip time, up to ``INITIAL_BYTES_MAX``, because each growth step
-costs a round trip.
+"""How much the initial window grows per millisecond of round-trip time, up to ``INITIAL_BYTES_MAX``.
 
-On a slow link the excess waits in the send queue, behind new writes.
+A high-latency link starts with a larger window because each growth step costs a round trip. On a slow link
+the excess waits in the send queue, behind new writes.
 """
 WINDOW_BYTES_MAX = 2 << 20
 QUEUE_DELAY_MS = 300
@@ -43,6 +43,7 @@ LAN_REQUESTS = 8
 A large transfer keeps this many full batches in flight (``protocol/flow_control/repair_batch.py``).
 """
 ROUND_TRIP_MS_PER_REQUEST = 4
+"""A high-latency link is allowed one concurrent request per this much round-trip time."""
 FULL_BATCH_REQUESTS = 12
 """The limit for a peer that always responds with full batches."""
 _ITEM_OVERHEAD_BYTES = 6
@@ -66,10 +67,11 @@ class WindowReservation:
 
     request_bytes: int
     response_bytes: int
-    """An estimate."""
+    """The estimated size of the response."""
     batch_bytes: int
     """The size that the response was allowed to have."""
     delivered_before: int
+    """The session's total of delivered bytes when the request was sent."""
 
 
 class RequestWindow:
@@ -160,7 +162,8 @@ class RequestWindow:
         if self.bandwidth is not None:
             self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
         kind = type(request)
-        decay = 31 / 32 if kind is Fetch else 7 / 8  # streams resume full batches after a short one
+        # ``Fetch`` decays slowly: the short last batch of one streamed range is followed by full batches.
+        decay = 31 / 32 if kind is Fetch else 7 / 8
         self._fill_ratios[kind] = max(
             response_bytes / reservation.batch_bytes, self._fill_ratios[kind] * decay
         )

@@ -299,7 +299,10 @@ class ExchangeResponder:
         self._sessions.pop((sender, session_id), None)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """Mark the sessions of a possibly unreachable peer as inactive, so that they block no others."""
+        """Mark the sessions of a possibly unreachable peer as inactive, so that they block no others.
+
+        A session becomes active again with its next request.
+        """
         for (initiator, _), session in self._sessions.items():
             if initiator == to:
                 session.active_ms = min(session.active_ms, now_ms - ACTIVE_MS)

@@ -310,8 +310,9 @@ class ExchangeScheduler:
         )
 
     def _jittered_retry_ms(self, now_ms: int, delay_ms: int) -> int:
-        """Return a random time 1 to 2 times ``delay_ms`` from now, so that two nodes do not keep
-        colliding.
+        """Return a retry time between ``delay_ms`` and twice that from now.
+
+        The jitter keeps two nodes from colliding repeatedly.
         """
         return now_ms + delay_ms + self._rng.randrange(delay_ms + 1)
 

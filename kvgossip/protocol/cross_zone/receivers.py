@@ -19,7 +19,7 @@ from kvgossip.wire.messages import RumorPush
 ZONE_SEQUENCE_BASE = 1 << 61
 """The first sequence number of cross-zone pushes, which distinguishes their acks from gossip acks."""
 PROBE = RumorPush(ZONE_SEQUENCE_BASE, (), ())
-"""Every release acknowledges this, unless the node cannot accept entries."""
+"""An empty push. Every release acknowledges it, unless the node cannot accept entries."""
 BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, (), ())
 """Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
 PROBED_MAX = 4
@@ -51,7 +51,7 @@ class ZoneReceivers:
         self._tuning = tuning
         self._outbox = outbox
         self.members: Sequence[Address] = ()
-        """By rank; never empty once it is set."""
+        """The zone's live members by rank, gateway first. Never empty after ``set_members``."""
         self._avoided_until_ms: dict[Address, int] = {}
         self._probing: _ProbeState | None = None
         self.is_unreachable = False

@@ -18,9 +18,9 @@ from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 OPENED_TIMEOUTS = 2
 """How long a reservation lasts after an exchange opens, in multiples of ``exchange_timeout_ms``."""
 IDLE_TIMEOUTS = 8
-"""How long it lasts after any later message, and how long an announced push is expected."""
+"""The timeouts for which a reservation lasts after each later message, or an announced push is awaited."""
 ENDED_TIMEOUTS = 2
-"""How long it lasts after the end of an exchange that transferred entries."""
+"""The timeouts for which a reservation lasts after the end of an exchange that transferred entries."""
 BACKLOG_MS_MAX = 60_000
 
 

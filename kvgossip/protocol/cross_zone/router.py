@@ -322,7 +322,11 @@ class ZoneRouter:
         return messages.GatewayOutcome.PENDING
 
     def _resync_after_member_loss(self, previous: ZoneMap, now_ms: int) -> None:
-        """Sync with other zones, because a lost writer or gateway may not have forwarded its writes."""
+        """Sync with other zones after the loss of a member.
+
+        A writer may have failed before its writes reached the other zones, or a gateway before it passed them
+        on.
+        """
         if not set(previous.same_zone) <= set(self._map.same_zone):
             self._schedule_zones(list(self._map.other_zones), now_ms)
             return

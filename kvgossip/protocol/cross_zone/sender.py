@@ -32,7 +32,10 @@ from kvgossip.wire.messages import InlineEntry, Offer, RouteAnswer, RouteAsk, Ru
 
 PUSHES_MAX = 8
 BATCHES_MAX = 2
-"""More than this many pushes are in flight only while together they are smaller than as many full batches."""
+"""This many pushes may always be in flight.
+
+More are allowed only while their combined size is below this many full batches.
+"""
 SLOW_BYTES_PER_MS = 32
 """A push may take as long as it would at this rate (256 kbit/s) before its timeout starts."""
 STALL_TIMEOUTS = 5

@@ -33,12 +33,13 @@ class CongestionWindow:
 
     @property
     def is_low_latency(self) -> bool:
-        """Like ``is_high_latency``, this is False until the first response has been measured."""
+        """True if some response took less than ``HIGH_LATENCY_MS``. False before the first response."""
         return self._min_delay_ms is not None and self._min_delay_ms < HIGH_LATENCY_MS
 
     def handle_response(self, size: int, *, delay_ms: int, in_flight: int) -> None:
-        """Adjust the window after ``size`` of the ``in_flight`` bytes were delivered without
-        retransmission.
+        """Adjust the window after ``size`` of the ``in_flight`` bytes were delivered.
+
+        ``delay_ms`` is the time since their request, which must not have been retransmitted.
         """
         self.delay_ms = delay_ms
         self._min_delay_ms = delay_ms if self._min_delay_ms is None else min(self._min_delay_ms, delay_ms)

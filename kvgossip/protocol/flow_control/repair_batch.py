@@ -10,9 +10,12 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 
 BACKLOG_PARTS_MAX = 4
-"""After a partition, all nodes merge the backlogs of several peers at once."""
+"""The most messages per batch of a log replay.
+
+They are small because, after a partition, all nodes merge the backlogs of several peers at once.
+"""
 EXCHANGE_PARTS_MAX = 2
-"""With four, each entry of a bootstrap costs noticeably more CPU time."""
+"""The most messages per anti-entropy batch. With four, a bootstrap costs noticeably more CPU per entry."""
 PART_ROWS_MIN = 128
 """Reading or merging this many entries takes about 2 ms. Fewer would mostly add messages and commits."""
 

@@ -11,7 +11,7 @@ from kvgossip.model.ids import Address
 SLOW_BYTES_PER_MS = 32
 """256 kbit/s, the slowest link on which nothing is sent twice."""
 LARGE_BYTES = 2 << 10
-"""Smaller frames do not count."""
+"""Frames below this size are not counted toward a link's backlog."""
 STALL_MS_MAX = 16_000
 """The longest wait for a response on a busy link: two full batches at ``SLOW_BYTES_PER_MS``."""
 

@@ -1,7 +1,8 @@
 """The in-memory replication log: in a small cluster, a node sends its writes to every peer, in order.
 
 Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
-acknowledgments advance, so the bookkeeping per write does not grow with the number of peers.
+acknowledgments advance, so the bookkeeping per write does not grow with the number of peers. Only the number
+of frames does.
 
 **Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live
 peers have acknowledged, and a fingerprint of those peers. A receiver with the same live members need not
@@ -336,7 +337,7 @@ class ReplicationLog:
                 self._send(cursor, now_ms)
         if self._confirm_at_ms is not None and self._confirm_at_ms <= now_ms:
             self._confirm_at_ms = None
-            # a paced round carries it
+            # If a round of pushes is waiting for the pacer, that round carries the confirmation instead.
             if self._send_at_ms is None or self._send_at_ms != self._pacer.pause_ends_ms:
                 self._send_confirmations()
 

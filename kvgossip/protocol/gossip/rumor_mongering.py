@@ -80,6 +80,7 @@ class Rumor:
     """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
     is_unsent_local_write: bool = False
+    """True if this version did not come from a peer in this zone, and has not been sent to any peer yet."""
     superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
 
 
@@ -213,7 +214,7 @@ class RumorMonger:
         if self._skips_informed_peers and not self._uses_pull and len(targets) == 1 and targets[0] == source:
             return  # the only peer has sent it
         if self._uses_direct_mail and source is not None and old is None:
-            return  # only the origin sends direct mail, unless the key was already hot here
+            return  # only the origin sends direct mail, but an already hot key is resent in merged form
         self._made_hot_count += 1
         if old is not None and any(address not in old.known_by for address in targets):
             superseded_dots = superseded_dots.superseding(old.superseded_dots)
@@ -564,7 +565,7 @@ class RumorMonger:
         self._flush_peer(sender, now_ms)
 
     def _fail_push(self, sequence: int, push: _Push, now_ms: int) -> None:
-        """Count a timeout against the peer, and reschedule the push's rumors."""
+        """Count a timeout against the peer, and reschedule the push's rumors as if it had not been sent."""
         self._remove_push(sequence, push)
         peer = self._peers.get(push.to)
         if peer is not None:

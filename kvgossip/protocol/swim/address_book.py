@@ -21,7 +21,7 @@ REPLICAS_MAX = 4_096
 CLONES_GREETED_MAX = 4
 """The most other addresses with the same replica ID to greet when a new process appears.
 
-There are none unless clones of a data directory have yet to detect each other.
+Usually there are none. There are one or two while clones of a data directory have yet to detect each other.
 """
 
 ReadMaxCounter = Callable[[ReplicaId], int]

@@ -1,11 +1,12 @@
-"""Finds the helpers that can reach members which this node cannot, such as the hub between two branches.
+"""Finds helpers for indirect probes in a network without a full mesh, such as a hub-and-spoke topology.
 
-SWIM draws the helpers of an indirect probe at random, which assumes a full mesh. At a branch, most of them
-are unreachable, or as cut off from the target as the branch itself. So a probe that is about to fail gets a
-second round of helpers. Those that reach the target are *bridges*, and take part in all later probes.
+SWIM picks helpers at random, which assumes a full mesh. From a spoke, most of them are unreachable, or cannot
+reach the target either. A probe that is about to fail therefore gets a second round of helpers. Those that
+reach the target are *bridges*, and take part in all later probes.
 
-Nothing identifies the hub just after the links were cut, so the second round is a *sweep* of all members.
-Sweeps are rate-limited. Between them, it goes to the few members that were heard most recently.
+Just after links have failed, a node cannot know which member is the hub, so the second round is a *sweep* of
+all members, up to ``SWEPT_MAX``. Sweeps are rate-limited. Between sweeps, the second round goes to the few
+members from which a frame arrived most recently.
 """
 
 from collections import deque
@@ -22,7 +23,7 @@ SWEEP_INTERVALS = 30
 
 
 class Bridges:
-    """Chooses helpers by evidence. It draws no random numbers."""
+    """Remembers the helpers that succeeded, and chooses second-round helpers. It uses no randomness."""
 
     def __init__(self, table: MemberTable, tuning: Tuning) -> None:
         self._table = table

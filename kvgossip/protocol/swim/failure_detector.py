@@ -5,9 +5,9 @@
 There is one probe per interval. Its target alternates between this node's successor on the ring of replica
 IDs and the next member of a shuffled list (Das, Gupta, Motivala 2002, section 4.3). Each member is therefore
 probed every second interval by one node that knows its heartbeat history, and by every other node within two
-passes of that node's list. The load is spread evenly. With random probes alone, a dead member of a large
-cluster would go unprobed for four intervals in 2% of cases. Members of other zones have a separate list,
-which gets ``cross_zone_share`` of the probes.
+passes of that node's list. The load is spread evenly, so no node becomes a hub. With random probes alone, a
+dead member of a large cluster would go unprobed for four intervals in 2% of cases. Members of other zones
+have a separate list, which gets ``cross_zone_share`` of the probes.
 
 A member is probed out of turn if phi accrual considers it overdue, or if another node suspects it. In the
 second case each node decides at random, so that only a few nodes verify the suspicion.
@@ -44,7 +44,10 @@ LARGE_CLUSTER = 33
 NEWCOMER_PROBES = 5
 """With more than ``LARGE_CLUSTER`` members, a never-contacted member gets up to this many probes."""
 NEWCOMER_GRACE_WINDOW_MS = 60_000
-"""The grace is granted for one newcomer's probes per window. More would hide dead members for too long."""
+"""In each such window, a node ignores only as many failed probes as one newcomer is allowed.
+
+Ignoring more would hide dead members for too long.
+"""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
 
@@ -261,13 +264,19 @@ class FailureDetector:
         )
 
     def _cross_zone_share(self) -> float:
-        """Return the share of cross-zone probes: at least half while a suspect's zone may be partitioned."""
+        """Return the share of probes that go to other zones.
+
+        It is at least half while a member of another zone is suspected, because that zone may be partitioned.
+        """
         peers = self._table.peers
         has_other_zone_suspect = any(self._is_other_zone(peers[replica]) for replica in self._table.suspects)
         return max(self._tuning.cross_zone_share, 0.5 * has_other_zone_suspect)
 
     def _successor(self) -> TrackedMember | None:
-        """Return the live member with the next replica ID on the ring, preferring the local zone."""
+        """Return the live member with the next replica ID on the ring, preferring the local zone.
+
+        Every member is thus the successor of one other member.
+        """
         local_member, table = self._table.local_member, self._table
         pool = table.same_zone.order or table.other_zone.order
         if not pool:

@@ -193,7 +193,7 @@ class Membership:
         Call this before handling the frames that arrived meanwhile, or their heartbeat intervals would
         include the stall.
         """
-        # a suspicion's deadline is no guide: it can be shortened
+        # Use the reconnect timer, because a suspicion's deadline can move into the past without any stall.
         overdue_ms = now_ms - self._next_reconnect_ms
         if overdue_ms > STALL_MS:
             self._next_reconnect_ms = now_ms

@@ -2,8 +2,8 @@
 
 phi = -log10(P(a heartbeat arrives later than now)), where the intervals in a bounded window are assumed to be
 normally distributed (Hayashibara, Défago, Yared, Katayama 2004). The estimate starts from a *prior*, so that
-the first samples cannot make the variance zero, and phi is defined after a single heartbeat. Long pauses and
-local stalls are excluded from the window, because they would make silence look normal.
+two heartbeats in quick succession cannot make the variance zero, and phi is defined after a single heartbeat.
+Long pauses and local stalls are excluded from the window, because they would make silence look normal.
 """
 
 from math import erfc, log10, sqrt

@@ -78,9 +78,7 @@ class ReplacedMembers:
         )
 
     def _joined_after(self, member: Member, absent: TrackedMember) -> bool:
-        """Return True if ``member`` joined since this process started, and after the last frame from
-        ``absent``.
-        """
+        """Return True if ``member`` joined after both this process's start and ``absent``'s last frame."""
         if member is self._table.local_member:
             return absent.is_second_hand
         joined_ms = self._table.peers[member.replica].joined_ms

@@ -47,8 +47,9 @@ class MemberStateSync:
         self._outbox.send(address, MemberSyn(digests, is_complete))
 
     def begin_if_due(self, address: Address, now_ms: int) -> None:
-        """Compare tables at most once per ``digest_interval_ms``, since gossip may fix the difference
-        first.
+        """Compare tables, but at most once per ``digest_interval_ms``.
+
+        Gossip that is already in flight may resolve the difference in the meantime.
         """
         if self._last_started_ms is None or now_ms >= self._last_started_ms + self._tuning.digest_interval_ms:
             self._last_started_ms = now_ms

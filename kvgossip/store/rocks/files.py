@@ -11,8 +11,10 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 LOST_LOG = "LOST-LOG"
+"""Marks possible data loss, and contains the reason (``database.py``)."""
 REPAIRED = "REPAIRED"
 DAMAGED = "DAMAGED"
+"""``REPAIRED`` holds the copy during a repair, and ``DAMAGED`` the old files afterward (``repair.py``)."""
 RESTORING = "RESTORING"
 """Marks a restore in progress.
 

@@ -21,6 +21,8 @@ from kvgossip.store.rocks.schema import Family, meta_key
 
 
 class SnapshotIterators:
+    """One iterator for rows and one for metadata, which both see the state at their creation."""
+
     def __init__(self, database: Database) -> None:
         self._iterators = {
             family: database.uncached_iterator(family) for family in (Family.ENTRIES, Family.META)

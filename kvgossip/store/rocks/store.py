@@ -97,7 +97,10 @@ class CompactionResult(NamedTuple):
 
 
 class RocksStore:
-    """The ``Store`` of a data directory. One thread calls ``write``, and another one everything else."""
+    """The ``Store`` of a data directory.
+
+    The writer thread calls ``write``, any thread may compact, and the replica's thread calls everything else.
+    """
 
     def __init__(
         self,
