@@ -56,7 +56,7 @@ class GcReport:
     until: Stamp
     members: int
     """The fingerprint of the set of members whose agreement the node requires."""
-    closed_ms: int = 0
+    cleared_ms: int = 0
     """The node has removed all set and map elements that had irrevocably expired by this time."""
 
 
@@ -66,7 +66,7 @@ class AgreedHorizon(NamedTuple):
     number: int
     seen: NodeClock
     until: Stamp
-    closed_ms: int
+    cleared_ms: int
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ class _Round:
     retry_at_ms: int
     seen: NodeClock
     until: Stamp
-    closed_ms: int
+    cleared_ms: int
     draft: bytes = b""
     """The encoded clock that is proposed in the second phase. Empty during the first."""
 
@@ -155,7 +155,7 @@ class GcAgreement:
             now_ms + RETRY_MS,
             report.clock,
             report.until,
-            report.closed_ms,
+            report.cleared_ms,
         )
         self._send(self._round)
         self._advance()
@@ -175,7 +175,7 @@ class GcAgreement:
         clock = decode_clock(response.clock) if response.clock else round_.report.clock
         round_.seen = round_.seen.join(clock)
         round_.until = min(round_.until, Stamp(min(response.until, STAMP_MAX)))
-        round_.closed_ms = min(round_.closed_ms, response.cleared_ms)
+        round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)
         round_.awaited.discard(sender)
         self.unresponsive -= {sender}
         if not round_.report.clock.includes(clock):
@@ -199,7 +199,7 @@ class GcAgreement:
         clock = b"" if request.clock_hash == self._read_clock_hash() else encode_clock(report.clock)
         if len(clock) <= CLOCK_BYTES_MAX:
             self._outbox.send(
-                sender, ClockTold(request.number, report.members, report.until, clock, report.closed_ms)
+                sender, ClockTold(request.number, report.members, report.until, clock, report.cleared_ms)
             )
 
     def handle_draft(self, sender: Address, draft: FrontierDraft) -> None:
@@ -283,5 +283,5 @@ class GcAgreement:
         if report.members != round_.report.members:
             self._round = None
         elif report.clock.includes(round_.seen):
-            self._agreed = AgreedHorizon(round_.number, round_.seen, round_.until, round_.closed_ms)
+            self._agreed = AgreedHorizon(round_.number, round_.seen, round_.until, round_.cleared_ms)
             self._round = None

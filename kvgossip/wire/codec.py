@@ -372,10 +372,10 @@ _dot = _array(Dot, (_replica, _u64))
 _entries = _list_of(_inline_entry)
 _offers = _list_of(_record(messages.Offer, (_key, _u128, _size, _list_of(_dot))))
 _superseded = _list_of(_array(messages.SupersededWrites, (_u32, _any_blob)))
-_log_note = _optional_record(messages.DeliveryConfirmation, (_u64, _u64, _u64, _u32))
-_KNOWN_FIELDS: Fields = (_replica, _u32, _u64, _u64)
-_known = _record(messages.ReplicaInfo, _KNOWN_FIELDS)
-_maybe_known = _optional_record(messages.ReplicaInfo, _KNOWN_FIELDS)
+_confirmation = _optional_record(messages.DeliveryConfirmation, (_u64, _u64, _u64, _u32))
+_REPLICA_INFO_FIELDS: Fields = (_replica, _u32, _u64, _u64)
+_replica_info = _record(messages.ReplicaInfo, _REPLICA_INFO_FIELDS)
+_optional_replica_info = _optional_record(messages.ReplicaInfo, _REPLICA_INFO_FIELDS)
 _state = _enum(MemberState, "a state of a member")
 _incarnation = _uint(INCARNATION_MAX)
 _member_claim = _record(MemberClaim, (_u32, _incarnation, _state))
@@ -430,8 +430,8 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
         1,
         messages.Hello,
         (
-            _known,
-            _maybe_known,
+            _replica_info,
+            _optional_replica_info,
             _flag,
             _u64,
             _cluster,
@@ -463,7 +463,7 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
             _entries,
             _offers,
             _appended(_superseded, ()),
-            _appended(_log_note, None),
+            _appended(_confirmation, None),
             _appended(_zones, ()),
         ),
     ),

@@ -110,11 +110,11 @@ class _ResponseBatch:
 
     def add_until_full(self, items: list[InlineEntry | Offer | None]) -> int:
         """Add items until the batch is full, and return how many were added."""
-        carried = [item for item in items if isinstance(item, InlineEntry)]
-        size = self.size + bytes_of(carried)
+        inline = [item for item in items if isinstance(item, InlineEntry)]
+        size = self.size + bytes_of(inline)
         has_capacity = len(self.entries) + len(items) <= self.rows_max and not self.is_full
-        if has_capacity and len(carried) == len(items) and size < self.bytes_max:  # the common case
-            self.entries += carried
+        if has_capacity and len(inline) == len(items) and size < self.bytes_max:  # the common case
+            self.entries += inline
             self.size = size
             return len(items)
         for count, item in enumerate(items):
@@ -125,8 +125,8 @@ class _ResponseBatch:
 
     def add_all(self, items: list[InlineEntry | Offer | None]) -> bool:
         """Add all items, or add none and return False if they do not all fit."""
-        carried = [item for item in items if isinstance(item, InlineEntry)]
-        size = bytes_of(carried)
+        inline = [item for item in items if isinstance(item, InlineEntry)]
+        size = bytes_of(inline)
         offers_count = sum(isinstance(item, Offer) for item in items)
         if self.size + size > self.bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
             return False

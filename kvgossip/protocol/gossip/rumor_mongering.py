@@ -521,9 +521,9 @@ class RumorMonger:
         timer.restart(now_ms)
         self._pushes[sequence] = _Push(address, rumors, timer, {r.key: r for r, _ in offers}, is_large)
         self.sent_count += len(rumors)
-        carried, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
+        inline, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
         superseded = encode_superseded(enumerate(rumor.superseded_dots.superseded for rumor in rumors))
-        self._outbox.send(address, RumorPush(sequence, carried, offered, superseded))
+        self._outbox.send(address, RumorPush(sequence, inline, offered, superseded))
 
     def _skip(self, rumor: Rumor, address: Address, now_ms: int) -> None:
         """Cancel a rumor's delivery to ``address``, and schedule another round if it is still hot."""

@@ -77,7 +77,7 @@ def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> 
         mutant_without(
             "a slow member delays the collection of expiry rows",
             "protocol/gc_agreement.py",
-            "        round_.closed_ms = min(round_.closed_ms, response.cleared_ms)\n",
+            "        round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)\n",
             "",
             f"{COLLECTOR_TEST}expiry_row_stays_until_all_members_have_removed_the_elements",
         ),
