@@ -122,13 +122,13 @@ class NodeProcess:
             )
 
     def kill(self) -> None:
-        """SIGKILL, as a crash would."""
+        """Simulate a crash with SIGKILL, and wait for the process to exit."""
         if self.process.poll() is None:
             self.process.kill()
         self.process.wait()
 
     def stop(self) -> int:
-        """SIGTERM, and wait. Returns the exit code."""
+        """Stop the node gracefully with SIGTERM, and return its exit code."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
         return self.process.wait(STOP_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""A chart for the terminal: how much data is still missing, over the time since the heal."""
+"""Draws a terminal chart of the share of data that is still missing after a partition heals."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -11,10 +11,10 @@ _MARGIN = 5
 
 
 def chart_lines(points: Sequence[tuple[float, float]], width: int, *, is_ascii: bool = False) -> list[str]:
-    """Draw ``points``, which are ascending seconds from 0 with a share from 0 to 1, as an area chart.
+    """Draw ``points`` as an area chart.
 
-    Each point is marked on the time axis. The area keeps its height until the next point, so it is an upper
-    bound between the marks.
+    Each point is a time in seconds, ascending from 0, and a fraction from 0 to 1. The points are marked on
+    the time axis. The area keeps its height until the next point, so it is an upper bound between the marks.
     """
     blocks, (axis, tick, corner, line, mark) = (" ...::::#", "|++-^") if is_ascii else (" ▁▂▃▄▅▆▇█", "│┤└─▴")
     columns = max(COLUMNS_MIN, min(COLUMNS_MAX, width - _MARGIN - 2))

@@ -195,7 +195,7 @@ def _link_bytes_per_s(text: str) -> int:
 
 
 def _loss(text: str) -> float:
-    """The percent sign is required, because 0.1 could mean 0.1% or 10%."""
+    """Parse a percentage into a probability. The % is required, because 0.1 could mean 0.1% or 10%."""
     if not re.fullmatch(r"\d*\.?\d+%", text) or float(text[:-1]) > LOSS_PERCENT_MAX:
         raise argparse.ArgumentTypeError(
             f"{text!r} must be from 0% to {LOSS_PERCENT_MAX}%, with the percent sign"

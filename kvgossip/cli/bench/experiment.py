@@ -66,6 +66,8 @@ class Cluster:
 
 @dataclass(frozen=True, slots=True)
 class ExperimentPlan:
+    """The parameters of one run. ``difference_count`` keys are changed during the partition."""
+
     key_count: int
     difference_count: int
     partition_s: float
@@ -163,7 +165,7 @@ class _Experiment:
         self._plan = plan
         self._progress = progress
         self._workload = Workload(cluster.prefix, plan.key_count, rng, plan.make_value)
-        self._rng = Random(rng.random())  # the number of draws depends on timing
+        self._rng = Random(rng.random())  # separate from the workload: its draws depend on timing
         others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
         self._outcome = RunMeasurements(self._workload, (sorted(cluster.side), others))
         self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
@@ -221,6 +223,7 @@ class _Experiment:
         await self._wait_for_agreement(self._nodes, "the loaded keys did not reach every node")
 
     async def _diverge(self, operations: list[PlannedWrite]) -> None:
+        """Send the writes to both sides, and wait until each side has converged internally."""
         sizes = "+".join(str(len(side)) for side in self._sides)
         changed = pluralize(self._plan.difference_count, "key")
         self._progress.begin(f"Changing {changed} during a {sizes} partition")
@@ -247,6 +250,7 @@ class _Experiment:
             await self._wait_for_agreement(side, "the nodes on one side of the partition did not agree")
 
     async def _heal(self) -> None:
+        """Heal the partition, and measure the time and traffic until all nodes converge."""
         outcome = self._outcome
         self._progress.begin("Healing the partition")
         sample = MissingSample(self._sides, self._workload, self._rng) if self._plan.samples_keys else None
@@ -345,12 +349,14 @@ async def _statuses(nodes: Sequence[NodeClient]) -> list[NodeStatus]:
 
 
 def _agree(statuses: Sequence[NodeStatus], earlier: Sequence[NodeStatus]) -> bool:
+    """Return whether the Merkle roots are equal, or every node clock covers all the ``earlier`` ones."""
     if len({status.root for status in statuses}) == 1:
         return True
     return all(status.clock.includes(old.clock) for status in statuses for old in earlier)
 
 
 def _sent_totals(statuses: Sequence[NodeStatus]) -> Counter[tuple[str, str]]:
+    """Sum the nodes' traffic counters, keyed by unit (``bytes``, ``messages``) and message kind."""
     sent: Counter[tuple[str, str]] = Counter()
     for status in statuses:
         for name, count in status.counters.items():

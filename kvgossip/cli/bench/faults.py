@@ -34,7 +34,10 @@ class InjectedPartition:
         await gather_all(node.json("POST", _PATH, {}) for node in self._nodes)  # needs the same permission
 
     async def cut(self, side: Sequence[int]) -> None:
-        """Members that are not among our nodes end up opposite ``side``, so they cannot bridge the gap."""
+        """Separate the nodes with these indexes from all other members.
+
+        Members that the benchmark has no client for end up opposite ``side``, so they cannot bridge the gap.
+        """
         peers = [status.peer for status in await gather_all(node.status() for node in self._nodes)]
         inside = {peers[index] for index in side}
         outside = {*peers, *(member["peer"] for member in await self._nodes[0].members())} - inside
@@ -99,6 +102,7 @@ class InjectedPartition:
             )
 
     def _is_ours(self, node: NodeClient, rules: Mapping[str, Any]) -> bool:
+        """Recognize our rules by their peers and their expiry, since rules do not record an owner."""
         is_leased = rules["heals_in_s"] is not None and rules["heals_in_s"] <= LEASE_S
         return is_leased and bool(rules["drop_to"] == rules["drop_from"] == self._dropped[node])
 

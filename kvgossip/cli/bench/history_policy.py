@@ -1,7 +1,7 @@
 """The history policy that ``--conflicts`` sets for the prefix of one run, and removes afterwards.
 
-A policy of the user's that already covers the prefix is used as it is. Within such a policy, switching ours
-off would leave an exemption behind.
+If an existing policy already covers the prefix, it is used unchanged. Setting a nested policy and then
+switching it off would leave an exemption behind: a rule that disables history for the longer prefix.
 """
 
 from collections.abc import Sequence

@@ -20,7 +20,7 @@ PROC = Path("/proc")
 
 @dataclass(frozen=True, slots=True)
 class HostLoad:
-    """A figure is None if the system does not report it."""
+    """How busy this host was during an interval. A metric is None if the system does not report it."""
 
     core_count: int = 1
     load_average: float | None = None

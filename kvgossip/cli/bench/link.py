@@ -25,7 +25,7 @@ SOURCE_HOSTS = ("127.0.0.2", "127.0.0.3")
 """The address from which the nodes of each side connect."""
 
 SEGMENT_BYTES = 1_448
-"""As on Ethernet. With the 64 KiB of loopback, a slow link would acknowledge data in rare, large steps."""
+"""Ethernet's TCP segment size. With loopback's 64 KiB, a slow link would acknowledge data in rare bursts."""
 RECEIVE_BUFFER_BYTES = 16 << 10
 CHUNK_BYTES_MAX = 64 << 10
 CHUNK_S = 0.005
@@ -37,7 +37,7 @@ CHUNKS_IN_FLIGHT_MAX = 2_048
 
 @dataclass(frozen=True, slots=True)
 class LinkShape:
-    """``bytes_per_s`` applies to each direction, and None means unlimited."""
+    """The parameters of an emulated link. ``bytes_per_s`` is per direction, and None means unlimited."""
 
     rtt_s: float = 0.0
     bytes_per_s: int | None = None
@@ -46,6 +46,7 @@ class LinkShape:
 
     @property
     def not_modeled(self) -> str:
+        """The effects of a real network that the emulation omits, as a phrase for the report."""
         loss = "retransmission timeouts, lost ACKs or SYNs, burst loss" if self.loss else "packet loss"
         return f"{loss}, jitter, TCP slow start, congestion control or packet headers"
 
@@ -88,7 +89,7 @@ class Lane:
 
 
 class EmulatedLink:
-    """The relays of all nodes."""
+    """The TCP relays of all nodes, and the two lanes that connections between the sides share."""
 
     def __init__(self, shape: LinkShape) -> None:
         self._shape = shape
@@ -196,6 +197,7 @@ async def _sleep_until(deadline_s: float) -> None:
 
 
 def _small_socket() -> socket.socket:
+    """Create a non-blocking socket with a small receive buffer and Ethernet-sized segments."""
     sock = socket.socket()
     sock.setblocking(False)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

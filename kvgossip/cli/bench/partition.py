@@ -33,7 +33,10 @@ class LocalTarget:
 def run_partition(
     target: LocalTarget | Nodes, plan: ExperimentPlan, *, run_count: int, output: str, plot: Path | None
 ) -> ExitCode:
-    """Raises ``CommandError``, or ``KeyboardInterrupt`` after it has cleaned up."""
+    """Run the benchmark ``run_count`` times, and print the result.
+
+    Raises ``CommandError`` or ``KeyboardInterrupt``, in both cases after cleaning up.
+    """
     shape = target.shape if isinstance(target, LocalTarget) else None
     if shape is not None and sys.platform != "linux":
         reason = "--rtt, --bandwidth and --loss work only on Linux; use a Linux container, or omit them"
@@ -58,7 +61,7 @@ def run_partition(
 async def _measure(
     target: LocalTarget | Nodes, plan: ExperimentPlan, run_count: int, progress: Progress
 ) -> list[RunMeasurements]:
-    """Each run gets new local nodes or a new prefix. A run that fails its verification is the last."""
+    """Perform the runs, each on new local nodes or under a new prefix. Stop if a verification fails."""
     nodes = [] if isinstance(target, LocalTarget) else clients_of(target)
     outcomes = []
     try:

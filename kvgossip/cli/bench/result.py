@@ -14,10 +14,13 @@ from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
 
 Figures = dict[str, float]
+"""The metrics of a run, by their names in the JSON output."""
 
 
 @dataclass(frozen=True, slots=True)
 class BenchmarkResult:
+    """The setup of a benchmark, and the measurements of all its runs."""
+
     plan: ExperimentPlan
     shape: LinkShape | None
     is_local: bool
@@ -40,6 +43,7 @@ class BenchmarkResult:
         return sum(outcome.host_load.is_saturated for outcome in self.outcomes)
 
     def values(self, name: str) -> list[float]:
+        """Return the value of one metric for each run that measured it."""
         return [run[name] for run in self.runs if name in run]
 
     def medians(self) -> Figures:
@@ -47,6 +51,7 @@ class BenchmarkResult:
         return {name: round(median(self.values(name)), 4) for name in names}
 
     def document(self) -> dict[str, object]:
+        """Return the result in the format of ``-o json``."""
         shape = self.shape
         link = shape and {
             "rtt_ms": round(shape.rtt_s * 1_000),

@@ -21,7 +21,7 @@ Item = TypeVar("Item")
 
 @dataclass(slots=True)
 class Verification:
-    """``wrong_count`` counts a key once, however many nodes return it wrong."""
+    """The result of ``verify``. ``wrong_count`` counts a key once, even if it is wrong on several nodes."""
 
     key_count: int = 0
     wrong_count: int = 0
@@ -33,7 +33,7 @@ async def verify(
 ) -> Verification:
     """Compare every key on every node with its expected value.
 
-    If a failed write leaves that value open, the nodes must at least agree with each other.
+    If a failed write makes that value uncertain, the nodes must at least agree with each other.
     """
     result = Verification()
     for names in batches(workload.all_names()):

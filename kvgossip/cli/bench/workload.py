@@ -1,6 +1,6 @@
 """The keys of a partition benchmark, the writes on both sides, and what every node must hold afterwards.
 
-Most of the keys that come to differ are put or deleted on one side. The others are written on both: put and
+Most of the changed keys are put or deleted on one side. The others are written on both: put and
 put, put and delete, and ``mv`` keys that end up with siblings. The expected result is the join of all
 acknowledged writes. It is computed here from the timestamps and dots in the responses, so it does not depend
 on what any node reports later.
@@ -41,7 +41,7 @@ class TypedKey(NamedTuple):
 
 
 class LostWrite(NamedTuple):
-    """A write that lost to a concurrent one. Both are named as in the history."""
+    """A write that lost an LWW conflict. ``version`` and ``winner`` are history version IDs (dots)."""
 
     version: str
     winner: str

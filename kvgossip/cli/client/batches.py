@@ -17,7 +17,7 @@ from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_elemen
 BatchOperation = Mapping[str, object]
 
 ESCAPED_BYTES = 6
-r"""The worst-case size of one byte in JSON, as in ``\\u0000``."""
+r"""The worst-case size of one byte in JSON, as in ``\u0000``."""
 TEXT_BYTES_MAX = 1_500_000
 """A node accepts batch lines of up to 2 MiB. A base64-encoded value needs at most 1.4 MB."""
 

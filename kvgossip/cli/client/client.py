@@ -128,7 +128,7 @@ class Client:
 
 
 def raw(text: str | bytes) -> RawText:
-    """The bytes of an argument or a file name, unchanged, whatever encoding the shell or the disk uses."""
+    """Wrap an argument or a file name so that its original bytes go into a URL, whatever their encoding."""
     return RawText(os.fsencode(text))
 
 

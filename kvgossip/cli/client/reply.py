@@ -49,6 +49,6 @@ def command_error(error: RequestError, hint: str = "") -> CommandError:
         code = exit_code_of(error.status) if error.status else ExitCode.UNREACHABLE
     elif isinstance(error, NoNode):  # a wrong address, like a wrong account, is for the user to correct
         code = ExitCode.USAGE if error.status in (401, 404) else exit_code_of(error.status)
-    elif isinstance(error, Refused) and error.problem != "unknown-path":  # that means an older release
+    elif isinstance(error, Refused) and error.problem != "unknown-path":  # older releases lack endpoints
         code = ExitCode.USAGE if error.status == 401 else exit_code_of(error.status)
     return CommandError(f"{error}{hint}", code, status=getattr(error, "status", None))

@@ -26,6 +26,7 @@ class Inviter(NamedTuple):
     peer: str
     peer_listen: str
     protected_by: tuple[str, ...]
+    """The security mechanisms in use, such as ``secret``, ``tls-ca`` and ``accounts``."""
 
 
 def fetch_inviter(arguments: argparse.Namespace) -> Inviter:

@@ -12,7 +12,7 @@ CANNOT_SERVE = "cannot serve: "
 
 
 def health(member: Member) -> str:
-    """Return ``ok`` or a live member's health problems; a dash if it is gone and not replaced."""
+    """Format the HEALTH cell: ``ok``, the member's problems, ``earlier instance`` or a dash if it is gone."""
     if member.get("replaced_by"):
         return "earlier instance"
     if member["state"] not in ("alive", "suspect"):

@@ -102,7 +102,7 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
 
 
 def _seeds(seeds: list[Seed]) -> Iterator[tuple[str, str]]:
-    """A row for each seed. A reason is spelled out once, because it comes with advice."""
+    """Yield a row for each seed. A shared failure reason is printed once, since its advice makes it long."""
     first_seed_by_reason: dict[str, str] = {}
     for seed in seeds:
         name, state, reason = seed["seed"], seed["state"], seed["reason"]
@@ -113,7 +113,7 @@ def _seeds(seeds: list[Seed]) -> Iterator[tuple[str, str]]:
 
 
 def _members(members: dict[str, Any]) -> str:
-    """For example ``1 of 3 alive (alpha, beta down)``."""
+    """Summarize the membership, as in ``1 of 3 alive (alpha, beta down)``."""
     absent = [
         f"{_abbreviated_list(members[state])} {state}" for state in ("suspect", "down") if members[state]
     ]
@@ -131,6 +131,7 @@ def _abbreviated_list(names: list[str]) -> str:
 
 
 def _health(status: StatusJson) -> Iterator[str]:
+    """Yield the clauses of the health row: whether the node serves requests, then any other problems."""
     rejection_reason = status["read_only_because"]
     incomplete_reason = status.get("incomplete_because")  # release 0.2.0 does not report it
     problems = [

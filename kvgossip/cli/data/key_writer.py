@@ -163,7 +163,7 @@ def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str
         results = send_batch(client, [operation for _, operation in pending])
         for (key, operation), result in zip(pending, results, strict=True):
             if operation["op"] == "touch" and retries and retries[-1][0] == key:
-                retries.append((key, operation))  # it must follow the elements, which have to be sent again
+                retries.append((key, operation))  # set a collection's TTL after its retried elements
                 continue
             if result["status"] in (201, 204) or (operation["op"], result["status"]) == ("touch", 404):
                 changed_keys.add(key)

@@ -13,7 +13,10 @@ from kvgossip.client.http.request import HttpResponse
 
 @dataclass(frozen=True, slots=True)
 class DemoWrite:
-    """A write made during the partition. ``body`` is None for a delete."""
+    """A write made during the partition. ``body`` is None for a delete.
+
+    ``rank`` is its LWW order: the HLC's milliseconds and logical counter, then the writer ID.
+    """
 
     rank: tuple[int, int, str]
     node: str

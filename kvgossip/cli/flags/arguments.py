@@ -87,6 +87,7 @@ def add_context(parser: argparse.ArgumentParser) -> None:
 
 
 def add_output(parser: argparse.ArgumentParser, default: str) -> None:
+    """Add ``-o`` as ``arguments.output``, which a variable or a settings file can also set."""
     parser.add_argument(
         "-o",
         "--output",
@@ -97,10 +98,11 @@ def add_output(parser: argparse.ArgumentParser, default: str) -> None:
 
 
 def add_format(parser: argparse.ArgumentParser, text: str) -> None:
-    """``-o`` as ``arguments.format``, which is None unless the flag is given.
+    """Add ``-o`` as ``arguments.format``, which is None unless the flag is given.
 
-    Unlike ``add_output`` it ignores ``KVGOSSIP_OUTPUT`` and settings files: these commands had no ``-o`` in
-    release 0.3.0, and scripts that set the variable for other commands rely on their output.
+    Unlike ``add_output``, it ignores ``KVGOSSIP_OUTPUT`` and settings files. The commands that use it had no
+    ``-o`` in release 0.3.0, so their output must not change in scripts that set the variable for other
+    commands.
     """
     parser.add_argument("-o", "--output", dest="format", choices=OUTPUTS, help=text)
 

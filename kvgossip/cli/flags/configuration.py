@@ -126,12 +126,18 @@ class Setting(NamedTuple):
 
 
 class ResolvedSetting(NamedTuple):
+    """The effective value of a setting, and its source, such as ``flag --url`` or ``default``."""
+
     value: object
     source: str
 
 
 def add_configuration(parser: argparse.ArgumentParser) -> None:
-    """Give every command ``--config`` and ``--print-config``, and move its defaults into its table."""
+    """Add ``--config`` and ``--print-config`` to every command, and prepare its flags for ``configure``.
+
+    A command's settings and their defaults are stored as ``arguments.table``. The argparse defaults are
+    suppressed, so that after parsing, a setting is in the namespace only if its flag was given.
+    """
     for path, command in commands_of(parser):
         table = tuple(_settings_of(path, command))
         for action in command._actions:
@@ -273,6 +279,7 @@ class _PrintConfig(argparse._StoreTrueAction):
 
 
 def _settings_of(path: NamePath, command: argparse.ArgumentParser) -> Iterator[Setting]:
+    """Derive a ``Setting`` from each flag of a command that a variable or a file may also set."""
     tables = path if path[:1] and path[0] in _NAMESPACED_COMMANDS else ()
     for action in command._actions:
         if not action.option_strings or action.dest in (*_NOT_SETTINGS, *_TUNING_FLAGS):
@@ -372,7 +379,7 @@ def _parse(setting: Setting, text: str, location: str) -> object:
 
 
 def _convert(setting: Setting, value: object, location: str) -> object:
-    """The value of a key in a file, parsed as the text of the flag would be."""
+    """Parse a TOML value in the same way as the argument of the setting's flag."""
     match value:
         case bool() if setting.is_switch:
             return value
@@ -434,6 +441,7 @@ def _all_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
 
 
 def _suggest(name: str, known: set[str]) -> str:
+    """Return a suffix for an error message that names the most similar known setting."""
     from difflib import get_close_matches
 
     # Compare without the prefix that all variables share, because it would inflate the similarity.

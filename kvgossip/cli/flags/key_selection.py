@@ -26,7 +26,7 @@ def add_key_or_prefix(parser: argparse.ArgumentParser) -> None:
 
 
 def chosen_key_or_prefix(arguments: argparse.Namespace) -> tuple[str | None, str | None]:
-    """The key and the prefix of ``add_key_or_prefix``. Ends the command if both are given."""
+    """Return the key and the prefix from ``add_key_or_prefix``. Giving both is a usage error."""
     if arguments.is_prefix:
         return None, _only_prefix(arguments, [] if arguments.key is None else [arguments.key])
     if arguments.key == "":
@@ -35,7 +35,7 @@ def chosen_key_or_prefix(arguments: argparse.Namespace) -> tuple[str | None, str
 
 
 def chosen_prefix(arguments: argparse.Namespace) -> str | None:
-    """The prefix, or None if the command is given keys. Ends the command if it has neither or both."""
+    """Return the prefix, or None if keys were given. Giving neither or both is a usage error."""
     if not arguments.is_prefix:
         if not arguments.names:
             arguments.parser.error("specify a KEY or --prefix PREFIX")
@@ -80,6 +80,8 @@ def _only_prefix(arguments: argparse.Namespace, names: list[str]) -> str:
 
 
 class _TakePrefix(LastWins):
+    """Stores ``--prefix``, and sets ``is_prefix`` to record that it came from the command line."""
+
     def __call__(
         self,
         parser: argparse.ArgumentParser,

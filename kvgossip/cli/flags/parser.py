@@ -145,7 +145,7 @@ def _advise_on(arguments: argparse.Namespace, word: str) -> str:
 
 
 def completed_commands(parser: argparse.ArgumentParser) -> dict[NamePath, argparse.ArgumentParser]:
-    """Every command and alias, by the words that call it."""
+    """Return the parser of every leaf command and alias for shell completion, keyed by its words."""
     leaves = dict(commands_of(parser))
     return leaves | {(alias,): leaves[name,] for alias, name in ALIASES.items()}
 

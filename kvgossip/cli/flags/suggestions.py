@@ -1,4 +1,4 @@
-""" "Did you mean" suggestions for unknown commands and flags.
+"""Builds "did you mean" suggestions for unknown commands and flags.
 
 An unknown command is usually a typo, another store's name for the command (``hgetall``), or a guess that
 combines a type with a verb (``map-delete``, ``list-sets``, ``set count``). This module is imported only after
@@ -13,7 +13,7 @@ from kvgossip.cli.terminal.output import escape
 
 
 def _by_word(table: Mapping[str, str]) -> dict[str, str]:
-    """Invert a table of a meaning and its synonyms, which are separated by spaces."""
+    """Invert a mapping of meanings to space-separated synonyms, so that each synonym is a key."""
     return {word: meaning for meaning, words in table.items() for word in words.split()}
 
 
@@ -216,6 +216,7 @@ def _parts(word: str) -> list[str]:
 
 
 def _combined(noun: str, verb: str) -> str | None:
+    """Return the command for a noun and a possibly misspelled verb, such as ``map`` and ``delete``."""
     if noun not in _NOUNS:
         return None
     return COMBINATIONS[_NOUNS[noun]].get(_VERBS.get(_nearest(verb, _VERBS, cutoff=0.75) or "", ""))

@@ -24,7 +24,7 @@ class Differ:
         self._complete_keys: set[str] = set()
 
     def lines(self, version: Version) -> Iterator[str]:
-        """The diff of a version that has its body. The lines are not escaped."""
+        """Yield the unescaped lines of a version's diff. Its body must already have been fetched."""
         if version.is_purged:
             yield "the value was purged"
             return
@@ -32,7 +32,8 @@ class Differ:
             if version.source != "write":
                 yield "the previous version is not known"
             yield from self._compare(None, version)
-        # If a kv version has two parents, the second is the first after increments or touches.
+        # If a kv version has two parents, the second is a snapshot of the first with later increments or
+        # TTL changes applied. That is the value that the version replaced.
         for parent_id in version.parents if self._kind == "mv" else version.parents[-1:]:
             parent = self._find(version.key, parent_id)
             if parent is None or parent.is_purged:
@@ -80,7 +81,10 @@ def _expiry(version: Version) -> str:
 
 
 def _hunks(old: str, new: str) -> Iterator[str]:
-    """Most values have no final newline, so its absence is marked only if the other side has one."""
+    """Yield the lines of a unified diff, without its file headers.
+
+    Most values have no final newline, so its absence is marked only if the other side has one.
+    """
     marks_end = bool(old and new) and old.endswith("\n") != new.endswith("\n")
     lines = unified_diff(_lines(old, marks_end=marks_end), _lines(new, marks_end=marks_end), lineterm="")
     for line in list(lines)[2:]:

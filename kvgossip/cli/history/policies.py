@@ -15,6 +15,7 @@ _UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 
 
 def show(client: Client, output: str, *, only_mv: bool) -> None:
+    """Print the history policies, which say for which prefixes versions are recorded, and for how long."""
     policies = [policy for policy in client.call(calls.policies()) if policy.kind == "mv" or not only_mv]
     if output == "json":
         print_array(map(asdict, policies))
@@ -81,7 +82,7 @@ def purge(client: Client, kind: str, key: str, output: str) -> None:
 
 
 def describe_keys(kind: str, prefix: str) -> str:
-    """For example ``the keys under config/``."""
+    """Describe a selection of keys for a message, as in ``the keys under config/``."""
     keys = "multi-value keys" if kind == "mv" else "keys"
     return f"the {keys} under {quote(prefix)}" if prefix else f"all {keys}"
 
@@ -102,7 +103,7 @@ def is_recorded(policies: Sequence[HistoryPolicy], kind: str, name: str, *, is_p
 
 
 def other_kind_hint(client: Client, kind: str, name: str, *, is_prefix: bool) -> str:
-    """A clause to append to a message if only the other type of key has a policy. Otherwise it is empty."""
+    """Return a hint to add or omit ``--mv`` if only the other key type has a policy, or an empty string."""
     policies = client.call(calls.policies())
     recorded = [
         candidate for candidate in ("kv", "mv") if is_recorded(policies, candidate, name, is_prefix=is_prefix)
@@ -114,7 +115,7 @@ def other_kind_hint(client: Client, kind: str, name: str, *, is_prefix: bool) ->
 
 
 def _covering(policies: Sequence[HistoryPolicy], kind: str, name: str) -> HistoryPolicy | None:
-    """The policy with the longest prefix of ``name``, unless it is an exemption."""
+    """Return the policy with the longest prefix of ``name``; None if there is none or it disables history."""
     matching = [
         candidate for candidate in policies if candidate.kind == kind and name.startswith(candidate.prefix)
     ]

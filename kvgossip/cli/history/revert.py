@@ -86,7 +86,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _confirm_and_revert(
     client: "Client", arguments: argparse.Namespace, prefix: str, to: "Moment"
 ) -> "Reverted":
-    """Preview and confirm on a terminal. The revert uses the preview's time, despite any delay."""
+    """Revert a prefix, after a preview and a confirmation prompt if stdin is a terminal.
+
+    The revert reuses the preview's absolute time, so that ``--to 10m`` does not drift while the user decides.
+    """
     from kvgossip.cli.history.policies import describe_keys
     from kvgossip.cli.history.revert_report import print_preview, warn_of_unconfirmed
 
@@ -106,6 +109,7 @@ def _confirm_and_revert(
 
 
 def _revert_prefix(client: "Client", kind: str, prefix: str, to: "Moment", *, is_dry_run: bool) -> "Reverted":
+    """Revert a prefix page by page. If a later page fails, the error explains how to resume."""
     from kvgossip.cli.client.client import raw
     from kvgossip.cli.history.revert_report import exact_time
     from kvgossip.client.history import calls

@@ -63,7 +63,7 @@ def warn_of_unconfirmed(preview: Reverted, result: Reverted) -> None:
 
 
 def exact_time(result: Reverted) -> str | None:
-    """The time of the revert in RFC 3339, to the millisecond. None for a revert to a version."""
+    """Format the revert's target time in RFC 3339, to the millisecond. None if the target is a version."""
     return None if result.to is None else result.to.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

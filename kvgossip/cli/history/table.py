@@ -89,7 +89,7 @@ def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]
 def _print_on_two_lines(
     versions: Sequence[Version], short_id: ShortIds, width: int, *, has_keys: bool
 ) -> list[int]:
-    """Returns how many columns each value was given."""
+    """Print the narrow layout, with two lines per version. Return the width available to each value."""
     rows = [
         [*_leading_cells(item, has_keys=False), short_id(item.id), remarks(item, is_brief=True)]
         for item in versions
@@ -124,6 +124,7 @@ def heading(version: Version, short_id: ShortIds) -> str:
 
 
 def remarks(version: Version, *, is_brief: bool = False) -> str:
+    """Format the STATE cell: whether the version is current, expired or lost, and if it is a snapshot."""
     state = _STATES.get(version.state, version.state)
     if version.state == "current" and 0 < (version.expires_ms or 0) <= time() * 1_000:
         state = "expired"
@@ -165,7 +166,11 @@ def _truncated_change(version: Version, value_width: int) -> str:
 
 
 def _change(version: Version, chars_max: int) -> str:
-    """The start of the value, escaped. Quotes show edge spaces, and set it apart from ``(deleted)``."""
+    """Return the escaped start of the value for the CHANGE column.
+
+    The value is quoted if it is empty, starts or ends with a space, or could be mistaken for a placeholder
+    such as ``(deleted)``.
+    """
     text = text_of(version)
     if text is None:
         return description(version)

@@ -39,6 +39,10 @@ def lacks_unit(text: str) -> bool:
 
 
 def _with_zone(text: str, fraction: str, expected: str, examples: str) -> str:
+    """Validate a time, and convert one without a time zone to RFC 3339 in UTC.
+
+    ``fraction`` is appended to whole seconds. ``expected`` and ``examples`` are used in error messages.
+    """
     if lacks_unit(text):
         raise CommandError(f"{text!r} needs a unit (s, m, h or d); write {examples}", ExitCode.USAGE)
     if _DATE.fullmatch(text):

@@ -34,6 +34,7 @@ class Query(NamedTuple):
 
 
 def show(client: Client, query: Query, output: str, *, with_diff: bool) -> ExitCode:
+    """Print the versions that ``query`` selects. Return NOT_FOUND for a key that has no history at all."""
     versions, is_on = _read(client, query)
     differ = Differ(client, query.kind, versions) if with_diff else None
     with_bodies = (with_body(client, query.kind, version) for version in versions)
@@ -71,7 +72,7 @@ def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
 
 
 def _print_table(client: Client, query: Query, versions: Sequence[Version]) -> None:
-    """With ``--conflicts``, the text of a losing value that does not fit in its row follows the table."""
+    """Print the table. With ``--conflicts``, lost text values that did not fit follow it in full."""
     previews = [
         with_body(client, query.kind, version) if version.size <= PREVIEW_BYTES_MAX else version
         for version in versions

@@ -81,6 +81,7 @@ def _check_no_unfinished_join(path: Path | None) -> None:
 
 
 def command_line_without_invitation(words: Sequence[str]) -> str:
+    """Return the shell command for later starts: ``words`` without the invitation flags and their values."""
 
     def remaining_words() -> Iterator[str]:
         is_value = False

@@ -28,7 +28,7 @@ def load_accounts(path: Path, *, may_be_missing: bool = True) -> "dict[str, Acco
 
 
 def load_account(path: Path, name: str) -> "AccountDefinition":
-    """Raises ``CommandError`` if there is no such account."""
+    """Read one account from the file. Raises ``CommandError`` if there is no such account."""
     return find_account(load_accounts(path, may_be_missing=False), path, name)
 
 

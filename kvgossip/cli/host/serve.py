@@ -237,7 +237,7 @@ def add_command(commands: Commands) -> None:
 
 
 def find_defaults() -> dict[str, object]:
-    """The defaults of ``Settings``."""
+    """Return the defaults that ``--print-config`` shows, since most ``serve`` flags define none."""
     from dataclasses import fields
 
     from kvgossip.runtime.settings import Settings

@@ -18,7 +18,9 @@ from contextlib import suppress
 from threading import Lock, Thread, Timer
 
 STOP_LIMIT_S = 8.5
+"""How long after the start of a shutdown the timer thread exits the process."""
 LAST_RESORT_S = 9.7
+"""How long after the start of a shutdown faulthandler's watchdog exits the process."""
 
 
 class ShutdownController:
@@ -43,7 +45,7 @@ class ShutdownController:
         Thread(target=self._wait_for_signals, args=(request_stop,), name="signals", daemon=True).start()
 
     def start_deadline(self) -> None:
-        """Force the process to exit in ``STOP_LIMIT_S``. Later calls have no effect."""
+        """Force the process to exit after ``limit_s``. Later calls have no effect."""
         with self._lock:
             if self._has_deadline:
                 return

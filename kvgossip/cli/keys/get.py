@@ -1,7 +1,7 @@
 r"""``kvgossip get``: write a value to stdout unchanged, or show and resolve a key's siblings.
 
 For several keys or ``--prefix``, each line has a key, a tab and a value, with one line per sibling. Keys and
-values are escaped (``\\n``, ``\\t``, ``\\\\``), so a value can neither break its line nor pass for another
+values are escaped (``\n``, ``\t``, ``\\``), so a value can neither break its line nor pass for another
 key. JSON output has them unchanged.
 """
 
@@ -110,6 +110,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _resolve(client: "Client", target: str, text: str, context: str | None) -> ExitCode:
+    """Replace the siblings that ``context`` covers with the value of ``--resolve``."""
     from kvgossip.cli.keys.values import from_file, from_text
 
     sys.stdout.flush()  # show the siblings before reading the new value from stdin
@@ -221,7 +222,7 @@ def _get_many(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _get_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
-    """Print all keys of one kind that begin with ``prefix``. FAILURE if the node left out a value."""
+    """Print all keys of one kind under ``prefix``. Return FAILURE if the node omitted a value."""
     from kvgossip.cli.client.client import Client, raw
     from kvgossip.client import listings
     from kvgossip.client.http.urls import FLAG

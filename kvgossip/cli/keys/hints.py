@@ -81,7 +81,7 @@ def print_wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> No
 
 
 def explain_missing(error: CommandError, nodes: Nodes, name: str, kind: str, action: str) -> CommandError:
-    """``error``, or a more helpful one with the same exit code if it says that ``name`` was not found."""
+    """Replace a not-found error with a hint about ``name``, if there is one. The exit code is preserved."""
     if error.code is not ExitCode.NOT_FOUND:
         return error
     hint = wrong_type_hint(nodes, name, kind, action)

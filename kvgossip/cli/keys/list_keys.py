@@ -78,7 +78,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def print_listing_hints(arguments: argparse.Namespace, prefix: str, *, is_empty: bool, verb: str) -> None:
-    """Explain a wildcard that matched nothing, and on a terminal mention the types that were not ``verb``."""
+    """Explain a wildcard that matched nothing or, on a terminal, mention other data types under ``prefix``.
+
+    ``verb`` completes "sets are not ...", as in "listed".
+    """
     if is_empty:
         from kvgossip.cli.flags.key_selection import explain_pattern
 

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 
 COPIES_WAIT_S = 5
+"""The longest time that a write with ``--copies`` waits for acknowledgments from other replicas."""
 
 
 def add_ttl(parser: argparse.ArgumentParser, text: str) -> None:

@@ -1,1 +1,1 @@
-"""``kvgossip sim``: seeds, mutants and experiments."""
+"""``kvgossip sim``: commands for deterministic simulation, mutation testing and protocol experiments."""

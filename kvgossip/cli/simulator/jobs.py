@@ -58,7 +58,7 @@ def chosen_experiments(arguments: argparse.Namespace, known: Collection[str]) ->
 
 @contextmanager
 def open_executor(arguments: argparse.Namespace) -> "Iterator[Executor]":
-    """The processes or the Dask cluster that the arguments name. Raises ``CommandError``."""
+    """Open a local executor, or connect to the Dask cluster of ``--scheduler``. Raises ``CommandError``."""
     from kvgossip.sim import executors
 
     if arguments.scheduler is not None and find_spec("distributed") is None:
@@ -71,9 +71,9 @@ def open_executor(arguments: argparse.Namespace) -> "Iterator[Executor]":
 
 
 def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
-    """Run the same action on a copy of the package that has the bug of ``--mutant``.
+    """Run the same action on a copy of the package with the bug named by ``--mutant`` injected.
 
-    It gets the same experiment, seeds and jobs, and the values of these further ``flags``.
+    The experiment, the seed range, ``--jobs`` and the options named in ``flags`` are passed on.
     """
     import subprocess
     import sys

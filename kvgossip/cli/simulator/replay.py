@@ -35,6 +35,7 @@ def run_watch(arguments: argparse.Namespace) -> ExitCode:
         arguments.out.write_text(text)
     except OSError as error:
         raise CommandError(f"{arguments.out}: {error.strerror}") from None
+    # ``frames`` is a flat list with five integers per message.
     print(f"{arguments.out}: {len(recording.frames) // 5:,} messages, {len(text.encode()) // 1_000:,} kB")
     if recording.broken:
         print(recording.broken)

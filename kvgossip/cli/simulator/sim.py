@@ -117,6 +117,7 @@ def run_check(arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_mutants(arguments: argparse.Namespace) -> ExitCode:
+    """Test the checkers with mutants, which are known bugs. Fail if any mutant goes undetected."""
     from concurrent.futures import ThreadPoolExecutor
 
     from kvgossip.sim.mutant_runner import mutants_of, recorded_mutants, table, try_mutant
@@ -188,7 +189,7 @@ def _results(arguments: argparse.Namespace) -> "Iterator[SavedResult]":
 
 
 def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator[Report]":
-    """The reports of ``seeds``, in order."""
+    """Simulate each seed, in parallel if requested, and yield the reports in order."""
     from kvgossip.sim.case import Case
     from kvgossip.sim.run import run_case
 

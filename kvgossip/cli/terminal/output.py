@@ -1,7 +1,7 @@
 r"""Output formats: tables for people, JSON for programs, and plain lines for shell pipelines.
 
 Names, keys and values are untrusted, and may contain terminal control sequences or line breaks. Such
-characters are escaped (``\\n``, ``\\x1b``), except in JSON and in a value that goes to a file or a pipe.
+characters are escaped (``\n``, ``\x1b``), except in JSON and in a value that goes to a file or a pipe.
 """
 
 import json
@@ -57,10 +57,10 @@ def terminal_width() -> int | None:
 
 
 def table_lines(header: Sequence[str], rows: Sequence[Sequence[str]], width: int | None) -> list[str]:
-    """Aligned columns, with every cell escaped and none cut.
+    """Format rows as aligned columns. Cells are escaped, and never truncated.
 
-    If they are wider than ``width``, the last column is folded between its words. If the others leave no room
-    for it, each row becomes a block with a line for each cell.
+    If the table is wider than ``width``, the last column is word-wrapped. If the other columns leave no room
+    for that, each row becomes a block with one line per cell.
     """
     cells = [[escape(cell) for cell in row] for row in ([header] if header else []) + list(rows)]
     if not cells:
@@ -95,7 +95,7 @@ def print_note(message: str) -> None:
 
 
 def is_interactive() -> bool:
-    """True if a person reads both streams, so that a hint is worth extra requests."""
+    """Return whether stdout and stderr are both terminals, where a hint is worth extra requests."""
     return sys.stdout.isatty() and sys.stderr.isatty()
 
 
@@ -121,7 +121,11 @@ def write_value(body: bytes) -> None:
 
 
 def escape(text: str) -> str:
-    """``text`` on one line, with escapes. A backslash is doubled only if there is something to escape."""
+    """Escape unprintable characters, so that ``text`` is safe to print on one line.
+
+    Backslashes are doubled only if something else needs escaping. Use ``escape_fully`` if the result must be
+    reversible.
+    """
     if text.isprintable():
         return text
     return "".join(map(_escaped, text))

@@ -61,7 +61,7 @@ def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handle
     outage = OutageReporter()
 
     def read(client: Client, target: str) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they must wake the main thread
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # leave signals to the main thread
         try:
             for event in follow(client, target, outage=outage):
                 queue.put((handlers[target], event))
@@ -152,7 +152,7 @@ def follow(
     )
     for step in read_forever(client.pool, events, reconnect_policy):
         if isinstance(step, list):
-            if step[-1]["event"] in ("present", "mark"):
+            if step[-1]["event"] in ("present", "mark"):  # caught up, or a heartbeat
                 outage.record_recovery(target)
             yield from step
         elif isinstance(step, Interrupted):
@@ -165,7 +165,7 @@ def follow(
                     raise _explain(client, error, only_new=only_new)
                 outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
                 client.reload_credentials()
-            jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
+            jitter = random.uniform(0.5, 1.0)  # so that clients do not all reconnect at once
             time.sleep(reconnect_policy.next_delay_s(events, error) * jitter)
 
 

@@ -64,6 +64,7 @@ class DirectoryMirror:
         os.close(self._lock)
 
     def start_resync(self) -> None:
+        """Mark all files as stale. ``finish_resync`` removes those whose keys the watch has not resent."""
         self._stale = set(self._names)
 
     def put(self, key_suffix: str, value: bytes) -> bool:

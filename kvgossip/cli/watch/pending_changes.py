@@ -34,6 +34,10 @@ class ChangeTracker:
         self._due_s = 0.0
 
     def handle_event(self, kind: str, event: Event) -> None:
+        """Apply a watch event.
+
+        ``reset`` means that the node will resend all keys, and ``present`` that the watch has caught up.
+        """
         if kind == "reset":
             self.is_caught_up = False
             self._current.clear()

@@ -42,7 +42,7 @@ class Supervisor:
         stdin: int | IO[bytes] | None,
         executable: str | None = None,
     ) -> ChildProcess:
-        """Raises ``CommandError`` if the program cannot be run."""
+        """Start a child, and forward signals that arrive meanwhile. Raises ``CommandError`` on failure."""
         self._deferred = []
         try:
             self.child = ChildProcess(argv, environment, stdin=stdin, executable=executable)
@@ -63,7 +63,11 @@ class Supervisor:
             child.terminate()
 
     def _handle(self, signum: int, _: object) -> None:
-        """Forward a signal. Without a child, drop all but SIGQUIT, as it could kill the next child."""
+        """Forward a signal to the child.
+
+        Without a child, SIGQUIT exits this process. Other signals are dropped, because delivering them later
+        could kill the next child.
+        """
         if self._deferred is not None:
             self._deferred.append(signum)
         elif self.child is not None:

@@ -135,6 +135,7 @@ def _is_nested(statement: re.Match[str], previous: re.Match[str]) -> bool:
 
 
 def _problem(statement: re.Match[str]) -> str:
+    """Explain why a statement is invalid, or return an empty string."""
     if statement["other"]:
         return "it is not of the form NAME=VALUE; a value of several lines needs quotes"
     if (statement["plain"] or "").startswith(('"', "'")):

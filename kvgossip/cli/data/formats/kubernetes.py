@@ -198,6 +198,7 @@ def _unknown_fields(resources: Sequence[_Resource]) -> Iterator[str]:
 
 
 def _repeated(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterator[str]:
+    """Yield the keys that a single data field defines more than once with different values."""
     for resource, prefix in zip(resources, prefixes, strict=True):
         encoded, texts = _data(resource)
         yield from (prefix + name for name in (*encoded.repeated, *texts.repeated))

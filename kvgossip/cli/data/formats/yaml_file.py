@@ -106,6 +106,7 @@ class _Builder:
             yield event
 
     def _mapping(self, depth: int) -> Fields:
+        """Build a mapping. Its own keys take precedence over those merged in with ``<<``."""
         pairs: list[tuple[str, object]] = []
         merged: list[Fields] = []
         for event in self._until_end():
@@ -128,6 +129,7 @@ class _Builder:
         return fields
 
     def _resolve(self, event: yaml.AliasEvent, depth: int) -> object:
+        """Return the value of an alias, and charge its expanded size against the limits."""
         anchored = self._anchors.get(str(event.anchor))
         if anchored is None:
             raise ImportFormatError(

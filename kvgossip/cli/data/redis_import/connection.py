@@ -91,6 +91,7 @@ class RedisConnection:
         self._connection.disconnect()
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        """Send a pipeline and read its replies. Error replies are returned, not raised."""
         if not commands:
             return []
         with self._translating_errors():
@@ -104,6 +105,7 @@ class RedisConnection:
             return error.with_traceback(None)
 
     def _classify(self, command: Command, reply: Any, optional: str) -> Any:
+        """Return a successful reply as it is, and a tolerable error as ``Rejected``. Raise for others."""
         if not isinstance(reply, redis.ResponseError):
             return reply
         name, text = str(command[0]), str(reply)

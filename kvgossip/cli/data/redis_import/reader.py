@@ -58,7 +58,7 @@ ReadResult = KeyPage | Skipped | VanishedKey
 
 @dataclass(slots=True)
 class _Source:
-    """A key of Redis that is being read."""
+    """A Redis key that is being read, with its kvgossip key and its estimated size."""
 
     name: bytes
     key: Key
@@ -159,6 +159,7 @@ class Reader:
         return changed
 
     def _identify(self, name: bytes, type_name: bytes | Rejected) -> _Source | Skipped | VanishedKey:
+        """Map a Redis key to a kvgossip key, given the reply to TYPE, or say why it cannot be copied."""
         if isinstance(type_name, Rejected):
             return Skipped(_FORBIDDEN, name)
         if type_name == b"none":
@@ -207,7 +208,7 @@ class Reader:
         return replies
 
     def _read_field_ttls(self, pages: Iterable[tuple[_Source, _Reply]]) -> None:
-        """Since Redis 7.4 and Valkey 9, a field can have its own TTL."""
+        """Fill in the expiry times of hash fields, which have TTLs since Redis 7.4 and Valkey 9."""
         hashes = [
             (source.name, reply.content[1][::2], reply)
             for source, reply in pages
@@ -247,6 +248,7 @@ class Reader:
 def _rows_of(
     source: _Source, items: Sequence[bytes], field_expires_ms: Sequence[int]
 ) -> Generator[Skipped, None, list[tuple[Key, Value]]]:
+    """Convert a page of HSCAN or SSCAN. Yield the elements that exceed a limit, and return the rest."""
     is_hash = kind_of(source.key) is Kind.MAP
     noun, rows = "field" if is_hash else "member", []
     for index, name in enumerate(islice(items, 0, None, 2 if is_hash else 1)):

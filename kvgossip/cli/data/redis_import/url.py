@@ -46,7 +46,7 @@ def is_redis_url(text: str) -> bool:
 
 
 def parse_redis_url(text: str, environment: Mapping[str, str]) -> RedisUrl:
-    """Raises ``CommandError`` if the URL is invalid."""
+    """Parse a URL, whose password defaults to ``REDISCLI_AUTH``. Raises ``CommandError`` if it is invalid."""
     try:
         parts = urlsplit(text)
         host, port = parts.hostname or "", parts.port

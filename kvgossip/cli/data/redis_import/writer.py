@@ -1,7 +1,7 @@
 """Write the pages of a Redis database to a node in batches, leaving out what the node already has.
 
-The TTL of a hash or set goes to the whole map or set, as a touch after each page that was written. It is in
-the same batch as the page, so a collection that expires during the import leaves no elements behind.
+The TTL of a hash or set is set on the collection by a ``touch`` operation after each written page. Both
+are in the same batch, so a collection that expires during the import leaves no elements behind.
 """
 
 import sys
@@ -66,8 +66,8 @@ class Writer:
     def _find_stale_ttls(self, pages: Sequence[KeyPage]) -> list[KeyChange]:
         """Plan to clear the TTL of collections that have one on the node, but none in Redis.
 
-        An element that was just written shows that TTL. Clearing it blindly would store an extra row for
-        every collection.
+        Reading back an element that was just written reveals the collection's TTL. Clearing the TTL
+        unconditionally would store an extra row for every collection.
         """
         latest = {page.key: page for page in pages if is_collection_key(page.key)}
         probes = {
@@ -83,7 +83,7 @@ class Writer:
         ]
 
     def _count(self, page: KeyPage, outcome: KeyOutcome) -> None:
-        """Count each key once, by the most notable outcome of its pages."""
+        """Count each key once: as failed if any page failed, otherwise as copied if any was written."""
         report, kind = self._report, kind_of(page.key)
         report.element_count += len(page.rows) if is_collection_key(page.key) else 0
         if page.is_first:
@@ -100,6 +100,7 @@ class Writer:
 
 
 def _differing_rows(page: KeyPage, current: Iterator[CurrentValues]) -> list[tuple[Key, Value]]:
+    """Return the rows that the node lacks, consuming one item of ``current`` per row of the page."""
     return [row for row in page.rows if not _is_stored(row[1], page.collection_expires_ms, next(current))]
 
 
