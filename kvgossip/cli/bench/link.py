@@ -122,7 +122,7 @@ class EmulatedLink:
             task.add_done_callback(self._connections.discard)
             task.add_done_callback(lambda _: writer.close())
 
-        listener = _small_socket()
+        listener = _relay_socket()
         listener.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         self._servers.append(await asyncio.start_server(accept, sock=listener, limit=RECEIVE_BUFFER_BYTES))
@@ -147,7 +147,7 @@ class EmulatedLink:
             outward, back = self._lanes[source_side], self._lanes[side]
             await _sleep_until(time.monotonic() + self._shape.rtt_s)  # the TCP handshake
         host, _, port = target.rpartition(":")
-        with suppress(OSError), _small_socket() as sock:
+        with suppress(OSError), _relay_socket() as sock:
             await asyncio.get_running_loop().sock_connect(sock, (host, int(port)))
             target_reader, target_writer = await asyncio.open_connection(
                 sock=sock.dup(), limit=RECEIVE_BUFFER_BYTES
@@ -196,7 +196,7 @@ async def _sleep_until(deadline_s: float) -> None:
         await asyncio.sleep(max(remaining_s, 0.001))  # uvloop rounds shorter sleeps to zero
 
 
-def _small_socket() -> socket.socket:
+def _relay_socket() -> socket.socket:
     """Create a non-blocking socket with a small receive buffer and Ethernet-sized segments."""
     sock = socket.socket()
     sock.setblocking(False)

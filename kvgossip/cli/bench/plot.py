@@ -37,13 +37,13 @@ def save_plot(result: BenchmarkResult, path: Path) -> None:
     if result.saturated_count:
         figure.supxlabel(fill(saturation_warning(result), 135), fontsize="small", color="tab:red")
     missing, traffic = figure.subplots(1, 2)
-    typical = result.median_run
+    median_run = result.median_run
     for outcome in result.outcomes:
         times, shares = zip(*outcome.missing, strict=True)
-        alpha = 1.0 if outcome is typical else 0.3
+        alpha = 1.0 if outcome is median_run else 0.3
         percents = [100 * share for share in shares]
         missing.step(times, percents, where="post", color="tab:blue", alpha=alpha, linewidth=0.8)
-        label = f"{len(times)} samples" if outcome is typical else None
+        label = f"{len(times)} samples" if outcome is median_run else None
         missing.plot(times, percents, ".", color="tab:blue", alpha=alpha, label=label, clip_on=False)
     converged_s = result.medians()["converged_s"]
     label = f"converged in {converged_s:.2f} s" + (" (median)" if len(result.runs) > 1 else "")
@@ -53,12 +53,12 @@ def save_plot(result: BenchmarkResult, path: Path) -> None:
     curves = {"message_bytes": "all nodes, uncompressed"}
     if result.shape is not None:
         curves["link_bytes"] = "the link, on the wire"
-    start = typical.traffic[0]
-    times = tuple(sample.at_s - typical.healed_at_s for sample in typical.traffic)
+    start = median_run.traffic[0]
+    times = tuple(sample.at_s - median_run.healed_at_s for sample in median_run.traffic)
     for name, label in curves.items():
-        sent_kb = [(getattr(sample, name) - getattr(start, name)) / 1_000 for sample in typical.traffic]
+        sent_kb = [(getattr(sample, name) - getattr(start, name)) / 1_000 for sample in median_run.traffic]
         traffic.plot(times, sent_kb, marker=".", markersize=4, label=label)
-    partition_start_s = typical.partitioned_at_s - typical.healed_at_s
+    partition_start_s = median_run.partitioned_at_s - median_run.healed_at_s
     traffic.axvspan(partition_start_s, 0.0, color="tab:orange", alpha=0.12, linewidth=0, label="partition")
     traffic.set(ylabel="total sent (kB)")
 

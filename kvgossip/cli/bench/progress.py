@@ -23,12 +23,12 @@ class Progress:
         _print(f"kvgossip: {escape(message)}")
 
 
-class _Lines(Progress):
+class _LineProgress(Progress):
     def begin(self, step: str) -> None:
         _print(escape(self.label + step))
 
 
-class _Bar(Progress):
+class _BarProgress(Progress):
     """A bar for the current step, below a line for each earlier one."""
 
     def __init__(self) -> None:
@@ -64,9 +64,9 @@ class _Bar(Progress):
 @contextmanager
 def progress_display() -> Iterator[Progress]:
     if not sys.stderr.isatty():
-        yield _Lines()
+        yield _LineProgress()
         return
-    display = _Bar()
+    display = _BarProgress()
     display.bar.start()
     try:
         yield display

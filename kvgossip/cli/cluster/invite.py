@@ -226,14 +226,18 @@ def _list(store: "InvitationStore", output: str) -> ExitCode:
 
 def _to_json(issued: "IssuedInvitation", now_s: float) -> dict[str, object]:
     """An invitation as JSON, without its key."""
-    state, use = issued.state(now_s).value, issued.redemption
+    state, redemption = issued.state(now_s).value, issued.redemption
     document: dict[str, object] = {
         "id": issued.id,
         "state": state,
         "expires_ms": int(issued.expires_s * 1_000),
     }
-    if use is not None and use.at_s:
-        document |= {"used_ms": int(use.at_s * 1_000), "node": use.node, "host": use.host}
+    if redemption is not None and redemption.at_s:
+        document |= {
+            "used_ms": int(redemption.at_s * 1_000),
+            "node": redemption.node,
+            "host": redemption.host,
+        }
     return document
 
 

@@ -28,7 +28,7 @@ from kvgossip.model.ids import Key, Kind, kind_of, make_key
 
 REPORTED_ERRORS_MAX = 10
 
-_decode_returned: Callable[[bytes], ShorthandLine] = Decoder(ShorthandLine).decode
+_decode_shorthand: Callable[[bytes], ShorthandLine] = Decoder(ShorthandLine).decode
 
 
 class InvalidLineError(Exception):
@@ -104,7 +104,7 @@ def _read_puts(text: bytes) -> Sequence[Put]:
     try:
         operation = parse_operation(text)
     except ValueError:  # unlike an operation, the line of an mv key can have several values
-        line = _decode_returned(text)
+        line = _decode_shorthand(text)
         field = "siblings" if isinstance(line.siblings, list) else "values"
         puts = [as_put(replace(line, **{field: [sibling]})) for sibling in getattr(line, field) or ()]
         if not puts:

@@ -174,8 +174,8 @@ def _change(version: Version, chars_max: int) -> str:
     text = text_of(version)
     if text is None:
         return description(version)
-    is_unclear = not text or text.startswith("(") or text != text.strip(" ")
-    return escape((f'"{text}"' if is_unclear else text)[:chars_max])
+    needs_quotes = not text or text.startswith("(") or text != text.strip(" ")
+    return escape((f'"{text}"' if needs_quotes else text)[:chars_max])
 
 
 def _ellipsis() -> str:

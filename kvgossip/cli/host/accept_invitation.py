@@ -211,18 +211,18 @@ def _applicant_id(path: Path) -> str:
     return applicant_id
 
 
-def _save_membership(path: Path, welcome: "JoinCredentials") -> None:
+def _save_membership(path: Path, credentials: "JoinCredentials") -> None:
     from kvgossip.runtime.secret_file import parse_secrets
     from kvgossip.security.files import write_atomically
     from kvgossip.store.rocks.files import APPLICANT, JOINED, SECRET
 
-    parse_secrets(welcome.secret)
-    write_atomically(path / SECRET, welcome.secret)
+    parse_secrets(credentials.secret)
+    write_atomically(path / SECRET, credentials.secret)
     lines = (
         "# Written when this node joined by invitation. Flags, variables and a --config file take"
         " precedence.",
-        f"cluster = {json.dumps(welcome.cluster, ensure_ascii=False)}",
-        f"seeds = {json.dumps(welcome.seeds, ensure_ascii=False)}",
+        f"cluster = {json.dumps(credentials.cluster, ensure_ascii=False)}",
+        f"seeds = {json.dumps(credentials.seeds, ensure_ascii=False)}",
     )
     write_atomically(path / JOINED, "".join(f"{line}\n" for line in lines).encode())
     (path / APPLICANT).unlink()

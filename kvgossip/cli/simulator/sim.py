@@ -149,14 +149,14 @@ def run_mutants(arguments: argparse.Namespace) -> ExitCode:
         raise CommandError(f"these mutants did not run; update them to fit the code: {', '.join(broken)}")
     if arguments.replay:
         if changed := [
-            caught.mutant.name for caught in results if caught.invariant != caught.mutant.invariant
+            outcome.mutant.name for outcome in results if outcome.invariant != outcome.mutant.invariant
         ]:
             raise CommandError(f"not caught as recorded: {', '.join(changed)}; omit --replay to search again")
     elif arguments.out or not arguments.files:
         out = arguments.out or Path(MUTANTS_PAGE)
         out.parent.mkdir(parents=True, exist_ok=True)
         out.write_text(table(results))
-    survivors = [caught.mutant.name for caught in results if caught.invariant is None]
+    survivors = [outcome.mutant.name for outcome in results if outcome.invariant is None]
     caught_count = len(results) - len(survivors)
     print(
         f"{caught_count} of {len(results)} mutants were caught" if results else "these files have no mutants"
@@ -303,9 +303,9 @@ def _faults(report: "Report") -> str:
     return " ".join(f"{fault.value} {count}" for fault, count in report.injected.items()) or "no faults"
 
 
-def _mutant_line(caught: "MutantResult") -> str:
-    name = caught.mutant.name
-    if caught.invariant is None:
-        return f"{name}: SURVIVED {caught.seed} seeds in {caught.seconds:.1f} s"
-    note = "" if caught.invariant == caught.mutant.invariant else f" (aimed at {caught.mutant.invariant})"
-    return f"{name}: caught by {caught.invariant}{note} with seed {caught.seed} in {caught.seconds:.1f} s"
+def _mutant_line(outcome: "MutantResult") -> str:
+    name = outcome.mutant.name
+    if outcome.invariant is None:
+        return f"{name}: SURVIVED {outcome.seed} seeds in {outcome.seconds:.1f} s"
+    note = "" if outcome.invariant == outcome.mutant.invariant else f" (aimed at {outcome.mutant.invariant})"
+    return f"{name}: caught by {outcome.invariant}{note} with seed {outcome.seed} in {outcome.seconds:.1f} s"

@@ -46,11 +46,11 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "--exec", metavar="COMMAND", dest="command", help="run this command after each change"
     )
-    running = parser.add_mutually_exclusive_group()
-    running.add_argument(
+    reload_mode = parser.add_mutually_exclusive_group()
+    reload_mode.add_argument(
         "--restart", action="store_true", help="for a long-running command, restart it after each change"
     )
-    running.add_argument(
+    reload_mode.add_argument(
         "--signal",
         metavar="NAME",
         help="for a long-running command, send it this signal after each change, such as HUP",

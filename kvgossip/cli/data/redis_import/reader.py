@@ -57,7 +57,7 @@ ReadResult = KeyPage | Skipped | VanishedKey
 
 
 @dataclass(slots=True)
-class _Source:
+class _SourceKey:
     """A Redis key that is being read, with its kvgossip key and its estimated size."""
 
     name: bytes
@@ -134,7 +134,7 @@ class Reader:
         sources, changed = [], []
         for name, type_name in zip(names, self._connection.run([("TYPE", n) for n in names]), strict=True):
             identified = self._identify(name, type_name)
-            if isinstance(identified, _Source):
+            if isinstance(identified, _SourceKey):
                 sources.append(identified)
             else:
                 yield identified
@@ -158,7 +158,7 @@ class Reader:
                     yield KeyPage(source.key, [(source.key, Value(reply.content, "", reply.expires_ms))])
         return changed
 
-    def _identify(self, name: bytes, type_name: bytes | Rejected) -> _Source | Skipped | VanishedKey:
+    def _identify(self, name: bytes, type_name: bytes | Rejected) -> _SourceKey | Skipped | VanishedKey:
         """Map a Redis key to a kvgossip key, given the reply to TYPE, or say why it cannot be copied."""
         if isinstance(type_name, Rejected):
             return Skipped(_FORBIDDEN, name)
@@ -169,7 +169,7 @@ class Reader:
             return Skipped(f"{type_label} are not supported", name)
         kind, full_name = _KINDS[type_name], self._prefix + name
         try:
-            return _Source(name, (make_key if kind is Kind.KV else make_collection_key)(kind, full_name))
+            return _SourceKey(name, (make_key if kind is Kind.KV else make_collection_key)(kind, full_name))
         except LimitError:
             subject = "with the prefix, the name" if self._prefix else "the name"
             return Skipped(f"{subject} is longer than {KEY_BYTES_MAX:,} bytes", name)
@@ -178,7 +178,7 @@ class Reader:
                 return Skipped("the name of a hash or set contains a zero byte", name)
             return Skipped("the name is not valid UTF-8" if full_name else "the name is empty", name)
 
-    def _measure(self, sources: Sequence[_Source]) -> Sequence[_Source]:
+    def _measure(self, sources: Sequence[_SourceKey]) -> Sequence[_SourceKey]:
         """Fill in the sizes. A key that has changed meanwhile is noticed when it is read."""
         commands = [command for source in sources for command in source.size_commands()]
         replies = iter(self._connection.run(commands, optional="MEMORY"))
@@ -193,7 +193,7 @@ class Reader:
                 )
         return sources
 
-    def _read_pages(self, sources: Sequence[_Source], cursor: bytes) -> list[_Reply]:
+    def _read_pages(self, sources: Sequence[_SourceKey], cursor: bytes) -> list[_Reply]:
         commands = [
             command for source in sources for command in (source.read_command(cursor), ("PTTL", source.name))
         ]
@@ -207,7 +207,7 @@ class Reader:
             self._read_field_ttls(zip(sources, replies, strict=True))
         return replies
 
-    def _read_field_ttls(self, pages: Iterable[tuple[_Source, _Reply]]) -> None:
+    def _read_field_ttls(self, pages: Iterable[tuple[_SourceKey, _Reply]]) -> None:
         """Fill in the expiry times of hash fields, which have TTLs since Redis 7.4 and Valkey 9."""
         hashes = [
             (source.name, reply.content[1][::2], reply)
@@ -224,7 +224,7 @@ class Reader:
             elif isinstance(ttls, list):
                 reply.field_expires_ms = [_expiry(now_ms, ttl_ms) for ttl_ms in ttls]
 
-    def _read_collection(self, source: _Source, reply: _Reply) -> Iterator[ReadResult]:
+    def _read_collection(self, source: _SourceKey, reply: _Reply) -> Iterator[ReadResult]:
         is_first = True
         while True:
             cursor, items = reply.content
@@ -246,7 +246,7 @@ class Reader:
 
 
 def _rows_of(
-    source: _Source, items: Sequence[bytes], field_expires_ms: Sequence[int]
+    source: _SourceKey, items: Sequence[bytes], field_expires_ms: Sequence[int]
 ) -> Generator[Skipped, None, list[tuple[Key, Value]]]:
     """Convert a page of HSCAN or SSCAN. Yield the elements that exceed a limit, and return the rest."""
     is_hash = kind_of(source.key) is Kind.MAP
@@ -266,7 +266,7 @@ def _rows_of(
     return rows
 
 
-def _has_changed(source: _Source, reply: _Reply) -> bool:
+def _has_changed(source: _SourceKey, reply: _Reply) -> bool:
     """True if a first page shows that the key has another type now, or was missing for a moment."""
     if isinstance(reply.content, Rejected):
         return True
@@ -282,9 +282,9 @@ def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:
     return min(now_ms + ttl_ms, STAMP_MS_MAX)
 
 
-def _in_groups(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
+def _in_groups(sources: Iterable[_SourceKey]) -> Iterator[list[_SourceKey]]:
     """Group keys so that the first pages of each group total about ``BATCH_BYTES_MAX``."""
-    group: list[_Source] = []
+    group: list[_SourceKey] = []
     size = 0
     for source in sources:
         if group and size + source.page_bytes > BATCH_BYTES_MAX:

@@ -36,7 +36,7 @@ class Skipped(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Group:
+class _SkippedGroup:
     count: int = 0
     examples: list[str] = field(default_factory=list)
 
@@ -49,13 +49,13 @@ class ImportReport:
     """The fields and members that have been compared with the node."""
     vanished_count: int = 0
     """The keys that expired or were deleted between SCAN and their read."""
-    _skipped: dict[tuple[str, str], _Group] = field(default_factory=dict)
+    _skipped: dict[tuple[str, str], _SkippedGroup] = field(default_factory=dict)
 
     def skip(self, skipped: Skipped) -> None:
         label = skipped.noun, skipped.reason
         if label not in self._skipped and len(self._skipped) >= REASONS_MAX:
             label = skipped.noun, "other reasons"
-        group = self._skipped.setdefault(label, _Group())
+        group = self._skipped.setdefault(label, _SkippedGroup())
         group.count += 1
         if len(group.examples) < EXAMPLES_MAX:
             element = "" if skipped.element is None else f"{_quoted(skipped.element)} in "
