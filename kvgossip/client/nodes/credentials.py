@@ -177,6 +177,8 @@ def _context_from_file(setting: str, file: Path, *, leaf_only: bool = False) -> 
     With ``leaf_only``, only the first certificate is trusted, and not the CA chain that follows it.
     """
     content = _read(file, setting)
+    if not content:  # with empty ``cadata``, ``ssl`` would trust the system's CAs instead
+        raise SettingError(f"{setting} {file} contains no certificate")
     if not content.startswith(_DER_PREFIX):
         utf8_start_offset(file, content)  # raises a specific error for UTF-16
     try:

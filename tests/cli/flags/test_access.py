@@ -213,6 +213,7 @@ def test_ca_file_may_be_pem_or_der(authority: trustme.CA, tmp_path: Path, capfd:
             (pem.decode().encode("utf-16"), "save it as UTF-8"),
             (b"\x30\x82nothing", "contains no certificate"),
             (b"nothing", "contains no certificate"),
+            (b"", "contains no certificate"),
         ):
             file.write_bytes(content)
             assert main(["get", "a", "--url", url, "--ca-file", str(file)]) == ExitCode.USAGE
