@@ -110,7 +110,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _tuning(overrides: Sequence[str]) -> Tuning:
-    """The tuning with these changes. Raises ``SystemExit`` for an unknown field or a wrong value."""
+    """Apply ``NAME=VALUE`` overrides to the defaults. Raises ``SystemExit`` if one cannot be parsed."""
     defaults = {field.name: field.default for field in fields(Tuning)}
     changes: dict[str, Any] = {}
     for text in overrides:

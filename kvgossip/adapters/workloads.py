@@ -94,7 +94,7 @@ class CounterWorkload(Workload):
 
 
 class UniqueIds(Workload):
-    """One key, overwritten again and again: only the dots matter."""
+    """``unique-ids``: each request overwrites one key, and returns the dot of that write as the ID."""
 
     def handle(self, body: Body) -> Put | Body:
         if body["type"] != "generate":
@@ -106,7 +106,7 @@ class UniqueIds(Workload):
 
 
 def make_workload(name: str, node_id: str, rows: Rows) -> Workload:
-    """Raises ``KeyError`` for a name that is not in ``WORKLOADS``."""
+    """Create the named workload. Raises ``KeyError`` if it is not in ``WORKLOADS``."""
     return WORKLOADS[name](node_id, rows)
 
 

@@ -10,4 +10,8 @@ these packages:
 ``shrink`` minimizes a failing run, and ``mutants`` lists deliberate bugs that the checkers must catch.
 ``swim``, ``datatypes`` and ``history`` test single subsystems. ``experiments`` measures convergence time and
 traffic.
+
+A *seed* is a random seed, except in "seed nodes" and a node's ``seeds``, the addresses through which
+it joins. A *dot* identifies one write by its writer ID and counter, and a *node clock* is the set of dots
+that a node has applied.
 """

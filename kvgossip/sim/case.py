@@ -11,7 +11,8 @@ from kvgossip.sim.world.fault import Fault
 class Case:
     """A seed, optionally reduced to fewer faults, clients or writes in order to study a failure.
 
-    A field that is None takes the value that the seed draws. Windows and clients are selected by number.
+    A field that is None takes the value that the seed draws. Clients and windows (scheduled faults) are
+    selected by number.
     """
 
     seed: int
@@ -43,6 +44,7 @@ class Report:
     conditional_count: int
     read_count: int
     concurrent_count: int
+    """Acknowledged writes whose node had not seen some other acknowledged write of the key."""
     covering_delete_count: int
     """Acknowledged deletes that covered a live value."""
     alone_count: int
@@ -55,12 +57,13 @@ class Report:
     event_count: int
     simulated_s: float
     core_count: int
-    """The size of the core, which is healed first and must converge without the other nodes."""
+    """The size of the *core*: the nodes that are healed first, and must converge without the others."""
     core_settled_s: float
-    """From the heal of the core to its convergence."""
+    """The time that the core took to converge after it was healed."""
     settled_s: float
-    """From the final heal to the convergence of all nodes."""
+    """The time that all nodes took to converge after the final heal."""
     trace: str
+    """The hash of all events, which is equal for identical runs."""
     violation: Violation | None
     zone_count: int = 0
     core_reads_s: float | None = None
@@ -70,6 +73,6 @@ class Report:
     crossings: float | None = None
     """How often a write in steady state crossed into each other zone, on average. None without zones."""
     recorded_count: int = 0
-    """Acknowledged writes that had to be in the history."""
+    """Acknowledged writes that the version history was required to record."""
     lost_count: int = 0
-    """Writes that the history had to report as lost in the end."""
+    """Writes that lost an LWW conflict, which the version history was required to report."""

@@ -48,7 +48,7 @@ def in_cycles(tuning: Tuning) -> Tuning:
 
 
 PAPER = in_cycles(Tuning(fanout=1, rumor_k=1, rumor_targets=RumorTargets.UNIFORM))
-"""Push, feedback, counter. ``dataclasses.replace`` makes the other variants of the paper from it."""
+"""The paper's "push, feedback, counter" variant, from which the other variants are derived."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -80,7 +80,7 @@ class Latency:
 
 @dataclass(frozen=True, slots=True)
 class Score:
-    """The result of a game. ``messages``: frames between nodes, by type."""
+    """The result of one run. ``messages`` counts the frames between nodes by message type."""
 
     game: Game
     broadcast_count: int
@@ -110,13 +110,13 @@ class Score:
 
 
 def play(game: Game) -> Score:
-    """Play one game to its end. The same game gives the same score."""
+    """Run the challenge once and return its score. The result is deterministic."""
     return _GameRunner(game).run()
 
 
 @dataclass(slots=True)
 class _Broadcast:
-    """``known_us``: when it was acknowledged, or first seen by a read if that was earlier."""
+    """The timeline of one broadcast. ``known_us`` is the earlier of its ack and its first read."""
 
     acked_us: int | None = None
     visible_at: dict[str, int] = field(default_factory=dict)
@@ -259,6 +259,7 @@ class _GameRunner:
         return links_between([node], others)
 
     def _ring(self) -> list[Link]:
+        """Return the links to block so that each node reaches only its nearest neighbors, a majority."""
         order = self._shuffled_nodes()
         count = len(order)
         reach = (count + 2) // 4

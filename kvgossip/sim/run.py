@@ -106,7 +106,7 @@ CHECKERS: tuple[type[Checker], ...] = (
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
 """Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
 SEED_NODE_COUNT = 2
-"""The first this many nodes are the seed nodes of the cluster."""
+"""The number of seed nodes, which are the first nodes of the cluster."""
 WRITES_MIN = 500
 KEYS_MAX = 50
 FAULT_KINDS_MIN = 3
@@ -305,7 +305,7 @@ class Simulation:
         partial_heal.end()
 
     def _time_reads(self, nodes: Sequence[SimNode]) -> int:
-        """Run until ``nodes`` agree, or the time is up. Returns how long their reads differed."""
+        """Run until ``nodes`` converge or time out. Return the microseconds until their reads agreed."""
         started_us = agreed_us = self._scheduler.now_us
 
         def compare_reads() -> None:
@@ -318,7 +318,7 @@ class Simulation:
         return agreed_us - started_us
 
     def _wait_converged(self, nodes: Sequence[SimNode], before_step: Action | None = None) -> bool:
-        """Run until ``nodes`` agree. False if they do not in time."""
+        """Run until ``nodes`` have converged. Return False after ``SETTLE_US_MAX``."""
         end_us = self._scheduler.now_us + SETTLE_US_MAX
         while not self._has_converged(nodes):
             if self._scheduler.now_us >= end_us:
@@ -329,7 +329,7 @@ class Simulation:
         return True
 
     def _wait_for_cleanup(self) -> None:
-        """Run on until the history is within its limits, or the time for that is up."""
+        """Run until the version history is within its limits, or ``SETTLE_US_MAX`` has passed."""
         end_us = self._scheduler.now_us + SETTLE_US_MAX
         while (
             self._history_workload

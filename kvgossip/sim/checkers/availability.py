@@ -17,6 +17,8 @@ RESPONSE_MS_MAX = 50
 
 
 class AvailableAlone(Checker):
+    """Checks that a healthy node accepts writes promptly, whether or not it can reach its peers."""
+
     def on_acked(self, operation: ClientWrite) -> None:
         assert operation.completed_us is not None
         waited_ms = (operation.completed_us - operation.invoked_us) // MS

@@ -123,8 +123,8 @@ class RequiredKeys:
 
     The requirement arises when a node joins a cluster with data or reports itself incomplete, whatever it
     logs and whichever peers it knows. It lasts across restarts. Any complete node of the cluster is a valid
-    source, so it consists of the keys that all of them hold, and that the other incomplete nodes must get
-    too.
+    source, so a key is required only if every complete node stores it and every other incomplete node
+    requires it too.
     """
 
     def __init__(self, oracle: DiskOracle) -> None:

@@ -24,6 +24,8 @@ from kvgossip.sim.world.history import History
 
 
 class ChangesAddUp(Checker):
+    """Checks that the final value of each counter, set member and map field follows from its operations."""
+
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._has_lost_rows = False

@@ -1,4 +1,8 @@
-"""A node skips forwarding a write only if all its live peers have acknowledged that write."""
+"""A node skips forwarding a write only if all its live peers have acknowledged that write.
+
+The node learns this from a *delivery confirmation*, in which the origin of the write names the range of its
+replication log that its peers have acknowledged.
+"""
 
 from collections import defaultdict
 

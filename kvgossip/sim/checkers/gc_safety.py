@@ -12,6 +12,8 @@ from kvgossip.sim.world.lww_order import contains_or_supersedes
 
 
 class LiveValuesStay(Checker):
+    """Checks that garbage collection removes only deleted or expired values."""
+
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.written):

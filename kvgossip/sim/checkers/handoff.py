@@ -25,6 +25,8 @@ class _Leave:
 
 
 class LeavingHandsOver(Checker):
+    """Checks that a node that reports a complete handoff has left all its writes on remaining nodes."""
+
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._stored_dots: dict[str, NodeClock] = {}

@@ -16,6 +16,8 @@ from kvgossip.sim.world.lww_order import has_regressed
 
 
 class NoUnseenLoss(Checker):
+    """Checks that no sibling is dropped unobserved, and that no merge moves an LWW register backward."""
+
     def on_durable(self, durable: DurableBatch) -> None:
         for key, old, new, _, _ in durable.changes:
             if isinstance(new, MvRegister):

@@ -17,6 +17,8 @@ from kvgossip.sim.world.lww_order import contains_or_supersedes
 
 
 class NodeClockIsHonest(Checker):
+    """Checks that a node clock never shrinks, and covers exactly the writes that its node has applied."""
+
     def on_durable(self, durable: DurableBatch) -> None:
         if not durable.new_clock.includes(durable.old_clock):
             lost = newly_covered_dots(durable.new_clock, durable.old_clock)[0]

@@ -7,6 +7,8 @@ from kvgossip.sim.world.checker import Checker, NodeState
 
 
 class OneIdentityEach(Checker):
+    """Checks that replica IDs and writer IDs are unique at the end of a run."""
+
     def on_settled(self, states: list[NodeState]) -> None:
         for attribute in ("replica", "writer"):
             owners: dict[int, str] = {}

@@ -8,6 +8,8 @@ from kvgossip.sim.world.history import History
 
 
 class CopiesAreReal(Checker):
+    """Checks that each replica that confirms a write has it on disk."""
+
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._replaced: set[str] = set()

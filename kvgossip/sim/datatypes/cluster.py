@@ -21,7 +21,7 @@ HEAL_MS = 2_000
 DOWN_MS = 30_000
 """The time within which an isolated node is marked down, or a returning node is marked alive."""
 FRAMES_AT_ONCE_MAX = 10_000
-"""Far more than a heal of the few keys of an experiment needs."""
+"""Detects endless message loops. Repairing the few keys of a scenario takes far fewer frames."""
 
 ChangeOutcome = Written | NoChange | Rejected
 

@@ -16,7 +16,7 @@ COLLECTED_MS = 120_000
 
 
 def late_touch(seed: int) -> None:
-    """A touch that was concurrent with a delete arrives after the tombstone has been collected."""
+    """A touch (TTL update) that was concurrent with a delete arrives after the tombstone was collected."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, node_c = cluster.nodes
     cluster.change(node_a, Write(KEY, Value(b"text")))

@@ -24,7 +24,7 @@ from kvgossip.wire import codec, messages
 
 NEVER_MS = 1_000_000_000
 RECORDS_AT_ONCE = 24
-"""Member records in one frame, so that it is no larger than the frames that members send."""
+"""The number of member records per frame, which keeps it within the size that real nodes send."""
 FRAMES_PER_NODE_MAX = 1_000
 """A generous limit, since a node sends only a few frames per cycle."""
 ENTRY_MESSAGES = (messages.RumorPush, messages.RumorAnswer)

@@ -21,7 +21,7 @@ from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 
 SEED_COUNT = 2
-"""The first this many nodes are the seed nodes of the cluster."""
+"""The number of seed nodes, which are the first nodes of the cluster."""
 JOIN_MS_MAX = 60_000
 WARMUP_MS = 12_000
 """Time for the anti-entropy exchanges that follow a start."""
@@ -72,7 +72,7 @@ class Harness:
         return None
 
     def write(self, node: SimNode, name: str) -> Key:
-        """Write a value of 100 bytes at a node, which acknowledges it within some milliseconds."""
+        """Submit a write of a 100-byte value, and return its key without waiting for the acknowledgment."""
         key = make_key(Kind.KV, name.encode())
         value = Value(name.encode().ljust(100, b"."))
         self.cluster.requests.write(node, key, value, None, lambda _: None)

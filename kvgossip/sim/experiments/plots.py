@@ -181,7 +181,7 @@ def _draw_metrics(axes: "Axes", rows: Sequence[ResultRow], x_parameter: str, nam
 
 
 def expected_rounds(nodes: int, fanout: int) -> float:
-    """Pittel's log2 n + ln n (1987), extended from one contact in each round to ``fanout``."""
+    """Predict the rounds to reach all nodes: Pittel's log2 n + ln n (1987), generalized to ``fanout``."""
     return log(nodes) / log(fanout + 1) + log(nodes) / fanout
 
 

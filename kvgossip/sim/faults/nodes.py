@@ -110,7 +110,7 @@ class NodeFaults:
     # -- clocks and process pauses
 
     def _jump_clock(self, rng: Random, duration_us: int) -> None:
-        """Set a wall clock wrong by seconds or hours, for the rest of the run."""
+        """Shift a wall clock by seconds or hours, for the rest of the run."""
         jumps_ms = (-HOUR_MS, -10_000, 3_000, 10_000, 6 * HOUR_MS)
         node, jump_ms = rng.choice(self._cluster.nodes), rng.choice(jumps_ms)
         node.clock.wall_offset_ms += jump_ms if self._may_be_ahead(node) else -abs(jump_ms)

@@ -89,7 +89,7 @@ def draw_cluster_fault(rng: Random) -> list[Fault]:
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """One fault of a run; ``number`` identifies it within the seed."""
+    """One scheduled fault, with its start time and duration. ``number`` identifies it within the run."""
 
     number: int
     kind: Fault

@@ -150,6 +150,7 @@ class HistoryIsComplete(Checker):
 
 
 def _keep_ms(policies: dict[bytes, int], key: Key) -> int:
+    """Return the retention period of the longest prefix that matches ``key``, or 0 if none does."""
     prefixes = [prefix for prefix in policies if key.startswith(prefix)]
     return policies[max(prefixes, key=len)] if prefixes else 0
 

@@ -80,6 +80,7 @@ class ConflictsAreExact(Checker):
 
 
 def _may_have_gap(earlier: Record, later: Record) -> bool:
+    """Return True if records between these two may be missing, through expiry or a policy change."""
     is_expired = stamp_ms(later.id.stamp) - later.retention.keep_ms >= stamp_ms(earlier.id.stamp)
     is_changed = (
         earlier.retention.policy_dot != later.retention.policy_dot and earlier.id.stamp <= later.floor

@@ -15,7 +15,7 @@ class StoredRecord(NamedTuple):
 
 
 def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, LwwRegister]:
-    """The rows of a kind that have a value."""
+    """Return the rows of one kind, excluding tombstones."""
     kind_byte = int(kind)
     rows = disk.non_registers.items()
     return {
@@ -24,7 +24,7 @@ def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, LwwRegister]:
 
 
 def records_on(disk: DiskView) -> dict[Key, list[StoredRecord]]:
-    """The records of each key that still have their bytes, newest first."""
+    """Return each key's history records, newest first, excluding deleted ones."""
     records: defaultdict[Key, list[StoredRecord]] = defaultdict(list)
     for row_key, row in sorted(rows_of_kind(disk, Kind.RECORD).items(), reverse=True):
         assert row.value is not None

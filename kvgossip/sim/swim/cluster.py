@@ -19,7 +19,7 @@ from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.scheduler import MS, Scheduler
 
 SEED_COUNT = 3
-"""The first this many nodes are the seed nodes of the cluster."""
+"""The number of seed nodes, which are the first nodes of the cluster."""
 
 
 @dataclass(frozen=True, slots=True)

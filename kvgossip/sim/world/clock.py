@@ -30,7 +30,7 @@ class SimClock:
     """Wall-clock time from the start of the simulation to ``_since_us``, excluding the offset."""
 
     def restart(self, now_us: int, base_ms: int) -> None:
-        """Let the monotonic clock go on from ``base_ms``, as after a reboot. The wall clock is unchanged."""
+        """Reset the monotonic clock to ``base_ms``, as after a reboot. The wall clock is unchanged."""
         self._rebase(now_us)
         self._base_us = base_ms * MS
 

@@ -162,6 +162,10 @@ class Cluster:
     # -- inputs and effects
 
     def feed(self, node: SimNode, action: Input) -> None:
+        """Apply an input to a replica and perform its effects.
+
+        The input is dropped if the node is down, and queued if it is frozen.
+        """
         if node.replica is None:
             return
         if node.is_frozen:
@@ -249,7 +253,7 @@ class Cluster:
             action()
 
     def record_durable(self, node_name: str, batch: Batch) -> None:
-        """A disk has made ``batch`` durable."""
+        """Notify the disk oracle and the checkers that ``batch`` has become durable."""
         self.trace.record(self.scheduler.now_us, node_name, f"durable {len(batch.changes)} rows")
         durable = self.oracle.apply(node_name, batch)
         for checker in self.checkers:
@@ -311,7 +315,7 @@ class Cluster:
         self._connections.open(first, second)
 
     def deliver(self, source: Address, target: Address, data: bytes) -> None:
-        """The network's last step: a frame has arrived at ``target``."""
+        """Pass a frame that has arrived to ``target``, opening a connection first if necessary."""
         sender, receiver = self._by_address[source], self._by_address[target]
         if not receiver.is_up:
             self._connections.refuse(sender, receiver)

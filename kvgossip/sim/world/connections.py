@@ -46,7 +46,7 @@ class Connections:
         self._feed(receiver, lambda replica, now: replica.handle_connected(sender.address, now))
 
     def refuse(self, sender: SimNode, receiver: SimNode) -> None:
-        """No process listens at ``receiver``: the sender learns that at once."""
+        """Fail the send almost immediately, because no process listens at ``receiver``."""
         self._fail_later(sender, receiver, REFUSED_US)
 
     def time_out(self, sender: SimNode, receiver: SimNode) -> None:

@@ -121,7 +121,7 @@ class DiskOracle:
         return self._writers.get(writer) == node
 
     def decode(self, key: Key, data: bytes) -> Register:
-        """Decode an entry, once for all nodes that hold it."""
+        """Decode an entry. The result is cached, because many nodes store the same bytes."""
         entry = self._entries.get((key, data))
         if entry is None:
             entry = self._entries[key, data] = as_register(decode_entry(key, data))
@@ -282,7 +282,7 @@ class DiskOracle:
         return self._by_key.get(key, [])
 
     def missing(self, clock: NodeClock) -> list[Dot]:
-        """The dots that ``clock`` ought to cover and does not."""
+        """Return the dots that ``clock`` lacks, among those that became durable and were not erased."""
         return [dot for dot in newly_covered_dots(clock, self._issued) if dot not in self.erased]
 
     # -- disk replacement

@@ -6,6 +6,8 @@ operator replaces the last disk that stored it. It may then reappear from a back
 need not.
 
 Almost all bodies are unique, so a value identifies the operation that wrote it. A few are written repeatedly.
+
+This is a history in Jepsen's sense. It is unrelated to the version history that ``sim/history`` tests.
 """
 
 from collections import defaultdict

@@ -40,7 +40,7 @@ class InstantCluster:
     """Nodes with one cluster identity, and the frames that they have sent and not yet received."""
 
     def __init__(self, name: str, seed: int, tuning: Tuning, *, frames_at_once_max: int) -> None:
-        """``frames_at_once_max`` ends a run whose nodes reply to each other forever and so stop the clock."""
+        """``frames_at_once_max`` limits the frames per ``deliver`` call, to detect endless message loops."""
         self.now_ms = 0
         self.rng = Random(f"{name} {seed}")
         self.nodes: list[InstantNode] = []
@@ -84,7 +84,7 @@ class InstantCluster:
         self.deliver()
 
     def advance(self, ms: int) -> None:
-        """Let time pass, timer by timer."""
+        """Advance the clock by ``ms``, firing each timer at its deadline."""
         end_ms = self.now_ms + ms
         while (deadline_ms := self._next_deadline_ms(end_ms + 1)) <= end_ms:
             self.now_ms = max(self.now_ms, deadline_ms)

@@ -29,7 +29,7 @@ Link = tuple[Address, Address]
 """(from, to): one direction."""
 Deliver = Callable[[Address, Address, bytes], None]
 OnFrame = Callable[[Address, Address, bytes, int | None], None]
-"""A frame from one address to another, and when it will arrive; None if it was lost or dropped."""
+"""Called with a frame's source, target, bytes and arrival time. The time is None if it was dropped."""
 
 REPLAY_FRAMES_MAX = 1_000
 """Frames kept for replay."""

@@ -184,7 +184,7 @@ class Requests:
     def begin_change(
         self, node: SimNode, change: Change, on_changed: OnChanged, replica: Replica, now: Now
     ) -> None:
-        """Submit such an operation directly to the replica, after the request has reached the node."""
+        """Submit an operation on a non-register key directly to the replica, within ``Cluster.feed``."""
 
         def unpack(result: WriteOutcomes) -> None:
             (outcome,) = result.per_change
