@@ -1,1 +1,5 @@
-"""Benchmarks on real processes: wall clock, never simulated time. ``python -m bench NAME``."""
+"""Benchmarks, most of them on real processes. Run one with ``python -m bench NAME``.
+
+A *figure* is one named measurement, such as ``get_p99_ms``. Comparisons run in *turns*: each turn measures
+every contender once, so that changes in the speed of the host affect all of them alike.
+"""

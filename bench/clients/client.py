@@ -1,11 +1,11 @@
-"""The Python client: its CPU time beside redis-py's, and how soon a follower of a flag sees a change.
+"""Compares the Python client's CPU time with redis-py's, and measures how soon ``follow`` sees a change.
 
 For the comparison, a node and a Redis server share one core, and both sync every write. The clients take
 turns on another core, with their default settings. This needs ``redis-server``, and the packages that
 ``pip install redis hiredis`` installs.
 
 For the other figures, the program and two nodes share all cores. ``flag`` is a read from ``Client.follow``,
-and ``embedded`` one from a node in the same process (``kvgossip.Node``), which costs that process memory.
+and ``embedded`` is a read from an in-process ``kvgossip.Node``, whose memory overhead is measured too.
 """
 
 import argparse
@@ -78,7 +78,7 @@ def main(arguments: list[str]) -> None:
 
 
 def compare(contenders: Contenders, turns: int) -> Figures:
-    """Return the CPU time of each ``set`` and ``get``, and the ratios of ours, as medians of the turns."""
+    """Return each client's median CPU time per ``set`` and ``get``, and kvgossip's ratio to the others."""
     figures: Figures = {}
     names = list(contenders)
     for method in ("set", "get"):

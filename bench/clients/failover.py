@@ -1,4 +1,4 @@
-"""What an application sees when the node that it uses is killed, restarted or frozen.
+"""Measures how long an application stalls when the node that it uses is killed, restarted or frozen.
 
 Four threads share one ``Client`` with three URLs. Each reads one key and writes another with ``repeat=True``.
 A figure is the longest time that one thread needed for such a pair. Before ``kill_unreplicated``, the other

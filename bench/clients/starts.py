@@ -1,4 +1,4 @@
-"""How long a one-shot command takes, from its start to its end, against a running node."""
+"""Measures the total run time of one-shot CLI commands against a running node, including startup."""
 
 import argparse
 import subprocess

@@ -123,7 +123,10 @@ async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[
 
 
 async def count_stale_reads(nodes: list[str], session: str) -> int:
-    """Write to one node and immediately read from the next. Return how many reads miss the write."""
+    """Write to one node and immediately read from the next. Return how many reads miss the write.
+
+    Requests carry a session token only if ``session`` is ``"new"``.
+    """
     lost, is_new = 0, session == "new"
     async with connections(nodes) as opened:
         for turn in range(TURNS):

@@ -1,1 +1,1 @@
-"""The load generator of the benchmarks that compare servers, with a client for each protocol."""
+"""Benchmarks that compare kvgossip with Redis, etcd, Consul and Serf, and their shared load generator."""

@@ -29,7 +29,7 @@ Measurement = Callable[[float], Figures]
 
 
 def fill(deployment: Deployment, keys: int) -> bool:
-    """Write every key, in batches. False, as early as possible, if that would exceed ``FILL_S_MAX``."""
+    """Write every key, in batches. Return False if a short trial predicts more than ``FILL_S_MAX``."""
     batch_keys = deployment.batch_keys
     writes = initial_writes(keys, batch_keys=batch_keys)
     send = partial(generate, deployment.writable, deployment.connect, writes, streams_max=1)
@@ -54,7 +54,7 @@ def warm_caches(deployment: Deployment, keys: int) -> None:
 
 
 def measurements(deployments: Sequence[Deployment], load: Load, *, h2load: bool) -> dict[str, Measurement]:
-    """Return a measurement per server name. ``h2load`` adds one of etcd by that tool, if installed."""
+    """Return a measurement per server name. With ``h2load``, etcd is also measured by that tool."""
     by_server: dict[str, Measurement] = {}
     for deployment in deployments:
         by_server[deployment.name] = partial(measure, deployment, load)
@@ -93,7 +93,7 @@ def in_turns(
 
 
 def measure(deployment: Deployment, load: Load, seconds: float, *, h2load: bool = False) -> Figures:
-    """Raises ``RuntimeError`` if a request failed, or if one of the last writes is missing on a node.
+    """Run ``load`` once. Raises ``RuntimeError`` if a request fails or a node lacks one of the last writes.
 
     The CPU time is per request and node. It includes all threads, and the work that is left after the last
     response, such as replication. ``steal_share`` is the share of the time that the hypervisor withheld the
@@ -156,7 +156,7 @@ def wait_until_idle(deployment: Deployment, *, window_s: float) -> None:
 
 
 def _cpu_ticks() -> list[int]:
-    """The time of all cores by state, which ends with the steal time."""
+    """Return the ticks that all cores have spent in each state. The last item is the steal time."""
     return [int(ticks) for ticks in Path("/proc/stat").read_text().split()[1:9]]
 
 

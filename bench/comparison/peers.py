@@ -1,4 +1,4 @@
-"""One kvgossip node beside Redis, etcd and Consul: each server on one core, the load generator on another.
+"""Compares one kvgossip node with Redis, etcd and Consul. Servers use one core, the load generator another.
 
 All servers get the same keys and values from the same generator (``bench/comparison/``). They are measured in
 alternating turns, so that a change in the speed of the host affects all alike. A ratio is taken within one

@@ -1,4 +1,4 @@
-"""The Redis port of one kvgossip node beside Redis: hot GETs and durable SETs, with and without pipelining.
+"""Compares a node's Redis port with Redis: hot GETs and durable SETs, with and without pipelining.
 
 The method is that of ``python -m bench peers``, and here both servers receive the same bytes. Each turn
 measures both servers with and without pipelining, so that every ratio is taken within one turn.
@@ -85,7 +85,7 @@ def compare(keys: int, *, turns: int, seconds: float) -> list[Figures]:
 
 
 def with_pipeline_ratios(load: str, turn: Figures) -> Figures:
-    """Replace the ratios of unpipelined to pipelined commands by those that start from the pipelined rate."""
+    """Replace the ratios to pipelined servers with ratios of kvgossip's pipelined rate to the others."""
     kept = {key: figure for key, figure in turn.items() if not ("_to_" in key and key.endswith("_pipelined"))}
     per_s = turn[f"{load}_per_s_kvgossip_pipelined"]
     return kept | {

@@ -75,7 +75,10 @@ def is_installed(name: str) -> bool:
 
 
 def choose_servers(only: str) -> list[str]:
-    """The other servers that are installed, of those in a comma-separated list. Raises ``SystemExit``."""
+    """Return the installed servers to compare with. ``only`` is a comma-separated list, or empty for all.
+
+    Raises ``SystemExit`` for an unknown name.
+    """
     names = [name for name in only.split(",") if name != "kvgossip"] if only else list(_SERVERS)
     if unknown := [name for name in names if name not in _SERVERS]:
         raise SystemExit(f"unknown server {unknown[0]!r}; choose from kvgossip, {', '.join(_SERVERS)}")

@@ -22,7 +22,7 @@ _Cell = Callable[[Mapping[str, float], str], str | None]
 
 
 def render_comparison(view: str, result: Mapping[str, Any]) -> str:
-    """``view`` is one of ``VIEWS``."""
+    """Render the Markdown table ``view``, which must be one of ``VIEWS``."""
     if view == "peers-summary":
         return _render_summary(result)
     corner, columns = _TABLES[view]

@@ -45,7 +45,10 @@ class Connection:
     async def request(
         self, method: bytes, target: bytes, body: bytes | None = None, *, session: str = ""
     ) -> HttpResponse:
-        """Raises ``OSError``, ``asyncio.IncompleteReadError`` or ``TimeoutError``: the outcome is unknown."""
+        """Send a request and return its response.
+
+        Raises ``OSError``, ``asyncio.IncompleteReadError`` or ``TimeoutError`` if the outcome is unknown.
+        """
         head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, target, self._host)
         if session:
             head += f"Kv-Session: {session}\r\n".encode()

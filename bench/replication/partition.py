@@ -33,9 +33,9 @@ LARGE_DIVERGENCE_TARGETS = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_rea
 LARGE_DIVERGENCE_KEYS = 1_000
 VALUE_BYTES = 100
 MARGIN_S = 2.0
-"""Longer than the second after which a node flushes its trace."""
+"""Long enough for the nodes to flush their traces, which they do once per second."""
 HEAL_SPAN_S_MIN = 0.2
-"""A very short heal may see no read, so the reads of at least this long count."""
+"""The minimum period that ``heal_read_*`` covers, because a very fast heal may overlap no read."""
 RESIDUE_POINTS = 60
 _CLIENT_FIGURES = (
     *("reads", "read_p50_ms", "read_p99_ms"),
@@ -128,7 +128,10 @@ def parameters_of(setting: Setting) -> dict[str, object]:
 
 
 async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -> tuple[Figures, Series]:
-    """Raises ``CommandError`` if the run fails, and ``RuntimeError`` if a key is wrong."""
+    """Partition and heal a new cluster once, and return the figures and curves.
+
+    Raises ``CommandError`` if the run fails, and ``RuntimeError`` if a key has the wrong value.
+    """
     plan = ExperimentPlan(
         setting.keys,
         max(2, round(setting.keys * setting.divergence)),

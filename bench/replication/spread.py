@@ -27,7 +27,7 @@ POLLED_EVERY = 100
 CONNECTION_REUSE_S = 2.0
 JOIN_TIMEOUT_S = 120.0
 SETTLE_S = 12.0
-"""The traces are flushed, and an anti-entropy period passes."""
+"""The wait after the last write, which covers a trace flush and one anti-entropy interval."""
 SWEEPS: dict[str, list[int]] = {
     "nodes": [3, 5, 9, 15, 30],
     "rate_hz": [10, 50, 200, 500],
@@ -186,7 +186,7 @@ def _read_traces(traces: list[Path]) -> dict[str, list[int]]:
 
 
 def _lags(writes: Writes, visible_ns: dict[str, list[int]], nodes: int) -> Figures:
-    """Compute the lag of the median and the last replica. It is 0 if the write preceded the ack."""
+    """Compute the lag of the median and the last replica. It is 0 if the write arrived before the ack."""
     arrived = [dot for dot in writes.acked_ns if len(visible_ns.get(dot, ())) == nodes]
 
     def lags_ms(since_ns: dict[str, int], k: int) -> list[float]:

@@ -1,4 +1,4 @@
-"""What history costs: PUTs of keys with and without it, and reading one key's history in a growing store.
+"""Measures the cost of version history: PUTs with and without it, and history reads in a growing store.
 
 The method is that of ``python -m bench peers``. One node records all keys, one has a policy for another
 prefix, and one has none. ``--before DIR`` adds the kvgossip of another checkout. The nodes that record

@@ -37,9 +37,10 @@ _Line = Mapping[str, object]
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One request. ``until``: the response is endless, and is read up to these bytes.
+    """One request, which ``clients`` connections send at the same time.
 
-    ``clients`` send it at once. The path ``trigger``, if any, gets the largest value once all of them wait.
+    If ``until`` is set, the response is an endless stream and is read until those bytes appear. If
+    ``trigger`` is set, a value of the maximum size is PUT to that path once all clients are waiting.
     """
 
     method: str

@@ -131,7 +131,7 @@ def join(node: NodeProcess, joiner: NodeProcess) -> None:
 
 
 def batches(node: NodeProcess, entries: int, seed: int, *, is_put: bool) -> None:
-    """Enough writes for several flushes and compactions."""
+    """Send batches of puts or gets for ``BATCH_S``. The puts cause several flushes and compactions."""
     rng, value = Random(seed), "v" * VALUE_BYTES
 
     def line() -> str:

@@ -49,7 +49,10 @@ def make_record(rng: Random) -> bytes:
 
 
 def wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
-    """Return False on a timeout. A long wait polls less often, which adds at most 1% to its duration."""
+    """Poll ``condition`` until it is true. Return False on a timeout.
+
+    A long wait polls less often, which adds at most 1% to its duration.
+    """
     started_s = time.monotonic()
     while not condition():
         waited_s = time.monotonic() - started_s
@@ -232,7 +235,10 @@ class SiteCluster:
 
 @contextmanager
 def site_cluster(row: WanCase, checkout: Path | None, logs: Path | None) -> Iterator[SiteCluster]:
-    """The nodes run the code in ``checkout``, if it is given. Their logs are finally copied to ``logs``."""
+    """Create the sites and unstarted nodes of a case, and remove them when the block ends.
+
+    The nodes run the code in ``checkout``, and their logs are saved to ``logs``, if those are given.
+    """
     with ExitStack() as cleanup:
         sites = Sites(row.sites, row.link, cleanup)
         with sites.inside(0):

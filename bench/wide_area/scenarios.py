@@ -23,7 +23,11 @@ SMALL_WRITE_INTERVAL_S = 1.0
 
 
 def measure_runs(row: WanCase, cluster: SiteCluster, algorithm: str) -> Iterator[Figures]:
-    """Raises ``RuntimeError`` if a node has a wrong value, or if the connections use another algorithm."""
+    """Yield the figures of each run of a case.
+
+    Raises ``RuntimeError`` if a node has a wrong value, or if the connections do not use the congestion
+    control ``algorithm``.
+    """
     needs_restart = True
     for seed in range(row.runs):
         if row.scenario is Scenario.FIRST_COPY:

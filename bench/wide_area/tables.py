@@ -18,7 +18,7 @@ Result = dict[str, Any]
 
 
 def render_wan(results: Mapping[str, Result]) -> str:
-    """Both tables and their origin. A row may lack either result, or both."""
+    """Render the summary table, the cost table and their caption. Results may be missing for any case."""
     summary = ["| scenario | figure | physical limit | BBR | CUBIC | target with BBR |", "|---" * 6 + "|"]
     costs = ["| scenario | TCP | runs | range | traffic | CPU time | load average |", "|---" * 7 + "|"]
     machines: dict[str, None] = {}
