@@ -65,14 +65,14 @@ def _measure(nodes: Sequence[NodeProcess], fault: Fault) -> tuple[float, int]:
         return max(longest_s, time.monotonic() - last_s), failed
 
     with ThreadPoolExecutor(THREADS) as pool:
-        working = [pool.submit(work, thread) for thread in range(THREADS)]
+        workers = [pool.submit(work, thread) for thread in range(THREADS)]
         try:
             time.sleep(BEFORE_S)
             fault(kv, nodes[0], nodes[1:])
             time.sleep(AFTER_S)
         finally:
             done.set()
-        results = [worker.result() for worker in working]
+        results = [worker.result() for worker in workers]
     return max(pause_s for pause_s, _ in results), sum(failed for _, failed in results)
 
 

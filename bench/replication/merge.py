@@ -114,11 +114,11 @@ class Pair:
         self._spent_s = 0.0
         for start in range(0, len(numbers), BATCH_ROWS):
             self._sequence += 1
-            carried = [
+            entries = [
                 InlineEntry(key_of(number), entry_of(write, b"%0*d" % (VALUE_BYTES, write)))
                 for write, number in enumerate(numbers[start : start + BATCH_ROWS], counter + start + 1)
             ]
-            frame = codec.encode(RumorPush(self._sequence, tuple(carried), ()))
+            frame = codec.encode(RumorPush(self._sequence, tuple(entries), ()))
             self._ms += 10
             self._deliver(0, frame)
             self._step(0, delivers=False)

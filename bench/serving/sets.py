@@ -55,20 +55,20 @@ def measure(node: "NodeClient", redis_client: "Redis", first: int, adds: int) ->
     """Measure one run. ``first`` is the number of the first member to add."""
     names = [member_of(number) for number in range(first, first + adds)]
     sent = node.sent_bytes()
-    found = {
+    figures = {
         "add_ms": median_ms(lambda name: node.request("PUT", f"/v1/set/large?member={name}"), names),
         "redis_add_ms": median_ms(lambda name: redis_client.request("SADD", "large", name), names),
     }
     wire = (node.sent_bytes() - sent) / adds
-    tail, few = names[: adds // 5], range(15)
-    return found | {
+    tail, repeats = names[: adds // 5], range(15)
+    return figures | {
         "add_to_small_ms": median_ms(lambda name: node.request("PUT", f"/v1/set/small?member=x{name}"), tail),
-        "page_ms": median_ms(lambda _: node.request("GET", "/v1/set/large?limit=1000"), few),
+        "page_ms": median_ms(lambda _: node.request("GET", "/v1/set/large?limit=1000"), repeats),
         "redis_page_ms": median_ms(
-            lambda _: redis_client.request("SSCAN", "large", "0", "COUNT", "1000"), few
+            lambda _: redis_client.request("SSCAN", "large", "0", "COUNT", "1000"), repeats
         ),
         "count_ms": median_ms(lambda _: node.request("GET", "/v1/set/large?count"), range(1)),
-        "redis_count_ms": median_ms(lambda _: redis_client.request("SCARD", "large"), few),
+        "redis_count_ms": median_ms(lambda _: redis_client.request("SCARD", "large"), repeats),
         "wire_bytes": wire,
     }
 

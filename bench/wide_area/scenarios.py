@@ -110,7 +110,7 @@ def _heal(row: WanCase, cluster: SiteCluster, rng: Random) -> Figures:
     return figures | {"limit_s": row.link.limit_s(max(site_bytes))}
 
 
-def _first_copy(row: WanCase, cluster: SiteCluster, _: Random) -> Figures:
+def _bootstrap(row: WanCase, cluster: SiteCluster, _: Random) -> Figures:
     """Start an empty node, and measure from the moment that it listens."""
     joiner = cluster.nodes[1]
     joiner.start()
@@ -174,7 +174,7 @@ def _sleep_until(moment_s: float) -> None:
 _SCENARIOS: dict[Scenario, Callable[[WanCase, SiteCluster, Random], Figures]] = {
     Scenario.HEAL: _heal,
     Scenario.WINDOW: _heal,
-    Scenario.FIRST_COPY: _first_copy,
+    Scenario.FIRST_COPY: _bootstrap,
     Scenario.LARGE_VALUES: _large_values,
     Scenario.STEADY_WRITES: _steady_writes,
 }

@@ -127,7 +127,7 @@ class Epidemic:
         """In the paper's model, this cycle's responses to each node that was pulled from."""
         self._sent_count = 0
         self._bytes_sent = 0
-        self._carried = messages.InlineEntry(KEY, encode_entry(ENTRY))
+        self._inline_entry = messages.InlineEntry(KEY, encode_entry(ENTRY))
         if tuning.rumor_direction is not RumorDirection.PUSH:
             for number in range(node_count):
                 self._node(number)
@@ -230,7 +230,7 @@ class Epidemic:
         node = self._nodes.get(number)
         if node is None:
             outbox = Outbox()
-            node = _Node(RumorMonger(self._tuning, self._rng, outbox, lambda key: self._carried), outbox)
+            node = _Node(RumorMonger(self._tuning, self._rng, outbox, lambda key: self._inline_entry), outbox)
             node.monger.set_targets(PeerAddresses(self._addresses, self._index, number))
             self._nodes[number] = node
         return node

@@ -128,7 +128,7 @@ class RequiredKeys:
     """
 
     def __init__(self, oracle: DiskOracle) -> None:
-        self._ledger = oracle
+        self._oracle = oracle
         self._clusters: dict[str, bytes] = {}
         self._required: dict[str, set[Key]] = {}
 
@@ -141,12 +141,12 @@ class RequiredKeys:
         if node not in self._required and (
             state.is_incomplete or (has_changed_cluster and state.has_joined_data)
         ):
-            sources = [self._required.get(peer, _keys(self._ledger, peer)) for peer in self._peers(node)]
+            sources = [self._required.get(peer, _keys(self._oracle, peer)) for peer in self._peers(node)]
             self._required[node] = set.intersection(*sources) if sources else set()
         if state.is_incomplete:
             return set()
         if node not in self._required:
-            self.limit(node, _keys(self._ledger, node))
+            self.limit(node, _keys(self._oracle, node))
         return self._required.pop(node, set())
 
     def limit(self, node: str, keys: set[Key]) -> None:
@@ -157,7 +157,7 @@ class RequiredKeys:
 
     def handle_replaced(self, node: str) -> None:
         """An operator has replaced a disk, which may have held the only copy of some keys."""
-        self.limit(node, _keys(self._ledger, node))
+        self.limit(node, _keys(self._oracle, node))
         self._required.pop(node, None)
 
     def _peers(self, node: str) -> list[str]:
