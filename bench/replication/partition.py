@@ -140,7 +140,7 @@ async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -
         make_value=lambda rng: rng.randbytes(VALUE_BYTES),
         samples_keys=False,
     )
-    module = "kvgossip" if setting.has_rumors else "bench.replication.without_rumors"
+    module = "kvgossip" if setting.has_rumors else _module_without_rumors(checkout)
     with start_testbed(setting.mode, setting.nodes, module=module, checkout=checkout) as testbed:
         nodes, partition = clients_of(Nodes(",".join(testbed.apis))), _TestbedPartition(testbed)
         cluster = Cluster(nodes, range(setting.nodes // 2), partition, "partition/")
@@ -155,6 +155,13 @@ async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -
     if outcome.errors:
         print(f"client errors: {dict(outcome.errors)}")
     return _figures(outcome, arrivals_s), _series(outcome, arrivals_s)
+
+
+def _module_without_rumors(checkout: Path | None) -> str:
+    """Return the module that runs a node without gossip. Older checkouts have it directly in ``bench``."""
+    if checkout is not None and (checkout / "bench/without_rumors.py").exists():
+        return "bench.without_rumors"
+    return "bench.replication.without_rumors"
 
 
 class _TestbedPartition:
