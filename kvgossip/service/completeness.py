@@ -12,6 +12,7 @@ from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind, is_collection_key
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Increment, Touch, Write
+from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 
@@ -37,18 +38,27 @@ def incomplete_error() -> OperationError:
     )
 
 
-def find_write_error(caller: Caller, change: Change) -> KvGossipError | None:
-    """Return the error for a change whose effect depends on a value that this node may not have copied."""
-    if can_report_absence(caller) or not _depends_on_value(change):
+def find_write_error(
+    caller: Caller, change: Change, transaction: Transaction | None = None
+) -> KvGossipError | None:
+    """Return the error for a change whose effect depends on a value that this node may not have copied.
+
+    Without the ``transaction`` that stages the change, the value may still expire or be deleted before then.
+    """
+    if can_report_absence(caller) or not depends_on_value(change):
         return None
     try:
-        view = read_view(caller.node.replica, change.key, caller.wall_ms)
+        if transaction is None:
+            view = read_view(caller.node.replica, change.key, caller.wall_ms)
+        else:
+            view = read_view(transaction.rows, change.key, lambda: transaction.wall_ms)
     except KvGossipError as error:
         return error
     return incomplete_error() if view.value is None else None
 
 
-def _depends_on_value(change: Change) -> bool:
+def depends_on_value(change: Change) -> bool:
+    """Return True if an incomplete node may apply the change only to a key that has a value."""
     match change:
         case Write(key, value, context, condition):
             # Only the tombstone of a ``kv`` key also deletes values that this node has not seen.

@@ -19,10 +19,12 @@ from kvgossip.node.interface.results import NoChange, Rejected, Result, WriteOut
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.read_path.view import View, read_view, read_views
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
+from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import (
     can_report_absence,
     check_complete,
+    depends_on_value,
     find_write_error,
     incomplete_error,
 )
@@ -77,12 +79,9 @@ def begin_put(
     if caller.permit.is_restricted:
         caller.permit.require_key(Action.WRITE, key)
         account = caller.permit.account_name
-    if (
-        condition is not NO_CONDITION
-        and caller.node.replica.is_incomplete
-        and (error := find_write_error(caller, Write(key, value, context, condition)))
-    ):
-        raise error
+    if condition is not NO_CONDITION and caller.node.replica.is_incomplete:
+        begin_writes(caller, [Write(key, value, context, condition)], lambda outcomes: reply(outcomes[0]))
+        return
     caller.node.begin_put(
         key, value, lambda result: reply(_to_outcome(caller, key, result)), context, condition, account
     )
@@ -100,16 +99,33 @@ def begin_writes(
     if can_report_absence(caller):
         _submit(caller, changes, reply)
         return
-    errors = [find_write_error(caller, change) for change in changes]
 
-    def merge(outcomes: list[WriteOutcome]) -> None:
-        remaining = (incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes)
-        reply([error or next(remaining) for error in errors])
+    def finish(outcomes: list[WriteOutcome]) -> None:
+        reply([incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes])
 
-    if accepted := [change for change, error in zip(changes, errors, strict=True) if error is None]:
-        _submit(caller, accepted, merge)
-    else:
-        merge([])
+    submit = _submit_checked if any(map(depends_on_value, changes)) else _submit
+    submit(caller, changes, finish)
+
+
+def _submit_checked(
+    caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]
+) -> None:
+    """Check each change as it is staged, because its value may expire or be deleted while it is queued."""
+    staged: list[Result | KvGossipError] = []
+
+    def stage(transaction: Transaction) -> None:
+        staged.extend(
+            find_write_error(caller, change, transaction) or transaction.write((change,))[0]
+            for change in changes
+        )
+
+    def finish(commit: Result | KvGossipError) -> None:
+        results = staged if isinstance(commit, NoChange) else [commit] * len(changes)
+        reply(
+            [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
+        )
+
+    caller.node.begin_transaction(stage, finish)
 
 
 def _submit(caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]) -> None:

@@ -16,8 +16,10 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
+from kvgossip.model.ids import Kind, make_key
 from kvgossip.node.lifecycle import bootstrap
 from kvgossip.node.replica import Replica
+from kvgossip.service.keyspace.keyspace import Keyspace
 from tests.api.server import TIMEOUT_S
 from tests.faults.calls import until
 from tests.resp.port import Error, redis_port
@@ -129,7 +131,8 @@ REDIS_COMMANDS = """GET x, MGET k x, EXISTS x, TYPE x, TTL x, STRLEN x, SET x v 
     PERSIST x, DEL k x, DEL h, EXPIRE h 0, RENAME x y, RENAME h y, RENAMENX k x, COPY k x, KEYS *, SCAN 0,
     DBSIZE, RANDOMKEY, FLUSHDB, WATCH x, MEMORY USAGE x, HGET h x, HGETALL h, HGETALL x, HLEN h, HSCAN h 0,
     HSETNX h x v, HDEL h f x, HINCRBYFLOAT h x 1, SMEMBERS s, SISMEMBER s x, SCARD s, SREM s m x, SSCAN x 0,
-    SINTER s x, SET x v KEEPTTL, PSUBSCRIBE __keyspace@0__:*"""
+    SINTER s x, SET x v KEEPTTL, PSUBSCRIBE __keyspace@0__:*, TTL h, PEXPIRETIME s, PERSIST h,
+    EXPIRE h 600 NX, EXPIRE s 600 GT, SET h v, SETEX s 600 v, MSET x v h v, RENAME k h, COPY k s REPLACE"""
 
 
 @pytest.mark.parametrize("command", [command.strip() for command in REDIS_COMMANDS.split(",")])
@@ -145,7 +148,72 @@ def test_redis_serves_values_and_unconditional_writes(port):
     redis = port.connect()
     assert redis.pipeline("GET k", "HGET h f", "SETNX k 2", "SET r v", "DEL r r") == [b"1", b"1", 0, "OK", 1]
     assert redis.pipeline("INCR n", "HINCRBY h2 n 1", "SADD s2 m", "EXPIRE s2 600") == [1, 1, 1, 1]
-    assert b"redis_version" in redis("INFO")
+    assert redis.pipeline("EXPIRE s2 9 NX", "PERSIST s2", "TTL s2", "TTL k") == [0, 1, -1, -1]
+
+
+def test_info_omits_the_keyspace(port):
+    redis = port.connect()
+    for info in (redis("INFO"), redis.pipeline("MULTI", "SET i v", "INFO", "EXEC")[-1][1]):
+        assert b"data_incomplete:1" in info
+        assert b"# Keyspace" not in info
+
+
+@pytest.mark.parametrize("command", ["DEL k both", "GETDEL both", "RENAME both y"])
+def test_a_string_that_shadows_a_hash_is_not_deleted(port, command):
+    port.http.put("/v1/kv/both", b"v")
+    port.http.put("/v1/map/both?field=f", b"v")
+    redis = port.connect()
+    with nothing_written(port):
+        assert redis(command).startswith("TRYAGAIN")
+    assert redis("SET both w") == "OK"
+
+
+def test_deleting_a_hash_stops_when_the_node_becomes_incomplete(incomplete, monkeypatch):
+    write = Keyspace.write
+
+    def write_and_become_incomplete(keyspace, changes, **options):
+        results = write(keyspace, changes, **options)
+        if any(results):
+            incomplete.append(keyspace.caller.node.replica)
+        return results
+
+    with redis_port() as port:
+        redis = port.connect()
+        assert redis("HSET h " + " ".join(f"{field} v" for field in range(600))) == 600
+        monkeypatch.setattr(Keyspace, "write", write_and_become_incomplete)
+        reply = str(redis("DEL h"))
+        assert "partly applied" in reply
+        assert REMEDY in reply
+
+
+@pytest.mark.parametrize("query", ["", "?ttl=60"], ids=["fast path", "router"])
+def test_a_conditional_write_is_checked_when_it_is_staged(port, monkeypatch, query):
+    port.http.put("/v1/kv/queued", b"v")
+    batcher = port.node._engine._batcher
+
+    def enqueue_behind_a_delete(*arguments):
+        monkeypatch.undo()
+        port.node.begin_delete(make_key(Kind.KV, b"queued"), lambda _: None)
+        return batcher.enqueue(*arguments)
+
+    monkeypatch.setattr(batcher, "enqueue", enqueue_behind_a_delete)
+    assert port.http.put(f"/v1/kv/queued{query}", b"v", If_None_Match="*").status == 503
+
+
+@pytest.mark.parametrize("write", ["SET x v EX 0", "INCRBY x one", "MSET x v y"])
+def test_a_failed_write_does_not_make_its_key_known_to_a_transaction(port, write):
+    with nothing_written(port):
+        replies = port.connect().pipeline("MULTI", write, "GET x", "SETNX x v", "EXEC")[-1]
+    assert [reply.split()[0] for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    ["INCR h, DEL h", "HSET a f v, INCR a, HGETALL a", "SADD b m, SET b v", "INCR c, SET x v EXAT 1"],
+)
+def test_a_transaction_is_rejected_if_a_string_write_depends_on_absence(port, commands):
+    with nothing_written(port):
+        assert port.connect().pipeline("MULTI", *commands.split(", "), "EXEC")[-1].startswith("TRYAGAIN")
 
 
 def test_a_redis_transaction_runs_entirely_or_not_at_all(port):

@@ -35,6 +35,9 @@ _TWO_KEYS = (1, 2, 1)
 def delete(client: RedisClient, *keys: bytes) -> Steps[Reply]:
     client.keyspace.require_write(keys)
     yield from client.keyspace.require_known(map(client.keyspace.key_of, keys))
+    for name in keys if client.keyspace.is_incomplete else ():
+        yield from client.keyspace.require_no_collection(name)
+        yield
     deleted = 0
     for name in dict.fromkeys(keys):
         deleted += yield from generic.delete(client.keyspace, name)
@@ -69,7 +72,7 @@ def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *argume
     unit_ms, since_ms = 1 if command[0] == "p" else 1_000, 0 if command.endswith("at") else keyspace.wall_ms
     expires_ms = expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=False)
     keyspace.require_write([name])
-    existing = yield from generic.find(keyspace, name)
+    existing = yield from generic.find(keyspace, name, needs_ttl=bool(options))
     if existing is None:
         return 0
     old_ms = existing.expires_ms
@@ -141,8 +144,10 @@ def _rename(replaces: bool, client: RedisClient, old: bytes, new: bytes) -> Step
     source = yield from generic.find(keyspace, old)
     if source is None:
         raise CommandError("ERR no such key")
-    if old == new or (not replaces and (yield from generic.find(keyspace, new))):
+    if old == new or (not replaces and (yield from generic.find(keyspace, new, needs_ttl=False))):
         return OK if replaces else 0
+    if keyspace.is_incomplete:
+        yield from keyspace.require_no_collection(old)
     yield from generic.copy(keyspace, source, new)
     yield from generic.delete(keyspace, old)
     return OK if replaces else 1
@@ -166,7 +171,7 @@ def copy(client: RedisClient, old: bytes, new: bytes, *arguments: bytes) -> Step
         raise CommandError("ERR source and destination objects are the same")
     keyspace.require_write([new])
     source = yield from generic.find(keyspace, old)
-    if source is None or (not replaces and (yield from generic.find(keyspace, new))):
+    if source is None or (not replaces and (yield from generic.find(keyspace, new, needs_ttl=False))):
         return 0
     yield from generic.copy(keyspace, source, new)
     return 1

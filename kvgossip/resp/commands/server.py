@@ -103,6 +103,9 @@ def info(client: RedisClient, *section_names: bytes) -> Steps[Reply]:
         "Cluster": {"cluster_enabled": 0},
         "Keyspace": {"db0": f"keys={key_count}"} if key_count else {},
     }
+    if not can_report_absence(client.keyspace.caller):
+        del sections["Keyspace"]  # an empty section would mean that there are no keys
+        sections["Persistence"]["data_incomplete"] = 1
     texts = [
         f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
         for title, fields in sections.items()

@@ -82,10 +82,21 @@ def getrange(client: RedisClient, name: bytes, first: bytes, last: bytes) -> Ste
 @COMMANDS.add("set", -3, CommandMode.WRITE)
 def set_(client: RedisClient, name: bytes, body: bytes, *arguments: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
-    if arguments:
+    if arguments or keyspace.is_incomplete:
         return _set_with_options(keyspace, name, body, *arguments)
     remaining_steps = strings.put_one(keyspace, strings.prepare(keyspace, name, body))
     return OK if remaining_steps is None else _ok_after(remaining_steps)
+
+
+def is_unconditional_set(keyspace: Keyspace, arguments: Sequence[bytes]) -> bool:
+    """Return True if a SET with these options neither reads the old value nor deletes the key."""
+    try:
+        options = _parse_options("set", arguments)
+        expires_ms = _parse_expiry(keyspace, "set", options.time_option, options.time)
+    except CommandError:
+        return True  # it fails whatever the key holds
+    reads_old = options.condition or options.returns_old or options.time_option == b"keepttl"
+    return not (reads_old or 0 < expires_ms <= keyspace.wall_ms)
 
 
 def _ok_after(steps: Steps[object]) -> Steps[Reply]:

@@ -1,6 +1,8 @@
 """MULTI, EXEC and WATCH. A transaction runs without interruption, as a single commit on this node."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import cast
 
 from kvgossip.model.permissions import Action
@@ -15,6 +17,7 @@ from kvgossip.resp.client_state import (
     TransactionQueue,
     as_steps,
 )
+from kvgossip.resp.commands.strings import is_unconditional_set
 from kvgossip.resp.parser import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX
 from kvgossip.resp.replies import (
     NULL_ARRAY,
@@ -43,7 +46,6 @@ WATCHED_MAX = 10_000
 _DELETES = frozenset({"del", "unlink", "getdel", "hdel", "srem", "flushdb", "flushall"})
 _STRING_WRITES = frozenset({"set", "setex", "psetex", "mset", "incr", "decr", "incrby", "decrby"})
 _ELEMENT_WRITES = frozenset({"hset", "hmset", "hincrby", "sadd"})
-_SET_CONDITIONS = frozenset({b"nx", b"xx", b"ifeq", b"get", b"keepttl"})
 _TOO_LARGE_HINT = "use a pipeline without MULTI, such as pipeline(transaction=False) in redis-py"
 
 
@@ -120,20 +122,23 @@ def exec_(client: RedisClient) -> Reply:
         if read_budget.run_to_completion(generic.read_fingerprint(keyspace, name)).differs_from(state):
             return NULL_ARRAY
     _check_size(client, queue, read_budget)
-    caller = keyspace.caller
-    if not can_report_absence(caller) and any(
+    if not can_report_absence(keyspace.caller) and any(
         command.mode is CommandMode.WRITE for command, _ in queue.commands
     ):
         replace(read_budget).run_to_completion(_require_known_keys(keyspace, queue))
-        caller.allows_partial = True  # from here on, a key is absent only if this transaction deleted it
-    try:
-        return _run_all(client, queue, read_budget, write_budget)
-    finally:
-        caller.allows_partial = False
+        try:
+            return _run_all(client, queue, partial(_run_on_known_keys, set()), read_budget, write_budget)
+        finally:
+            keyspace.caller.allows_partial = False
+    return _run_all(client, queue, _run, read_budget, write_budget)
 
 
 def _run_all(
-    client: RedisClient, queue: TransactionQueue, read_budget: "_CostBudget", write_budget: "_CostBudget"
+    client: RedisClient,
+    queue: TransactionQueue,
+    run: Callable[[RedisClient, RedisCommand, list[bytes]], Steps[Reply]],
+    read_budget: "_CostBudget",
+    write_budget: "_CostBudget",
 ) -> Reply:
     keyspace = client.keyspace
     replies, size = [b"*%d\r\n" % len(queue.commands)], 0
@@ -141,7 +146,7 @@ def _run_all(
         budget = write_budget if command.mode is CommandMode.WRITE else read_budget
         keyspace.result_bytes = 0 if budget is write_budget else size
         try:
-            reply = encode(budget.run_to_completion(_run(client, command, arguments)), client.protocol)
+            reply = encode(budget.run_to_completion(run(client, command, arguments)), client.protocol)
             if size + len(reply) > RESULT_BYTES_MAX and len(reply) > _SHORT_REPLY_BYTES:
                 raise CommandError(
                     f"ERR the command was executed, but its reply is too large; {_TOO_LARGE_HINT}"
@@ -181,18 +186,32 @@ def _run(client: RedisClient, command: RedisCommand, arguments: list[bytes]) -> 
     return (yield from as_steps(command.handler(client, *arguments[1:])))
 
 
+def _run_on_known_keys(
+    known: set[bytes], client: RedisClient, command: RedisCommand, arguments: list[bytes]
+) -> Steps[Reply]:
+    """Run a command on an incomplete node, where a key is absent only if this transaction deleted it.
+
+    ``known`` collects the strings that have had a value during the transaction.
+    """
+    keyspace, keys = client.keyspace, command.keys_in(arguments)
+    known.update(name for name in keys if keyspace.read(keyspace.key_of(name)).value is not None)
+    keyspace.caller.allows_partial = bool(keys) and known.issuperset(keys)
+    return (yield from _run(client, command, arguments))
+
+
 def _require_known_keys(keyspace: Keyspace, queue: TransactionQueue) -> Steps[None]:
     """Abort before the first write if a command may depend on data that an incomplete node lacks.
 
-    There is no rollback, so a client could not safely retry a transaction that failed halfway.
+    There is no rollback, so a client could not safely retry a transaction that failed halfway. This assumes
+    that each write succeeds. After one that does not, ``_run_on_known_keys`` fails the dependent commands.
     """
     strings, collections = set[bytes](), set[bytes]()
     for command, arguments in queue.commands:
         keys = command.keys_in(arguments)
-        is_conditional = command.name == "set" and not _SET_CONDITIONS.isdisjoint(
-            map(bytes.lower, arguments[3:])
-        )
+        is_conditional = command.name == "set" and not is_unconditional_set(keyspace, arguments[3:])
         if command.name in _STRING_WRITES and not is_conditional:
+            if not collections.isdisjoint(keys):
+                check_complete(keyspace.caller)
             strings.update(keys)
         elif command.name in _ELEMENT_WRITES:
             collections.update(keys)

@@ -121,6 +121,7 @@ def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
     """Delete the rows in ``scan`` that this node currently has, and return their number."""
     deletion = RangeDelete(scan, keyspace.clock)
     while not deletion.is_done:
+        check_complete(keyspace.caller)
         planned = deletion.plan(keyspace.rows, keyspace.wall_ms)
         keyspace.cost += 2 + len(deletion.seen_dots)
         if planned:

@@ -41,22 +41,29 @@ class KeyFingerprint(NamedTuple):
         return self.digest != earlier.digest or self.last_deleted > earlier.last_deleted
 
 
-def find(keyspace: Keyspace, name: bytes) -> Steps[ResolvedKey | None]:
-    """Resolve a name of any type to its storage key and expiry time, or None if it does not exist."""
+def find(keyspace: Keyspace, name: bytes, *, needs_ttl: bool = True) -> Steps[ResolvedKey | None]:
+    """Resolve a name of any type to its storage key and expiry time, or None if it does not exist.
+
+    The TTL of a hash or set is a separate row. With ``needs_ttl``, an incomplete node must have that row.
+    """
     kind, value = yield from keyspace.look_up(name)
     if value is not None:
         return ResolvedKey(keyspace.key_of(name), value.expires_ms)
     if kind is None:
         return None
     collection = make_collection_key(kind, name)
-    return ResolvedKey(
-        collection, expiry_ms(read_collection_expiry(keyspace.rows, collection), keyspace.wall_ms)
-    )
+    expiry = read_collection_expiry(keyspace.rows, collection)
+    if expiry is None and needs_ttl:
+        check_complete(keyspace.caller)
+    return ResolvedKey(collection, expiry_ms(expiry, keyspace.wall_ms))
 
 
 def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     """Delete the name in each type that has it. Nothing is written if this node does not have it."""
-    view = keyspace.read(keyspace.key_of(name, Action.WRITE))
+    key = keyspace.key_of(name, Action.WRITE)
+    if keyspace.is_incomplete:
+        yield from keyspace.require_no_collection(name)
+    view = keyspace.read(key)
     if view.value is not None:
         keyspace.write([Write(view.key, None)])
     else:

@@ -60,6 +60,8 @@ class Keyspace:
         """For each writer ID, the counters of the first and the last durable write of this client."""
         self.staged: list[Written] = []
         """The writes since ``begin``."""
+        self.is_incomplete = False
+        """True if the node was incomplete when the transaction began. Cached because every SET reads it."""
         self._begin_count = 0
         self._transaction: Transaction | None = None
         self._nx_writes: list[tuple[Key, Dot, int]] = []
@@ -73,6 +75,7 @@ class Keyspace:
             self.rows, self.wall_ms = self.caller.node.replica, self.caller.wall_ms()
         else:
             self.rows, self.wall_ms = transaction.rows, transaction.wall_ms
+            self.is_incomplete = self.caller.node.replica.is_incomplete
 
     def on_committed(self) -> None:
         """Record that the last transaction is durable."""
@@ -158,6 +161,12 @@ class Keyspace:
         for key in () if can_report_absence(self.caller) else keys:
             self.get(key)
             yield
+
+    def require_no_collection(self, name: bytes) -> Steps[None]:
+        """On an incomplete node, reject the name of a hash or set, which could be deleted only in part."""
+        for kind in TYPES[1:]:
+            if (yield from self.has_elements(kind, name)):
+                check_complete(self.caller)
 
     def step(self, scan: Scan) -> list[View]:
         """Return the live keys of the next scan step. Raises ``OperationError`` on an incomplete node."""

@@ -30,7 +30,10 @@ def prepare(
 
 
 def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
-    """Store a string, replacing a key of any type. Return the remaining cleanup steps, usually None."""
+    """Store a string, replacing a key of any type. Return the remaining cleanup steps, usually None.
+
+    On an incomplete node, use ``put``, which first checks what the string replaces.
+    """
     (written,), value = keyspace.write((write,)), write.value
     assert written is not None
     assert value is not None
@@ -43,6 +46,10 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
 
 
 def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
+    for write in writes if keyspace.is_incomplete else ():
+        if keyspace.read(write.key).value is None:
+            yield from keyspace.require_no_collection(write.key[1:])
+        yield
     for write in writes:
         yield from put_one(keyspace, write) or ()
         yield
