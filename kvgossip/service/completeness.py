@@ -9,8 +9,8 @@ A node can become incomplete while it serves, so long operations check before ea
 """
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.ids import Kind, is_collection_key
-from kvgossip.node.read_path.view import read_view
+from kvgossip.model.ids import Key, Kind, is_collection_key, is_element
+from kvgossip.node.read_path.view import RowSource, expiry_ms, read_collection_expiry, read_view
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Increment, Touch, Write
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service.caller import Caller
@@ -47,14 +47,24 @@ def find_write_error(
     """
     if can_report_absence(caller) or not depends_on_value(change):
         return None
+    rows: RowSource = caller.node.replica if transaction is None else transaction.rows
+    wall_ms = caller.wall_ms() if transaction is None else transaction.wall_ms
     try:
-        if transaction is None:
-            view = read_view(caller.node.replica, change.key, caller.wall_ms)
-        else:
-            view = read_view(transaction.rows, change.key, lambda: transaction.wall_ms)
+        view = read_view(rows, change.key, lambda: wall_ms)
+        if isinstance(change, Write) and change.value is None and is_element(change.key):
+            check_element_removal(caller, rows, change.key, wall_ms)
     except KvGossipError as error:
         return error
     return incomplete_error() if view.value is None else None
+
+
+def check_element_removal(caller: Caller, rows: RowSource, element: Key, wall_ms: int) -> None:
+    """Raise ``OperationError`` on an incomplete node if the set or map of ``element`` has a TTL.
+
+    Removing the last local element would clear that TTL, also for the elements that were not copied.
+    """
+    if not can_report_absence(caller) and expiry_ms(read_collection_expiry(rows, element), wall_ms):
+        raise incomplete_error()
 
 
 def depends_on_value(change: Change) -> bool:

@@ -151,6 +151,20 @@ def test_redis_serves_values_and_unconditional_writes(port):
     assert redis.pipeline("EXPIRE s2 9 NX", "PERSIST s2", "TTL s2", "TTL k") == [0, 1, -1, -1]
 
 
+def test_elements_are_removed_only_from_collections_without_a_ttl(port):
+    redis = port.connect()
+    assert redis.pipeline("SADD es m", "HSET eh f v", "EXPIRE es 600", "EXPIRE eh 600") == [1] * 4
+    with nothing_written(port):
+        assert port.http.call("DELETE", "/v1/set/es?member=m").problem == "incomplete"
+        patch = b'{"new": 1, "f": null}', {"Content-Type": "application/json"}
+        assert port.http.call("PATCH", "/v1/map/eh", *patch).problem == "incomplete"
+        for command in ("SREM es m", "HDEL eh f"):
+            assert redis(command).startswith("TRYAGAIN")
+            assert redis.pipeline("MULTI", "INCR e", command, "EXEC")[-1].startswith("TRYAGAIN")
+    assert redis.pipeline("PERSIST es", "PERSIST eh", "HDEL eh f") == [1, 1, 1]
+    assert port.http.call("DELETE", "/v1/set/es?member=m").status == 204
+
+
 def test_info_omits_the_keyspace(port):
     redis = port.connect()
     for info in (redis("INFO"), redis.pipeline("MULTI", "SET i v", "INFO", "EXEC")[-1][1]):

@@ -10,7 +10,7 @@ from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import COUNTED_ROWS, Scan
 from kvgossip.node.write_path.operations import Write
 from kvgossip.service import validation
-from kvgossip.service.completeness import check_complete
+from kvgossip.service.completeness import check_complete, check_element_removal
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps, WrongTypeError
 
@@ -102,6 +102,7 @@ def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> St
     removed, keys = 0, [element_key(collection, element) for element in elements]
     yield from keyspace.require_known(keys)
     for key in keys:
+        check_element_removal(keyspace.caller, keyspace.rows, key, keyspace.wall_ms)
         removed += keyspace.write([Write(key, None)])[0] is not None
         yield
     return removed
