@@ -90,12 +90,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"--differences {difference_count} exceeds the {arguments.key_count:,} keys; raise --keys"
         )
     if arguments.explicit_url is not None and (
-        has_link or arguments.loss or arguments.node_count is not None
+        has_link or arguments.link_loss or arguments.node_count is not None
     ):
         arguments.parser.error(
             "--nodes, --rtt, --bandwidth and --loss apply only to local nodes, not to --url"
         )
-    if arguments.loss and not arguments.rtt_ms:
+    if arguments.link_loss and not arguments.rtt_ms:
         arguments.parser.error("--loss needs --rtt, because a lost segment is resent one round trip later")
 
     from kvgossip.cli.bench.experiment import ExperimentPlan
@@ -106,7 +106,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.link_bytes_per_s is not None:
         convergence_timeout_s += difference_count * BYTES_PER_KEY_MAX / arguments.link_bytes_per_s
     rtt_s = (arguments.rtt_ms or 0) / 1_000
-    shape = LinkShape(rtt_s, arguments.link_bytes_per_s, arguments.loss) if has_link else None
+    shape = LinkShape(rtt_s, arguments.link_bytes_per_s, arguments.link_loss) if has_link else None
     return run_partition(
         arguments.explicit_url or LocalTarget(arguments.node_count or NODES, shape, arguments.timeout),
         ExperimentPlan(
@@ -159,6 +159,7 @@ def _add_link_options(parser: argparse.ArgumentParser) -> None:
     )
     link.add_argument(
         "--loss",
+        dest="link_loss",
         metavar="PERCENT",
         type=_loss,
         default=0.0,

@@ -66,7 +66,7 @@ _ACCOUNT_FLAGS = (
 _INVITATION_FLAGS = ("lasts_ms", "at", "list", "take_back")
 _BENCHMARK_FLAGS = (
     *("node_count", "key_count", "difference_count", "run_count", "partition_s", "plot_file"),
-    *("rtt_ms", "link_bytes_per_s", "explicit_url"),
+    *("rtt_ms", "link_bytes_per_s", "link_loss", "explicit_url"),
 )
 _HISTORY_FLAGS = (
     *("history_keep", "history_versions", "history_since", "shows_diff", "only_conflicts", "purges"),

@@ -415,3 +415,12 @@ def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
     assert printed(capfd, "serve", "--repair-bandwidth", "off")["repair_bytes_per_s"].startswith("0 ")
     assert main(["serve", "--repair-bandwidth", "1kbit"]) == 2
     assert "8kbit" in capfd.readouterr().err
+
+
+def test_printed_benchmark_settings_can_be_read_back(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    command, file = ["bench", "partition", "--print-config"], tmp_path / "bench.toml"
+    assert main(command) == 0
+    file.write_text(capsys.readouterr().out)
+    assert main([*command, "--config", str(file)]) == 0
