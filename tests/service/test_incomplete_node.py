@@ -336,4 +336,4 @@ def test_serve_incomplete_reports_missing_keys_as_absent(tmp_path):
         assert port.http.get("/v1/kv/x").status == 404
         assert port.http.get("/v1/kv?watch&wait=0").json()["present"]
         assert port.connect().pipeline("GET x", "SETNX x 1", "DBSIZE") == [None, 1, 4]
-        assert port.http.get("/v1/backup").status == 503
+        assert port.http.get("/v1/backup").problem == "incomplete"

@@ -44,7 +44,7 @@ async def get(node: Node, request: Request, query: Query) -> Response:
     partial_reason = node.why_incomplete or ""
     if partial_reason and not allows_partial:
         raise ProblemError(
-            Problem.NOT_READY,
+            Problem.INCOMPLETE,
             f"the node {partial_reason}; back up another node, or save the data that this one has with"
             f" `kvgossip backup --allow-partial` (?{ALLOW_PARTIAL})",
         )

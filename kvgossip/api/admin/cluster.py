@@ -119,12 +119,19 @@ async def join(node: Node, request: Request, address: str) -> BufferedResponse:
 
 async def declare_complete(node: Node, request: Request) -> BufferedResponse:
     """Accept the local copy as complete, unless the node can still finish its bootstrap."""
-    check_ready(node)
-    if node.replica.has_bootstrap_source:  # after a join, a node can be ready while it copies
+    if node.replica.has_bootstrap_source:
         raise ProblemError(
-            Problem.NOT_READY,
-            "the node is still copying data from a complete node that it can reach; wait for it to finish",
+            Problem.INCOMPLETE,
+            "a complete node is reachable and the copy is in progress; follow it with `kvgossip status`. If"
+            " that node has just failed, retry in a minute",
         )
+    if node.replica.is_incomplete and node.replica.is_catching_up:
+        raise ProblemError(
+            Problem.INCOMPLETE,
+            f"the node {node.replica.why_incomplete}; it is waiting for a node to copy from,"
+            " so retry once `kvgossip status` shows that it serves clients",
+        )
+    check_ready(node)
     was_incomplete = node.replica.is_incomplete
     if (rejection := await node.declare_complete()) is not None:
         raise ProblemError(Problem[rejection.reason.name], rejection.detail)

@@ -61,6 +61,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
             Problem.OVERLOADED,
             Problem.ROW_UNREADABLE,
             Problem.NOT_READY,
+            Problem.INCOMPLETE,
             Problem.BAD_PARAMETER,
         ),
         query=(backup.ALLOW_PARTIAL,),
@@ -177,6 +178,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         (_json_spec(200, "The copy counts as complete. `was_incomplete` tells whether that is a change"),),
         (
             Problem.NOT_READY,
+            Problem.INCOMPLETE,
             Problem.READ_ONLY,
             Problem.DISK_FAILED,
             Problem.DISK_FULL,

@@ -57,6 +57,9 @@ def test_bootstrapping_node_rejects_requests_with_reason(
         assert "no complete copy" in str(status["incomplete_because"])
         assert run(joiner, "status") == run(joiner, "status", "--local") == ExitCode.UNHEALTHY
         assert "it is still bootstrapping" in capsys.readouterr().out
+        until(lambda: joiner.node.replica.has_bootstrap_source)
+        assert run(joiner, "declare-complete") == ExitCode.UNHEALTHY
+        assert "a complete node is reachable and the copy is in progress" in capsys.readouterr().err
         finish()
         until(lambda: joiner.get("/readyz").status == 200)
         assert joiner.put("/v1/kv/k", b"default", If_None_Match="*").status == 412
@@ -192,7 +195,7 @@ def test_ready_node_cannot_be_declared_complete_while_its_source_is_reachable(
         replica = joiner.node.replica
         until(lambda: joiner.node.is_ready and replica.has_bootstrap_source)
         response = joiner.call("POST", "/v1/cluster/declare-complete")
-        assert (response.status, response.problem) == (503, "not-ready")
+        assert (response.status, response.problem) == (503, "incomplete")
         assert joiner.get("/v1/kv/missing").problem == "incomplete"
         finish()
         until(lambda: not replica.is_incomplete)
