@@ -301,6 +301,13 @@ def test_commands_name_the_remedy(port, command, capsys):
     assert REMEDY in capsys.readouterr().err
 
 
+def test_status_says_what_fails_and_names_the_remedy(port, capsys):
+    assert main(["status", "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    output = capsys.readouterr().out
+    assert "reads of other keys fail" in output
+    assert REMEDY in output
+
+
 def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
     def run(*words):
         return main([*map(str, words), "--url", url_of(port)])

@@ -33,6 +33,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
             "troubles": list(node.replica.troubles),
             "read_only_because": status.read_only_because,
             "incomplete_because": node.why_incomplete,
+            "serve_incomplete": node.settings.serve_incomplete,
             **join_status_json(node),
             "members": _members_json(node),
             "unencrypted_links": list(node.unencrypted_links()),

@@ -59,6 +59,10 @@ HEALTH_PROBLEM_TEXTS = {
 LOOPBACK_PREFIXES = ("127.", "[::1]:", "localhost:")
 """Links to these addresses stay on the host, so they need no warning if unencrypted."""
 NAMES_MAX = 5
+INCOMPLETE_REMEDY = (
+    "the copy finishes only while a complete node is reachable; if all complete nodes are permanently lost,"
+    " restore a backup or run `kvgossip declare-complete`"
+)
 NO_MAJORITY = (
     "automatic removal of down members is blocked, because at least half of the members are down and this"
     " node may be on the minority side of a network partition; if they will never return, run `kvgossip"
@@ -72,6 +76,8 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
     yield "cluster", status["cluster"]
     yield "release", status["software"]
     yield "health", "; ".join(_health(status))
+    if status["is_ready"] and "data-incomplete" in status["troubles"]:
+        yield "warning", INCOMPLETE_REMEDY
     if lag := status.get("lag"):  # a node of 0.3.0 does not report it
         yield from describe_lag(lag)
     members = status.get("members")  # release 0.3.0 does not report it
@@ -146,6 +152,11 @@ def _health(status: StatusJson) -> Iterator[str]:
         )
     elif rejection_reason is not None:
         yield f"reads work, but writes are rejected ({rejection_reason})"
+    elif "data-incomplete" in status["troubles"]:
+        if status.get("serve_incomplete", True):  # releases up to 0.4.0 always do
+            yield "serving clients, but keys that were not copied appear absent"
+        else:
+            yield "serving the keys that it has, but listings, watches and reads of other keys fail"
     elif not problems:
         yield "reads and writes work"
     for name in problems:
