@@ -308,6 +308,15 @@ def test_status_says_what_fails_and_names_the_remedy(port, capsys):
     assert REMEDY in output
 
 
+def test_check_fails_although_the_roots_match(port, capsys, monkeypatch):
+    monkeypatch.setattr(type(port.node), "has_joined", True)  # as after forgetting the source
+    assert port.http.get("/v1/cluster/check").json()["converged"] is False
+    assert main(["check", "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    output = capsys.readouterr()
+    assert "not converged: the data is incomplete on 1 node" in output.out
+    assert REMEDY in output.err
+
+
 def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
     def run(*words):
         return main([*map(str, words), "--url", url_of(port)])

@@ -21,7 +21,7 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import format_id
-from kvgossip.model.member import STOPPING
+from kvgossip.model.member import DATA_INCOMPLETE, STOPPING
 from kvgossip.node.interface.status import MemberRoot
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.backlog import wait_for_backlog
@@ -41,7 +41,8 @@ async def members(node: Node, request: Request) -> BufferedResponse:
 async def check(node: Node, request: Request) -> BufferedResponse:
     """Compare the Merkle roots of all members. The status is 200 even if they differ.
 
-    A node that has seeds but has not reached any peer never reports convergence.
+    A node that has seeds but has not reached any peer never reports convergence. Neither does a cluster
+    with an incomplete member, because copies can be equal and still lack data.
     """
     result = await node.check()
     now = node.now()
@@ -63,7 +64,12 @@ async def check(node: Node, request: Request) -> BufferedResponse:
         return _root_json(root, member.troubles, link_problem, 0 if root.root else silent_ms)
 
     members_json: list[Json] = [describe(root) for root in result.members]
-    is_converged = result.converged and node.has_joined
+    has_incomplete_member = any(
+        DATA_INCOMPLETE in statuses[root.replica].member.troubles
+        for root in result.members
+        if root.replica in statuses
+    )
+    is_converged = result.converged and node.has_joined and not has_incomplete_member
     return json_response(
         {
             "converged": is_converged,

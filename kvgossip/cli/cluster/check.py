@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import member_format
 from kvgossip.cli.cluster.retirement import disk_blocker_advice
-from kvgossip.cli.cluster.status_format import explain_not_joined, unreached_seeds_warning
+from kvgossip.cli.cluster.status_format import INCOMPLETE_REMEDY, explain_not_joined, unreached_seeds_warning
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, positive_count, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.humanize import format_duration, pluralize
@@ -33,8 +33,8 @@ def add_command(commands: Commands) -> None:
         "check",
         help="check whether all nodes hold the same data",
         description="Compares the Merkle root (ROOT), a digest of all data, of every node. The exit code is"
-        " 5 if the roots differ or a node does not respond. Roots differ briefly while clients are writing."
-        " ENTRIES counts keys, elements, history records and tombstones.",
+        " 5 if the roots differ, or if a node does not respond or is incomplete. Roots differ briefly while"
+        " clients are writing. ENTRIES counts keys, elements, history records and tombstones.",
         epilog="example: kvgossip check --members 3 --wait 30",
     )
     parser.add_argument(
@@ -76,6 +76,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     code = ExitCode.OK if report["converged"] else ExitCode.UNHEALTHY
     if warning := unreached_seeds_warning(report):
         print_note(warning)
+    if incomplete := _incomplete_names(members):
+        print_note(f"incomplete data on {', '.join(incomplete)}: {INCOMPLETE_REMEDY}")
     if arguments.output == "json":
         print_json({**report, "waited_ms": round(waited_s * 1_000)} if arguments.wait else report)
         return code
@@ -133,7 +135,8 @@ def _poll_until_converged(client: "Client", wait_s: float, member_count: int | N
             if is_last or error.code not in _TRANSIENT_CODES:
                 raise
         else:
-            if member_count not in (None, len(report["members"])):
+            members = report["members"]  # release 0.4.0 lets incomplete members converge
+            if member_count not in (None, len(members)) or _incomplete_names(members):
                 report = {**report, "converged": False}
             if is_last or report["converged"]:
                 return report
@@ -149,6 +152,8 @@ def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int 
             (_describe_size_mismatch(len(members), member_count), *_advice_for_unresponsive(unresponsive))
         )
     if len(roots) == 1 and not unresponsive:
+        if incomplete := _incomplete_names(members):
+            return f"not converged: the data is incomplete on {pluralize(len(incomplete), 'node')}"
         if len(members) == 1:
             return "converged: this node is the only member"
         return f"converged: all {len(members)} nodes hold the same data"
@@ -159,6 +164,14 @@ def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int 
     else:
         summary = f"{len(roots)} different roots; if clients are writing, check again"
     return "; ".join((f"not converged: {summary}", *_advice_for_unresponsive(unresponsive)))
+
+
+def _incomplete_names(members: Sequence[Mapping[str, Any]]) -> list[str]:
+    return [
+        member["name"]
+        for member in members
+        if member["root"] is not None and "data-incomplete" in member["troubles"]
+    ]
 
 
 def _describe_size_mismatch(known: int, expected: int) -> str:
