@@ -214,4 +214,7 @@ def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Itera
         remedy = "retry, or allow more time with --wait"
         yield f"{names} {verb} been down for less than {format_duration(RECENT_MS)}: {remedy}"
     if others:
-        yield f"{', '.join(sorted(others))} did not respond in time: retry, and see `kvgossip members`"
+        yield (
+            f"{', '.join(sorted(others))} did not respond in time: retry, or run the check at a node that"
+            " reaches all members directly, such as a hub; see `kvgossip members`"
+        )

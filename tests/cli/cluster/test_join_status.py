@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvgossip.cli.cluster.check import convergence_summary
 from kvgossip.cli.cluster.status_format import explain_not_joined
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
@@ -19,6 +20,14 @@ def test_seeds_are_grouped_by_failure_reason_excluding_the_node_itself() -> None
         "not joined through any seed, so writes to this node are not replicated: n2, n3 unreachable (nothing"
         " listens there)"
     )
+
+
+def test_check_at_a_branch_suggests_a_node_that_reaches_all_members() -> None:
+    members = [
+        {"name": name, "root": root, "state": "alive", "troubles": [], "link_trouble": ""}
+        for name, root in (("hub", "ab"), ("east", "ab"), ("west", None))
+    ]
+    assert "a node that reaches all members" in convergence_summary(members, None)
 
 
 @pytest.mark.long
