@@ -105,6 +105,8 @@ READ_ONLY_PREFIX = "this node refuses writes: "
 """The prefix with which ``/readyz`` reports a read-only node. The reason follows."""
 INCOMPLETE_DATA_PREFIX = "this node may lack data: it "
 """The prefix with which ``/readyz`` reports a node that serves incomplete data. The reason follows."""
+UNREACHED_SEEDS_WARNING = "this node has never reached some of its seeds, so it may be missing their data"
+"""A line of ``/readyz``. It omits the addresses, because that endpoint needs no account."""
 REJECTED_BY_PREFIX = "refused by "
 """The prefix of a link's failure reason when one node has rejected the other."""
 

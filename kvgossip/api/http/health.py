@@ -7,7 +7,7 @@ A node can be ready without reaching any peer. Only a node that may be missing d
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse
-from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
+from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
@@ -41,6 +41,8 @@ async def readyz(node: Node, request: Request) -> BufferedResponse:
         warnings.append(f"{INCOMPLETE_DATA_PREFIX}{node.why_incomplete}\n")
     if not node.has_joined:
         warnings.append("this node has not joined its cluster; see /v1/status for the reason\n")
+    if node.unreached_seeds():
+        warnings.append(f"{UNREACHED_SEEDS_WARNING}\n")
     return _ok("".join(warnings))
 
 

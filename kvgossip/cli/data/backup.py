@@ -46,6 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             "refusing to write a backup to a terminal: name a file, or redirect stdout", ExitCode.USAGE
         )
     from kvgossip.cli.client.client import Client
+    from kvgossip.cli.cluster.seed_warning import warn_about_unreached_seeds
     from kvgossip.cli.files.backup_input import format_backup_time, warn_if_partial
 
     client = Client(arguments.url)
@@ -54,6 +55,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     client.close()
     header = reader.about
     warn_if_partial(header)
+    warn_about_unreached_seeds(arguments.url)
     print(
         f"saved {pluralize(reader.row_count, 'entry', 'entries')} ({reader.position:,} bytes) from"
         f" {header.node} of cluster {header.cluster} at {format_backup_time(header)}",

@@ -54,6 +54,7 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.batches import encode_operation, key_fields, value_fields
     from kvgossip.cli.client.current_values import read_range
+    from kvgossip.cli.cluster.seed_warning import warn_about_unreached_seeds
     from kvgossip.cli.files.atomic_output import atomic_output
     from kvgossip.cli.terminal.output import escape
     from kvgossip.model.ids import CLIENT_KINDS
@@ -90,6 +91,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     with atomic_output(arguments.to) as file:
         descriptor, name = (1, "stdout") if is_stdout else (file.fileno(), arguments.to)
         _write_lines(lines(), descriptor, name)
+    warn_about_unreached_seeds(arguments.url)
     print(f"exported {pluralize(key_count, 'key')} with {pluralize(value_count, 'value')}", file=sys.stderr)
     return ExitCode.OK
 

@@ -3,6 +3,7 @@
 import argparse
 import json
 
+from kvgossip.cli.cluster.seed_warning import warn_about_unreached_seeds
 from kvgossip.cli.terminal.output import body_from_json
 from kvgossip.cli.watch.exec_action import ExecAction, parse_signal
 from kvgossip.cli.watch.file_sync import DirectoryMirror
@@ -32,6 +33,8 @@ class WatchSync:
         self._tracker = ChangeTracker(keeps_events=self._files is None)
         self._keys_only = arguments.keys
         self._skips_initial_state = arguments.only_new
+        self._nodes = arguments.url
+        self._has_checked_seeds = False
 
     def wait_s(self) -> float | None:
         return self._tracker.wait_s()
@@ -45,6 +48,9 @@ class WatchSync:
             self._tracker.mark_reported()
             self._skips_initial_state = False
         if self._files is not None:
+            if not self._has_checked_seeds:  # only now is it known which node serves the watch
+                self._has_checked_seeds = True
+                warn_about_unreached_seeds(self._nodes)
             self._write(self._files, kind, event)
 
     def react(self) -> None:

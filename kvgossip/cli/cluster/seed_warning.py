@@ -1,0 +1,26 @@
+"""The warning for commands that copy data from a node that may be cut off from the rest of its cluster."""
+
+from contextlib import closing, suppress
+
+from kvgossip.cli.client.client import Client
+from kvgossip.cli.cluster.status_format import explain_not_joined, unreached_seeds_warning
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.cli.terminal.output import print_note
+from kvgossip.client.errors import RequestError
+from kvgossip.errors import UNREACHED_SEEDS_WARNING
+
+
+def warn_about_unreached_seeds(nodes: Nodes) -> None:
+    """Warn on stderr if the node that responded last has seeds that it never reached.
+
+    Naming them needs the ``observe`` permission. A failed request does not fail the command.
+    """
+    warning = None
+    with closing(Client(nodes)) as client, suppress(CommandError, RequestError):
+        if UNREACHED_SEEDS_WARNING.encode() in client.request("GET", "/readyz").body:
+            warning = UNREACHED_SEEDS_WARNING
+            status = client.request_json("GET", "/v1/status")
+            warning = unreached_seeds_warning(status) or explain_not_joined(status) or warning
+    if warning:
+        print_note(warning)
