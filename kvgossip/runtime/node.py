@@ -107,6 +107,8 @@ class Node(ClientWrites):
     members_at_start: list[MemberStatus]
     """The members loaded from the data directory at startup, this node first."""
     backups: BackupManager
+    is_declared_complete = False
+    """True if an operator has declared the data complete since the start."""
 
     def __init__(
         self,
@@ -208,6 +210,7 @@ class Node(ClientWrites):
     async def declare_complete(self) -> Rejected | None:
         """Accept the local data as complete. Return None once that is durable, or the rejection."""
         result = await await_reply(self._require_engine().declare_complete)
+        self.is_declared_complete |= not isinstance(result, Rejected)
         return result if isinstance(result, Rejected) else None
 
     def refresh(self) -> None:

@@ -6,13 +6,19 @@ operation on a key without a value, or on a range of keys, fails with ``Reason.I
 anything.
 
 A node can become incomplete while it serves, so long operations check before each step.
+
+A new site that has never reached the old one does not know that it is incomplete. A watch token from the old
+site is evidence of that, so such a watch is rejected instead of reset.
 """
 
 from kvgossip.errors import KvGossipError
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, Kind, is_collection_key, is_element
+from kvgossip.model.tokens.watch_token import decode_token
 from kvgossip.node.read_path.view import RowSource, expiry_ms, read_collection_expiry, read_view
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Increment, Touch, Write
 from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.runtime.node import Node
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 
@@ -36,6 +42,23 @@ def incomplete_error() -> OperationError:
         " another node, or retry after it has reconnected to a complete one. If all complete nodes are"
         " permanently lost, run `kvgossip declare-complete`",
     )
+
+
+def check_resumable(caller: Caller, token: str) -> None:
+    """Reject a watch token that may describe the data behind a seed that this node has never reached.
+
+    Raises ``OperationError`` or ``TokenError``.
+    """
+    node = caller.node
+    if node.settings.serve_incomplete or node.is_declared_complete:
+        return
+    if (seeds := node.unreached_seeds()) and _is_from_unknown_writers(node, token):
+        raise OperationError(
+            Reason.INCOMPLETE,
+            f"this node has none of the writes that the watch has seen, and has never reached {len(seeds)} of"
+            " its seeds (see `kvgossip status`); use another node, or retry after it has reached them. If"
+            " their data is permanently lost, run `kvgossip declare-complete`",
+        )
 
 
 def find_write_error(
@@ -79,3 +102,24 @@ def depends_on_value(change: Change) -> bool:
         case Touch():  # a collection has no value of its own; touching an empty one yields ``NoChange``
             return not is_collection_key(change.key)
     return False
+
+
+def _is_from_unknown_writers(node: Node, token: str) -> bool:
+    """Return True if the token covers writes, and this node knows none of their writers."""
+    replica, has_foreign_base = node.replica, False
+
+    def find_base(base_id: int) -> NodeClock:
+        nonlocal has_foreign_base
+        base = replica.find_frontier(base_id)
+        # A GC horizon's ID starts with its number. An earlier horizon may be one that this node forgot.
+        has_foreign_base = base is None and base_id >> 32 >= replica.frontier.number
+        return NodeClock() if base is None else base
+
+    position = decode_token(node.secret, token, find_base)
+    assert position is not None
+    writers = (position.required or position.clock).ranges.keys()
+    if not writers:  # a token lists only the writes after its base
+        return has_foreign_base
+    return writers.isdisjoint(replica.clock.ranges) and not any(
+        status.member.replica in writers for status in replica.members(node.now())
+    )

@@ -16,7 +16,7 @@ from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
 from kvgossip.node.watches.cursor import RESET_TOKEN_UNKNOWN, KeyUpdate, WatchStep, WatchTarget
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.service.caller import Caller, check_ready
-from kvgossip.service.completeness import can_report_absence, check_complete
+from kvgossip.service.completeness import can_report_absence, check_complete, check_resumable
 
 HEARTBEAT_S = 15.0
 """The heartbeat interval, which is shorter than the timeouts of common proxies."""
@@ -76,6 +76,8 @@ class Watcher:
         check_ready(node)
         caller.permit.check()
         check_complete(caller)
+        if token:
+            check_resumable(caller, token)
         self.token = token
         self.only_new = only_new and not (token or must_reset)
         self.is_caught_up = False

@@ -2,13 +2,20 @@
 
 import socket
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
+from kvgossip.model.tokens.watch_token import WatchToken, encode_token
+from kvgossip.node.replica import Replica
 from tests.api.server import memory_node, serving
 from tests.faults.calls import until
+
+OLD_WRITES = NodeClock({7: ((1, 5),)})
 
 
 @contextmanager
@@ -47,3 +54,38 @@ def test_mirroring_names_the_seed_once(site, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("kvgossip.cli.watch.event_stream.run_consumer", deliver_and_stop)
     run(site, "watch", "--files", tmp_path)
     assert capsys.readouterr().err.count(f"never reached seed {site.node.settings.seeds[1]} ") == 1
+
+
+def resume(server, clock=OLD_WRITES, horizon=INITIAL_HORIZON):
+    token = encode_token(server.node.secret, WatchToken(0, clock, 0), horizon)
+    return server.get(f"/v1/kv?watch&wait=0&token={token}")
+
+
+@pytest.mark.parametrize(
+    "horizon", [INITIAL_HORIZON, GcHorizon(9, OLD_WRITES)], ids=["before GC", "after GC"]
+)
+def test_a_watch_from_the_old_site_is_not_reset(site, horizon):
+    response = resume(site, horizon=horizon)
+    assert (response.status, response.problem) == (503, "incomplete")
+    assert "kvgossip declare-complete" in response.json()["detail"]
+
+
+def test_a_dead_seed_does_not_block_the_watches_of_the_same_cluster(site, monkeypatch):
+    site.put("/v1/kv/k", b"v")
+    clock = site.node.replica.clock
+    for seen in (NodeClock(), clock, clock.join(OLD_WRITES)):
+        assert resume(site, seen).status == 200
+    monkeypatch.setattr(Replica, "frontier", GcHorizon(20, clock))
+    assert resume(site, clock, GcHorizon(9, clock)).status == 200
+
+
+def test_serve_incomplete_allows_the_reset(site, monkeypatch):
+    monkeypatch.setattr(site.node, "settings", replace(site.node.settings, serve_incomplete=True))
+    assert resume(site).status == 200
+
+
+def test_declare_complete_allows_the_reset(capsys):
+    with new_site() as site:
+        assert run(site, "declare-complete") == 0
+        assert "watches no longer wait" in capsys.readouterr().out
+        assert resume(site).status == 200

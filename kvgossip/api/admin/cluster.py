@@ -141,7 +141,13 @@ async def declare_complete(node: Node, request: Request) -> BufferedResponse:
     was_incomplete = node.replica.is_incomplete
     if (rejection := await node.declare_complete()) is not None:
         raise ProblemError(Problem[rejection.reason.name], rejection.detail)
-    return json_response({"node": node.settings.node, "was_incomplete": was_incomplete})
+    return json_response(
+        {
+            "node": node.settings.node,
+            "was_incomplete": was_incomplete,
+            "unreached_seeds": list(node.unreached_seeds()),
+        }
+    )
 
 
 async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:

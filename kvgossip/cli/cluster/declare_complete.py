@@ -25,5 +25,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     result = Client(arguments.url).request_json("POST", "/v1/cluster/declare-complete")
     outcome = "now treats its copy as complete" if result["was_incomplete"] else "was not incomplete"
+    if seeds := result["unreached_seeds"]:
+        outcome += f"; until it restarts, watches no longer wait for it to reach {escape(', '.join(seeds))}"
     print(f"{escape(result['node'])} {outcome}")
     return ExitCode.OK
