@@ -76,6 +76,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _script(parser: argparse.ArgumentParser) -> str:
+    """Fill in ``_SCRIPT``, which works out the subcommand typed so far and then selects its completions.
+
+    ``commands`` matches every subcommand. The other placeholders are ``case`` branches: ``values`` completes
+    a flag's value, ``words`` the subcommands, flags and choices, and ``files`` a file or directory argument.
+    """
     leaves = completed_commands(parser)
     paths = sorted({path[:length] for path in leaves for length in range(1, len(path) + 1)})
     words: dict[tuple[str, ...], list[str]] = {(): ["--help", "--version"]}

@@ -78,6 +78,7 @@ class NodeProcess:
     def cpu_seconds(self) -> float:
         """User and system time of the process so far."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+        # utime and stime of proc(5), counted from after the process name, which may contain spaces.
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def check_alive(self) -> None:
@@ -174,7 +175,7 @@ class LocalCluster:
             self.nodes.append(NodeProcess(name, api, peer, data_dir, log, command, tuning=tuning))
 
     def advertise(self, addresses: Sequence[str]) -> None:
-        """Make the nodes reach each other only at ``addresses``, such as relays. Call it before starting."""
+        """Make the nodes reach each other only at ``addresses``, such as proxies. Call before ``start``."""
         for node, advertised in zip(self.nodes, addresses, strict=True):
             node.command += ["--advertise-peer", advertised]
             if "--seeds" in node.command:

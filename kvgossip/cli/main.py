@@ -142,6 +142,7 @@ def _run(argv: Sequence[str] | None) -> int:
             return ExitCode.OK
         if "url" in arguments:
             arguments.url = _connection_settings(arguments, arguments.url, settings)
+        # This is the --url of `bench`, which partitions the cluster and so takes no URL from the environment.
         if getattr(arguments, "explicit_url", None) is not None:
             arguments.explicit_url = _connection_settings(arguments, arguments.explicit_url, settings)
         if arguments.path[0] in _PREFIX_COMMANDS:

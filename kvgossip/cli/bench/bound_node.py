@@ -1,8 +1,8 @@
 """Runs a node whose outgoing connections come from a given source address.
 
-Local nodes all connect from 127.0.0.1 and encrypt what they send, so a relay of the emulated link could not
-tell on which side a caller is. This launcher gives each side its own loopback address, and changes nothing
-else about the node.
+Local nodes all connect from 127.0.0.1 and encrypt what they send, so the TCP proxies that emulate a link
+(``link.py``) could not tell on which side of the partition a caller is. This launcher gives each side its own
+loopback address, and changes nothing else about the node.
 """
 
 import sys

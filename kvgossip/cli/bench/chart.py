@@ -23,6 +23,7 @@ def chart_lines(points: Sequence[tuple[float, float]], width: int, *, is_ascii: 
     shares = [
         points[bisect_right(times, end_s * (column + 0.5) / columns) - 1][1] for column in range(columns)
     ]
+    # Block characters divide each row into eight steps, so heights are counted in eighths of a row.
     eighths = [ceil(share * HEIGHT * 8) for share in shares]  # a small remainder stays visible
     lines = []
     for row in range(HEIGHT, 0, -1):

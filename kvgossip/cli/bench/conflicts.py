@@ -1,4 +1,8 @@
-"""Checks the lost writes that the history reports against the writes that were acknowledged."""
+"""Checks the lost writes that the history reports against the writes that were acknowledged.
+
+A write is *lost* if last-write-wins discarded it in favor of a concurrent write. The version history
+(``/v1/history``) keeps such a write, and names the winner in ``lost_to``.
+"""
 
 from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping, Sequence

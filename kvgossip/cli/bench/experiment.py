@@ -1,8 +1,9 @@
 """One run of the partition benchmark: fill, partition, write on both sides, heal, verify.
 
 Time zero is the moment at which healing begins. The nodes have *converged* when their Merkle roots are equal.
-Roots may never be equal while other clients are writing, so it also counts if the clock of every node covers
-every write that existed at time zero. Clients read from all nodes throughout the partition and the heal.
+Roots may never be equal while other clients are writing, so the nodes also count as converged once the node
+clock (the node-wide version vector) of each covers every write that existed at time zero. Clients read from
+all nodes throughout the partition and the heal.
 """
 
 import asyncio
@@ -31,7 +32,9 @@ READS_HZ = 100.0
 WRITES_HZ_MAX = 1_000.0
 POLL_S = 0.05
 SAMPLE_S = 0.04
+"""The shortest interval between reads of the sampled keys. It grows to 1% of the time since the heal."""
 TRAFFIC_S = 0.5
+"""The interval between readings of the traffic counters."""
 RECORDED_KEYS_PER_S_MIN = 100
 """A low estimate of how fast keys are changed and their history is read, for the retention period."""
 
@@ -59,7 +62,10 @@ class Cluster:
     prefix: str
     link: EmulatedLink | None = None
     history: HistoryPolicy | None = None
-    """Required by ``ExperimentPlan.reports_conflicts``. The run enables it; its creator disables it."""
+    """The version history for ``prefix``, which ``ExperimentPlan.reports_conflicts`` requires.
+
+    The run switches history on. Whoever creates this ``Cluster`` must switch it off afterwards.
+    """
     pids: Sequence[int] = ()
     """The process IDs of the nodes, if they are known to run on this host."""
 
@@ -109,6 +115,7 @@ class RunMeasurements:
     healed_at_s: float = 0.0
     converged_s: float = 0.0
     members_alive_s: float = 0.0
+    """The time until every node saw all the others as alive again."""
     sent: Counter[tuple[str, str]] = field(default_factory=Counter)
     """Traffic from the heal to convergence, keyed by unit (``bytes``, ``messages``) and message kind."""
     frame_bytes: int = 0
@@ -255,6 +262,7 @@ class _Experiment:
         self._progress.begin("Healing the partition")
         sample = MissingSample(self._sides, self._workload, self._rng) if self._plan.samples_keys else None
         before = await _statuses(self._nodes)
+        # True if every node already has every write that any other node has.
         if _agree(before, before):
             raise CommandError("the partition had no effect: both sides hold the same data before the heal")
         link_bytes, lost_segment_count = self._link_bytes(), self._lost_segment_count()

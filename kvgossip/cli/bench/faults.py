@@ -31,6 +31,7 @@ class InjectedPartition:
     async def check_possible(self) -> None:
         """Check that every node allows fault injection by this account, and has no rules."""
         await gather_all(map(self._check_unused, self._nodes))
+        # Posting an empty set of rules drops nothing, but shows whether real rules would be accepted.
         await gather_all(node.json("POST", _PATH, {}) for node in self._nodes)  # needs the same permission
 
     async def cut(self, side: Sequence[int]) -> None:
@@ -62,7 +63,10 @@ class InjectedPartition:
         return healed_s
 
     async def release(self) -> None:
-        """Remove whichever of our rules remain. A node that fails does not keep the others from healing."""
+        """Remove whichever of our rules remain. A node that fails does not keep the others from healing.
+
+        This is the cleanup after a run. Unlike ``heal``, it tolerates rules that have expired or changed.
+        """
 
         async def release(node: NodeClient) -> None:
             if self._is_ours(node, await _rules(node)):

@@ -2,6 +2,9 @@
 
 If an existing policy already covers the prefix, it is used unchanged. Setting a nested policy and then
 switching it off would leave an exemption behind: a rule that disables history for the longer prefix.
+
+A policy tells the cluster to record the versions of the keys under a prefix. The benchmark reads those
+records to learn which writes lost a last-write-wins conflict.
 """
 
 from collections.abc import Sequence

@@ -1,15 +1,16 @@
 """An emulated link with delay, limited bandwidth and packet loss between two groups of local nodes.
 
-It needs no privileges: every node advertises the address of a TCP relay in this process. A connection within
-one side is passed straight through. All connections between the sides share one queue in each direction, as
-they would share a real link. The relays have small receive buffers, so a sender feels the backpressure.
+It needs no privileges: every node advertises the address of its *relay*, a TCP proxy in this process. A
+connection within one side is passed straight through. All connections between the sides share one queue in
+each direction, as they would share a real link. The relays have small receive buffers, so a sender feels the
+backpressure.
 
 A relay recognizes the side of a caller by its source address, which is one of ``SOURCE_HOSTS``.
 
 TCP itself runs over loopback on both sides of a relay, so the link has no slow start and no congestion
-control, and packet headers use none of its bandwidth. A relay cannot drop packets either. It charges what an
-ideal fast retransmit would cost: a lost segment uses the bandwidth again, arrives one round trip later, and
-holds up the data behind it on the same connection.
+control, and packet headers use none of its bandwidth. A relay cannot drop packets either. Instead, it adds
+what an ideal fast retransmit would cost: a lost segment uses the bandwidth again, arrives one round trip
+later, and holds up the data behind it on the same connection.
 """
 
 import asyncio
@@ -31,7 +32,10 @@ CHUNK_BYTES_MAX = 64 << 10
 CHUNK_S = 0.005
 """A connection takes the link for about this long before it is the next one's turn."""
 BACKLOG_S = 0.05
-"""A connection may queue this much, so that the link stays busy when this process is scheduled late."""
+"""A connection may queue this many seconds of data ahead of the link.
+
+That keeps the link busy when this process is scheduled late.
+"""
 CHUNKS_IN_FLIGHT_MAX = 2_048
 
 
@@ -61,6 +65,7 @@ class Lane:
         self.sent_bytes = 0
         self.lost_segment_count = 0
         self.busy_until_s = 0.0
+        """When the last queued byte will have been transmitted. It arrives ``delay_s`` later."""
         self._rng = rng or Random()
 
     @property

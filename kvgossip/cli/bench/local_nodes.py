@@ -51,7 +51,11 @@ async def local_nodes(
 async def _link_sides(
     processes: LocalCluster, side: range, shape: LinkShape, cleanup: AsyncExitStack
 ) -> EmulatedLink:
-    """Put each node behind a relay. Each side becomes a zone, as two real sites would be."""
+    """Put each node behind a relay: a TCP proxy that emulates the link between the sides (``link.py``).
+
+    ``side`` has the indexes of the nodes on the first side. Each side becomes a zone, as two real sites
+    would.
+    """
     sides = [(node, int(index not in side)) for index, node in enumerate(processes.nodes)]
     link = EmulatedLink(shape)
     cleanup.push_async_callback(link.close)

@@ -33,7 +33,9 @@ class NodeStatus:
     replica: str
     peer: str
     root: str
+    """The Merkle root, which is equal on nodes that hold the same data."""
     clock: NodeClock
+    """The node-wide version vector: the dots of all writes that the node has applied."""
     counters: Mapping[str, int]
 
 
@@ -59,9 +61,11 @@ class NodeClient(SingleNodeClient):
         return [member for member in members if member["state"] != "left" and not member.get("replaced_by")]
 
     async def read(self, name: TypedKey) -> None:
+        """Read one key and discard the result. This generates the load whose latency is measured."""
         await self.send(Request("GET", _target(name)), 200, 404)
 
     async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]:
+        """Put or delete one key, and return the dot and the hybrid logical clock timestamp of the write."""
         method = "DELETE" if operation.body is None else "PUT"
         reply = await self.send(Request(method, _target(operation.name), operation.body), 201, 204)
         if "Kv-Dot" not in reply.headers:
@@ -76,6 +80,7 @@ class NodeClient(SingleNodeClient):
         await self._batch(lines, (201, 204))
 
     async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]:
+        """Read the keys in one batch, and return the hashes of each key's values, for verification."""
         lines = [{"op": "get", "kind": kind.name.lower(), "key": key} for kind, key in names]
         return [digests_of(_values(result)) for result in await self._batch(lines, (200, 300, 404))]
 

@@ -1,4 +1,8 @@
-"""Runs ``kvgossip bench partition`` and prints its result."""
+"""Runs ``kvgossip bench partition`` and prints its result.
+
+The target is either temporary nodes on this host (``LocalTarget``) or the user's own cluster (``Nodes``).
+``experiment.py`` performs each run.
+"""
 
 import sys
 from contextlib import AbstractAsyncContextManager
@@ -27,6 +31,7 @@ class LocalTarget:
 
     node_count: int
     shape: LinkShape | None
+    """The delay, bandwidth and loss to emulate between the two sides, or None for plain loopback."""
     timeout_s: float
 
 

@@ -1,4 +1,9 @@
-"""The human-readable report of a partition benchmark: a table, a chart and a verdict."""
+"""The human-readable report of a partition benchmark: a table, a chart and a verdict.
+
+``result.shape`` describes the emulated link between the two sides, and is None without one. The host is
+*saturated* if it was too busy for the times to be meaningful (``host_load.py``). The metrics are defined in
+``result.py``.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator

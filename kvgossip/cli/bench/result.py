@@ -23,6 +23,7 @@ class BenchmarkResult:
 
     plan: ExperimentPlan
     shape: LinkShape | None
+    """The parameters of the emulated link between the two sides, or None if there was none."""
     is_local: bool
     outcomes: Sequence[RunMeasurements]
     runs: Sequence[Figures]
@@ -39,7 +40,7 @@ class BenchmarkResult:
 
     @property
     def saturated_count(self) -> int:
-        """The number of runs in which this host was saturated."""
+        """The number of runs in which this host was too busy for the times to be meaningful."""
         return sum(outcome.host_load.is_saturated for outcome in self.outcomes)
 
     def values(self, name: str) -> list[float]:
@@ -102,7 +103,12 @@ def _examples_of(outcome: RunMeasurements) -> dict[str, object]:
 
 
 def figures_of(outcome: RunMeasurements) -> Figures:
-    """Return the metrics of one run, omitting any that could not be measured."""
+    """Return the metrics of one run, omitting any that could not be measured.
+
+    ``differing_bytes`` counts each entry that a side lacked once, which is what has to cross the link.
+    ``lacked_bytes`` counts the entry once for every node that lacked it, which is what has to be delivered in
+    all. ``link_ratio`` and ``sent_ratio`` divide the actual traffic by these two amounts, respectively.
+    """
     differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
     missing_bytes = outcome.missing_bytes
     figures: Figures = {

@@ -51,7 +51,11 @@ async def verify(
 
 
 class MissingSample:
-    """Estimates the share of differences not yet replicated, by sampling to keep the load low."""
+    """Estimates the share of differences not yet replicated, by sampling to keep the load low.
+
+    Each node gets a random sample of the keys that it must receive from the other side of the partition. Keys
+    whose write failed (``Workload.uncertain``) are left out, because their final value is unknown.
+    """
 
     def __init__(self, sides: Sequence[Sequence[NodeClient]], workload: Workload, rng: Random) -> None:
         self._workload = workload

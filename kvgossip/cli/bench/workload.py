@@ -86,7 +86,9 @@ class Workload:
         self._rng = rng
         self._make_value = make_value
         self._initial = array("Q")
+        """The hash of each key's initial value, by key index."""
         self._written: dict[TypedKey, dict[int, Entry]] = {}
+        """The acknowledged writes during the partition, as CRDT entries, by key and then by side."""
         self.uncertain: set[TypedKey] = set()
         """Keys with a failed write, which may or may not have been applied."""
 
@@ -111,12 +113,14 @@ class Workload:
         for words, share in SHARES:
             cumulative_share += share
             end = max(start, round(len(changed) * cumulative_share))
+            # The one-sided patterns come first, and must leave at least one key for "put put".
             if must_conflict and " " not in words:
                 end = min(end, len(changed) - 1)
             elif must_conflict and words == "put put":
                 end = max(end, start + 1)
             for position in range(start, end):
                 key = self.name_at(changed[position]).key
+                # Counting from the key's position alternates the side that gets the pattern's first write.
                 for side, word in enumerate(words.split(), start=position):
                     body = None if word == "delete" else self._make_value(self._rng)
                     name = TypedKey(Kind.MV if word == "mv" else Kind.KV, key)

@@ -19,7 +19,10 @@ BatchOperation = Mapping[str, object]
 ESCAPED_BYTES = 6
 r"""The worst-case size of one byte in JSON, as in ``\u0000``."""
 TEXT_BYTES_MAX = 1_500_000
-"""A node accepts batch lines of up to 2 MiB. A base64-encoded value needs at most 1.4 MB."""
+"""A value whose JSON-escaped text is longer than this is sent as base64 instead.
+
+A node accepts batch lines of up to 2 MiB, and a base64-encoded value needs at most 1.4 MB.
+"""
 
 
 def send_batch(client: Client, operations: Sequence[BatchOperation]) -> Iterator[dict[str, Any]]:

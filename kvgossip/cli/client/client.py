@@ -48,9 +48,11 @@ class Client:
         return self.request(method, target).check(200).json()
 
     def call(self, call: Call[T]) -> T:
-        """Send a call of the Python client, and return its result. Raises ``CommandError``.
+        """Send a ``Call``, and return its result. Raises ``CommandError``.
 
-        Unlike that client, a command never repeats a write whose outcome is unknown.
+        A ``Call`` is a request paired with the function that parses its response, as built by the Python
+        client (``client/listings.py``, for example). Unlike that client, a command never repeats a write
+        whose outcome is unknown.
         """
         try:
             return call.read(self._send(call.request._replace(may_repeat=False)))
@@ -107,6 +109,8 @@ class Client:
         try:
             return Reply(*self.pool.send(request))
         except RequestError as error:
+            # Suggest other nodes only if it is safe to send the request again: it is idempotent, or no node
+            # can have applied it.
             is_final = isinstance(error, NotReached) and (request.is_retryable or not error.may_be_done)
             hint = self._nodes.untried_nodes_hint() if is_final else ""
             raise command_error(error, hint) from None

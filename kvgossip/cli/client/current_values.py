@@ -44,8 +44,8 @@ def read_range(
 ) -> Iterator[tuple[Key, CurrentValues]]:
     """Yield every live key under ``prefix`` in order, buffering one page at a time.
 
-    For sets and maps, it yields the elements. ``allow_partial`` accepts the data of a node whose copy is
-    incomplete. Raises ``CommandError``.
+    For sets and maps, it yields the elements. ``allow_partial`` accepts the data of a node that has not
+    finished bootstrapping. Raises ``CommandError``.
     """
     options: dict[str, Any] = {"allow-partial": FLAG} if allow_partial else {}
     if kind in COLLECTIONS:

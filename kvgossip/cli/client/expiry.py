@@ -11,6 +11,9 @@ def node_time_ms(client: Client) -> int:
 
     The ``Date`` header has a resolution of one second. The local clock supplies the milliseconds if it falls
     within that second.
+
+    A node whose system clock disagrees with the majority applies an offset to it, and reports that offset in
+    ``Kv-Clock-Correction``.
     """
     from email.utils import parsedate_to_datetime  # slow to import, and few writes need it
 

@@ -41,7 +41,12 @@ def exit_code_of(status: int) -> ExitCode:
 
 
 def command_error(error: RequestError, hint: str = "") -> CommandError:
-    """Convert a client error into a ``CommandError``, appending ``hint`` to its message."""
+    """Convert a client error into a ``CommandError``, appending ``hint`` to its message.
+
+    ``NotReached`` means that no node responded, ``NoNode`` that a proxy or another server responded instead,
+    and ``Refused`` that a node rejected the request. The problem ``unknown-path`` is a plain failure, so that
+    scripts do not mistake a missing endpoint for a missing key.
+    """
     code = ExitCode.FAILURE
     if isinstance(error, SettingError):
         code = ExitCode.USAGE

@@ -1,4 +1,12 @@
-"""``kvgossip check``: exit with 0 if all members store the same data, and with 5 otherwise."""
+"""``kvgossip check``: exit with 0 if all members store the same data, and with 5 otherwise.
+
+The queried node collects every member's Merkle root (``/v1/cluster/check``). In its report, a member's
+``root`` is None if the member did not respond, ``troubles`` lists its health problems, and ``link_trouble``
+says why the queried node cannot connect to it. ``retirement`` is the state of tombstone GC.
+
+Equal roots are not enough if a member is *incomplete*, which means that it has not finished bootstrapping:
+all members could be missing the same keys.
+"""
 
 import argparse
 import sys
@@ -25,7 +33,11 @@ _TRANSIENT_CODES = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
 """Errors after which ``--wait`` retries."""
 _LIVE_STATES = ("alive", "suspect")
 _LINK_ONLY_PROBLEMS = (REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX)
-"""Prefixes of link problems after which a member may be healthy, even if it appears down."""
+"""Prefixes of the ``link_trouble`` texts that point to a configuration error rather than a failed member.
+
+Either one node rejects the other, or the member advertises an address such as localhost. The member may be
+healthy even if it appears down, so the operator is not advised to restart or forget it.
+"""
 
 
 def add_command(commands: Commands) -> None:
@@ -184,6 +196,7 @@ def _describe_size_mismatch(known: int, expected: int) -> str:
 
 
 def _advice_for_unresponsive(unresponsive: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield advice for three groups of members: long down, recently down, and not down but silent."""
     from shlex import quote
 
     from kvgossip.cli.terminal.output import escape

@@ -124,7 +124,10 @@ def _data_dir_of(arguments: argparse.Namespace) -> Path:
 
 
 def _verify_with_node(inviter: Inviter, issued: "IssuedInvitation") -> None:
-    """Raise ``CommandError`` if the node cannot find the invitation, which would make it unusable."""
+    """Raise ``CommandError`` if the node cannot find the invitation, which would make it unusable.
+
+    The check connects to the node's peer port as the new host would, but does not redeem the invitation.
+    """
     from kvgossip.runtime.addresses.endpoint import Endpoint
     from kvgossip.runtime.invitations.client import connect_to_inviter
     from kvgossip.security.invitation import Invitation, InvitationError
@@ -225,7 +228,7 @@ def _list(store: "InvitationStore", output: str) -> ExitCode:
 
 
 def _to_json(issued: "IssuedInvitation", now_s: float) -> dict[str, object]:
-    """An invitation as JSON, without its key."""
+    """An invitation as JSON, without its secret key."""
     state, redemption = issued.state(now_s).value, issued.redemption
     document: dict[str, object] = {
         "id": issued.id,

@@ -24,6 +24,7 @@ class Inviter(NamedTuple):
     data_dir: Path
     """The path of the node's data directory on this host."""
     peer: str
+    """The address that the node advertises to its peers. ``peer_listen`` is the address that it binds."""
     peer_listen: str
     protected_by: tuple[str, ...]
     """The security mechanisms in use, such as ``secret``, ``tls-ca`` and ``accounts``."""
@@ -44,6 +45,7 @@ def fetch_inviter(arguments: argparse.Namespace) -> Inviter:
             f"{name} has no data directory in which to store a secret: start it with --data-dir DIR"
         )
     path = arguments.data_dir or Path(str(status["data_dir"]))
+    # A node on another host may use the same path, so compare the inode too.
     if not os.path.exists(path) or os.stat(path).st_ino != status["data_dir_inode"]:
         raise CommandError(
             f"{name} does not keep its data in {path} on this host: run this on the node's host, or in its"
@@ -53,7 +55,11 @@ def fetch_inviter(arguments: argparse.Namespace) -> Inviter:
 
 
 def create_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Inviter:
-    """Put a new secret into the data directory, and wait until the node has restarted with it."""
+    """Put a new secret into the data directory, and wait until the node has restarted with it.
+
+    The node notices the file and restarts by itself. It must be the only member, because members without the
+    secret could no longer connect to it.
+    """
     from base64 import b64encode
 
     from kvgossip.security.files import locked, write_atomically

@@ -12,7 +12,11 @@ CANNOT_SERVE = "cannot serve: "
 
 
 def health(member: Member) -> str:
-    """Format the HEALTH cell: ``ok``, the member's problems, ``earlier instance`` or a dash if it is gone."""
+    """Format the HEALTH cell: ``ok``, or the member's health problems (``troubles``).
+
+    A member that was replaced by a new node with the same name shows ``earlier instance``. Any other member
+    that is down or has left shows a dash.
+    """
     if member.get("replaced_by"):
         return "earlier instance"
     if member["state"] not in ("alive", "suspect"):

@@ -1,4 +1,8 @@
-"""``kvgossip members``: show one node's view of the membership, once or continuously."""
+"""``kvgossip members``: show one node's view of the membership, once or continuously.
+
+Among the wide columns, PHI is the suspicion level of the phi accrual failure detector, GENERATION counts the
+node's starts on its data directory, and INCARNATION is SWIM's counter for refuting suspicions.
+"""
 
 import argparse
 from collections.abc import Iterator

@@ -1,4 +1,7 @@
-"""``kvgossip retirement``: show the state of tombstone garbage collection and what blocks it."""
+"""``kvgossip retirement``: show the state of tombstone garbage collection and what blocks it.
+
+"Retirement" is the released name of tombstone GC (``node/gc/``) in the command line and the HTTP API.
+"""
 
 import argparse
 from collections.abc import Iterator
@@ -9,7 +12,11 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.humanize import format_duration, pluralize
 
 GcStatusJson: TypeAlias = dict[str, Any]
-"""The response of ``/v1/cluster/retirement``."""
+"""The response of ``/v1/cluster/retirement``.
+
+``waiting`` is the number of tombstones, and ``held_up_by`` lists the members that block their removal.
+``oldest_ms_ahead`` is nonzero if even the oldest tombstone has a timestamp in the future.
+"""
 PATH = "/v1/cluster/retirement"
 
 

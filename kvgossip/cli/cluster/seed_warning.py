@@ -12,9 +12,11 @@ from kvgossip.errors import UNREACHED_SEEDS_WARNING
 
 
 def warn_about_unreached_seeds(nodes: Nodes) -> None:
-    """Warn on stderr if the node that responded last has seeds that it never reached.
+    """Warn on stderr if the node that served the command has seeds that it never reached.
 
-    Naming them needs the ``observe`` permission. A failed request does not fail the command.
+    Such a node may be missing the data of the members behind those seeds. ``/readyz`` tells any client that
+    such seeds exist. Their addresses come from ``/v1/status``, which needs the ``observe`` permission;
+    without that permission, the warning names no seed. A failed request does not fail the command.
     """
     warning = None
     with closing(Client(nodes)) as client, suppress(CommandError, RequestError):

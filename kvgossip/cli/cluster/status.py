@@ -1,4 +1,8 @@
-"""``kvgossip status``: show the health and state of one node."""
+"""``kvgossip status``: show the health and state of one node.
+
+In the node's response, ``troubles`` lists its health problems, ``retirement`` is the state of tombstone GC,
+and ``clock`` is the node clock: for each writer, the ranges of dot counters that the node has seen.
+"""
 
 import argparse
 import json
@@ -73,7 +77,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | None:
-    """The number of kv and mv keys that have a value; None if it cannot be determined cheaply."""
+    """The number of kv and mv keys that have a value; None if it cannot be determined cheaply.
+
+    A node counts its entries, which also include set members, map fields and history records. It reports a
+    key count only if it stores none of those. Small nodes are always scanned. A large node is scanned, with a
+    short timeout, only if it reports no count and this is not a ``--local`` health check.
+    """
     from kvgossip.cli.client.client import Client
     from kvgossip.client import listings
 

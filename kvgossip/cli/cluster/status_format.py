@@ -1,4 +1,9 @@
-"""Formats the response of ``/v1/status`` for people: health, members, seeds and replication lag."""
+"""Formats the response of ``/v1/status`` for people: health, members, seeds and replication lag.
+
+In that response, ``troubles`` lists the node's health problems, ``retirement`` is the state of tombstone GC,
+and ``refused_because`` says why most peers reject the node. A node is *complete* once it has finished
+bootstrapping, and *incomplete* while it holds only a part of the cluster's data.
+"""
 
 from collections.abc import Iterator
 from typing import Any, TypeAlias
@@ -138,6 +143,8 @@ def _abbreviated_list(names: list[str]) -> str:
 
 def _health(status: StatusJson) -> Iterator[str]:
     """Yield the clauses of the health row: whether the node serves requests, then any other problems."""
+    # Each problem is reported once: where the node supplies a reason in words, the bare API names of the
+    # problems that this reason explains are left out.
     rejection_reason = status["read_only_because"]
     incomplete_reason = status.get("incomplete_because")  # release 0.2.0 does not report it
     problems = [
@@ -183,6 +190,7 @@ def _missing(lag: dict[str, Any]) -> str:
     if count == 0:
         return "finishing the comparison with a peer"
     in_bytes = f" ({_size(size)})" if size else ""
+    # The count is an estimate, so show three significant digits.
     rounded = round(count, min(3 - len(str(count)), 0))
     return f"about {pluralize(rounded, 'entry', 'entries')}{in_bytes} behind"
 

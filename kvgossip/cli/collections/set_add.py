@@ -29,6 +29,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.ttl is None:
         count = sum(map(client.call, change_members(raw(arguments.name), members, "add", "added")))
     else:
+        # The bulk request above takes no TTL, so each member gets its own PUT. 201 means that it was new.
         targets = (key_target("set", arguments.name, member=member, ttl=arguments.ttl) for member in members)
         count = sum(
             client.request("PUT", target, body=b"").check(201, 204).status == 201 for target in targets

@@ -2,8 +2,9 @@
 
 Identical entries have the same ETag on both nodes, so their values are never read. Every other key is read
 again after a delay, with its values. The delay lets in-flight writes replicate, and comparing values lets
-separate clusters with the same data count as equal. A key that changed between two reads is rechecked. At the
-last recheck it counts as different if one side did not change, since writes are not reaching that side.
+separate clusters with the same data count as equal. A key that still differs is reported if neither side has
+changed since the previous read, and is otherwise read again. At the last recheck, one unchanged side is
+enough to report the key, since the writes on the other side are evidently not reaching it.
 
 Memory holds one page per source, plus the keys that await a recheck.
 """

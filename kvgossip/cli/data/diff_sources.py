@@ -37,11 +37,19 @@ class DiffSource(Protocol):
         """Yield all keys in order."""
 
     def reread(self, keys: Sequence[Key], previous: Sequence[KeySnapshot]) -> Iterable[KeySnapshot]:
-        """Read ``keys`` again, including their values. ``previous`` has their earlier snapshots."""
+        """Read ``keys`` again, including their values. ``previous`` has their earlier snapshots.
+
+        ``cli/data/diff_engine.py`` rereads the keys that differed, to rule out writes that were still
+        replicating. An export cannot change, so it returns ``previous`` without the values that have expired.
+        """
 
 
 class NodeSource:
-    """A running node. Unless ``reads_values`` is set, the first pass reads only the ETags of registers."""
+    """A running node. Unless ``reads_values`` is set, the first pass reads only the ETags of registers.
+
+    Registers are ``kv`` and ``mv`` keys. The elements of sets and maps are always read with their values. A
+    comparison with an export needs ``reads_values``, because an export has no ETags.
+    """
 
     def __init__(self, nodes: Nodes, prefix: str, kinds: Sequence[Kind], *, reads_values: bool) -> None:
         self._nodes = nodes

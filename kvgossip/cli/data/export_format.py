@@ -1,6 +1,10 @@
 """Parses keys and values from JSON lines: exports, get results and listings with values.
 
 A causal context in a line is ignored, because the importer reads each key before writing it.
+
+Lines are parsed by the node's own batch parser, so that a line that is valid here is also valid there. A
+*shorthand* line has no ``op`` field: it has a key and a value, like the result of a read, and stands for a
+put.
 """
 
 import json

@@ -66,6 +66,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     def lines() -> Iterator[bytes]:
         nonlocal key_count, value_count
         # The probe fails over to a complete node, if there is one. Older releases reject allow-partial.
+        # So that parameter is sent only after a node has answered that its data is incomplete, which means
+        # that it has not finished bootstrapping.
         probe = Client(arguments.url).request("GET", "/v1/kv?keys&limit=1")
         is_partial = arguments.allow_partial and probe.problem == "incomplete"
         warning_before = _check_complete(arguments.url, allows_partial=arguments.allow_partial)

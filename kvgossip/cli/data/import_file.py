@@ -130,7 +130,11 @@ class _Importer:
         apply_changes(self.nodes, [change for change in changes if change], self.counts, preview=self.preview)
 
     def _find_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
-        """Return the writes that a key needs, or None if it needs none or is skipped."""
+        """Return the writes that a key needs, or None if it needs none or is skipped.
+
+        ``a.outlives(b)`` means that ``a`` has the same content as ``b`` and expires no earlier, so that ``b``
+        adds nothing. An *extra* sibling is a stored value that no value in the file outlives.
+        """
         is_mv = kind_of(key) is Kind.MV
         has_extra_siblings = is_mv and not all(
             any(v.outlives(stored) for v in values) for stored in current.values

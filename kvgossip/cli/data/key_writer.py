@@ -1,7 +1,8 @@
 """Brings keys on a running node to their desired values with ordinary client writes.
 
-Callers first read the current values, so unchanged keys are not rewritten. The writes are sent in batches,
-and those that the node rejects as overloaded are retried. An ``mv`` key gets one write per sibling.
+The callers, ``import`` and ``restore --rewind``, first read the current values, so unchanged keys are not
+rewritten. The writes are sent in batches, and those that the node rejects as overloaded are retried. An
+``mv`` key gets one write per sibling.
 """
 
 import sys
@@ -107,7 +108,10 @@ def plan_replace(key: Key, values: Values, current: CurrentValues) -> KeyChange:
 
 
 def plan_add_siblings(key: Key, values: Sequence[Value]) -> KeyChange:
-    """Plan to add ``values`` to the existing siblings of an ``mv`` key."""
+    """Plan to add ``values`` to the existing siblings of an ``mv`` key.
+
+    The puts carry no causal context, so they replace nothing.
+    """
     return KeyChange(key, [{"op": "put", **key_fields(key), **value_fields(value)} for value in values])
 
 
@@ -154,6 +158,9 @@ def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str
     """Send the changes, and return an explanation for each key that was not fully written.
 
     Raises ``_WritesRejectedError`` if the node stops accepting writes.
+
+    The Redis import follows the elements of a set or map with a ``touch``, which changes the collection's TTL
+    without rewriting its values. A 404 for that touch is not a failure: no element is left to expire.
     """
     rejected: dict[Key, str] = {}
     changed_keys: set[Key] = set()

@@ -108,7 +108,11 @@ def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> 
 
 
 def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
-    """Return the metadata for the first node of a new cluster called ``name``."""
+    """Return the metadata for the first node of a new cluster called ``name``.
+
+    ``SETTLED`` commits the node to this cluster. A new node would otherwise join the first cluster with data
+    that it finds at its seeds (``node/membership/seed_discovery.py``).
+    """
     try:
         Settings(cluster=name)
     except SettingsError as error:
@@ -131,7 +135,12 @@ def _new_cluster_metadata(reader: BackupReader, name: str) -> MetadataRecords:
 
 
 def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> MetadataRecords:
-    """Return the metadata for an additional member of the backup's cluster."""
+    """Return the metadata for an additional member of the backup's cluster.
+
+    ``META_RESTORED`` makes the node catch up with a peer, if there is one, before it serves clients. The
+    discovery state ``RESTORED`` keeps it from admitting its seeds as new members, in case the backup is only
+    being tested (``node/membership/seed_discovery.py``).
+    """
     header = reader.about
     identity = ClusterIdentity.restored(bytes.fromhex(header.cluster_id), SystemRandom())
     return {
@@ -151,8 +160,9 @@ def _node_metadata(reader: BackupReader) -> MetadataRecords:
 def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:
     """Yield the backup's members, keyed by metadata record name.
 
-    An old backup yields none, because some may have been forgotten since. Members that were down or had left
-    are marked alive, so that the node tries to contact them in case they have returned.
+    A backup older than ``--forget-after`` yields no members, because it could bring back members that the
+    cluster has since removed. Members that were down or had left are marked alive, so that the node tries to
+    contact them in case they have returned.
     """
     header = reader.about
     if time.time() * 1_000 >= header.taken_ms + header.forget_after_ms:

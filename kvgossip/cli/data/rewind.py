@@ -74,6 +74,7 @@ def rewind(
         selected_kinds = tuple(Kind[kind.upper()] for kind in kinds)
         raw_prefix = os.fsencode(prefix)
         saved = _backup_keys(file, raw_prefix, selected_kinds, now_ms)
+        # Each key is paired with its desired values. A key that only the node has gets none, and is deleted.
         current = ((key, ()) for kind in selected_kinds for key in _current_keys(nodes, kind, prefix))
         is_complete = False
         try:

@@ -26,7 +26,9 @@ class StatusRow:
     keys: int = 0
     root: str | None = None
     hot_rumors: int = 0
+    """The number of updates that the node is still forwarding by gossip."""
     exchange_bytes: int = 0
+    """The bytes that the node has sent in anti-entropy exchanges."""
 
     def cells(self) -> tuple[str, ...]:
         if self.root is None:

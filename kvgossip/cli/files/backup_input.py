@@ -35,13 +35,15 @@ class BackupSummary:
     deleted_count: int = 0
     """Keys without a value: they were deleted, or had expired."""
     member_count: int = 0
+    """The number of cluster members in the backup's member table."""
     history_record_count: int = 0
 
 
 class LiveValueReader:
     """Extracts the live values of backup rows.
 
-    Call it with every row in key order, in which a collection's expiry row precedes its elements.
+    The TTL of a set or map is stored in a separate *expiry row*, which sorts before the collection's
+    elements. Call this object with every row in key order, so that it can apply that TTL to the elements.
     """
 
     def __init__(self, now_ms: int) -> None:
@@ -82,6 +84,7 @@ def verify(file: IO[bytes]) -> BackupSummary:
             if kind_of(key) is Kind.RECORD:
                 summary.history_record_count += bool(entry.live(reader.about.taken_ms))
             elif kind_of(key) not in CLIENT_KINDS or isinstance(entry, CollectionExpiry):
+                # Not counted, but the reader must see a collection's expiry row before its elements.
                 live_values(key, entry)
             elif not live_values(key, entry):
                 summary.deleted_count += 1
@@ -98,8 +101,9 @@ def verify(file: IO[bytes]) -> BackupSummary:
 def checked_rows(reader: BackupReader) -> Iterator[list[BackupRow]]:
     """Yield the rows, checking them against the backup's node clock. Raises ``BackupError``.
 
-    Without a matching clock, peers could not tell which of the rows are new. A clock may have gaps, but it
-    always includes each writer's latest dot (``model/causality/node_clock.py``).
+    The node clock is the version vector of all writes that the node had applied. Without a matching clock,
+    peers could not tell which of the rows are new. A clock may have gaps, but it always includes each
+    writer's latest dot (``model/causality/node_clock.py``).
     """
     clock = _read_clock(reader)
     for rows in reader.rows():

@@ -61,6 +61,7 @@ def read_text(file: IO[bytes], name: str) -> str:
     except UnicodeDecodeError as error:
         if 0 in text:
             raise CommandError(f"{name} is not a text file") from None
+        # The dot stands for the invalid byte, so that its line counts even if the byte starts that line.
         number = len((text[: error.start] + b".").splitlines())
         raise CommandError(f"{name}: line {number} is not valid UTF-8; save the file as UTF-8") from None
     return decoded if "\n" in decoded else decoded.replace("\r", "\n")  # classic Mac OS line endings

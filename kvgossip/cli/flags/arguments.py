@@ -21,7 +21,11 @@ KINDS = ("kv", "mv", "set", "map")
 
 
 def add_url(parser: argparse.ArgumentParser) -> None:
-    """Add ``--url`` and the connection flags, which ``main`` combines into ``arguments.url``."""
+    """Add ``--url`` and the connection flags, which ``main`` combines into ``arguments.url``.
+
+    By the time that a command runs, ``arguments.url`` is therefore not a string, but a ``Nodes`` object with
+    the URLs, the timeout and the credentials (``cli/flags/nodes.py``).
+    """
     is_single_node = parser.prog.rpartition(" ")[2] in SINGLE_NODE_COMMANDS
     failover_help = (
         "only the first is used" if is_single_node else "the next is tried if one does not respond"

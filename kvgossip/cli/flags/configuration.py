@@ -1,11 +1,12 @@
 """Resolves each setting from its flag, the environment, a file or the default, in that order.
 
-The table of settings is derived from the parsers of all commands and the fields of ``Tuning``. The setting
-``peer_listen`` is the flag ``--peer-listen``, the variable ``KVGOSSIP_PEER_LISTEN`` and the file key
-``peer_listen``. Settings of ``demo`` and ``sim`` are namespaced by their command
-(``KVGOSSIP_SIM_CHECK_SEEDS``, or ``seeds`` in ``[sim.check]``), and those of ``Tuning`` by ``tuning``. Only a
-few tunables have flags, and their defaults depend on the profile. If a setting and its flag have different
-names, both work: ``KVGOSSIP_FORGET_AFTER=36h`` means ``--forget-after 36h``.
+The table of settings is derived from the parsers of all commands and the fields of ``Tuning`` (the protocol's
+tunables, in ``config.py``). The setting ``peer_listen`` is the flag ``--peer-listen``, the variable
+``KVGOSSIP_PEER_LISTEN`` and the file key ``peer_listen``. Settings of ``demo`` and ``sim`` are namespaced by
+their command (``KVGOSSIP_SIM_CHECK_SEEDS``, or ``seeds`` in ``[sim.check]``), and those of ``Tuning`` by
+``tuning``. Only a few tunables have flags, and their defaults depend on ``--profile`` (``lan`` or ``wan``).
+If a setting and its flag have different names, both work: ``KVGOSSIP_FORGET_AFTER=36h`` means
+``--forget-after 36h``.
 
 A trailing carriage return in a variable is dropped, and ``~`` is expanded in paths from every source. An
 empty variable counts as unset. An unknown key or variable is an error, since it is probably a typo that would
@@ -102,6 +103,7 @@ class Setting(NamedTuple):
     default: object
     """``argparse.SUPPRESS`` if the command computes the default itself."""
     is_switch: bool = False
+    """Whether the setting is a boolean, whose flag takes no value."""
     choices: tuple[str, ...] = ()
     is_required: bool = False
     is_repeatable: bool = False
@@ -435,6 +437,7 @@ def _is_service_link(name: str) -> bool:
 
 
 def _all_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
+    """Yield the settings of all commands. ``arguments.build`` is ``build_parser`` of ``cli/main.py``."""
     for _, command in commands_of(arguments.build()):
         yield from command.get_default("table")
     yield from _tuning()

@@ -16,11 +16,13 @@ LOOKUPS_MAX = 3
 
 
 def add_keys_or_prefix(parser: argparse.ArgumentParser) -> None:
+    """Accept any number of keys, or ``--prefix``. Read the choice with ``chosen_prefix``."""
     parser.add_argument("names", metavar="KEY", nargs="*", help="one or more keys")
     _add_prefix(parser)
 
 
 def add_key_or_prefix(parser: argparse.ArgumentParser) -> None:
+    """Accept at most one key, or ``--prefix``. Read the choice with ``chosen_key_or_prefix``."""
     parser.add_argument("key", metavar="KEY", nargs="?", help="the name of the key")
     _add_prefix(parser)
 

@@ -100,6 +100,7 @@ def _split_leading_options(
     remaining = list(words)
     if not remaining or not remaining[0].startswith("-"):
         return options, remaining
+    # For each flag: {True} if it always takes a value, {False} if never, and both if commands differ.
     takes_value: dict[str, set[bool]] = {}
     for _, command in commands_of(parser):
         for action in command._actions:

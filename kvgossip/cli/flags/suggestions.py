@@ -184,7 +184,12 @@ def nearest_flag(word: str, flags: Iterable[str]) -> str | None:
 
 
 def _intended_command(word: str, rest: Sequence[str], known: Collection[str]) -> str | None:
-    """The top-level command that ``word`` most likely stands for."""
+    """The top-level command that ``word`` most likely stands for.
+
+    ``rest`` has the words that follow. The guesses go from the most specific to the least: a noun and a verb
+    as two words (``map delete``), another tool's command (``hgetall``), a compound (``map-delete``), and
+    finally a similar spelling.
+    """
     parts = _parts(word)
     if len(parts) == 1 and rest:
         if word in ("kv", "snapshot") and rest[0] in known:  # as in `consul kv put`

@@ -11,8 +11,12 @@ from kvgossip.client.http.request import Call, HttpResponse
 
 T = TypeVar("T")
 _PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")
+"""Matches where ``--`` is inserted, so that the node's "keep must ..." becomes "--keep must ..."."""
 _SELF_EXPLANATORY = ("bad-parameter", "no-history", "no-version-value", "unknown-version", "version-expired")
-"""The problems whose title would only repeat their detail, or name a part of the HTTP request."""
+"""The error types (``problem``) for which only the ``detail`` field of the response is shown.
+
+Their ``title`` field would only repeat the detail, or name a part of the HTTP request.
+"""
 
 
 class HistoryClient(Client):

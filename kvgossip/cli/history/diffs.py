@@ -1,4 +1,8 @@
-"""``kvgossip history --diff``: what each version changed, as a unified diff against its parent."""
+"""``kvgossip history --diff``: what each version changed, as a unified diff against its parent.
+
+A version's parents are the versions that the write replaced on its node. A *purged* version is still listed,
+but an operator has erased its value.
+"""
 
 from collections.abc import Iterator, Sequence
 from difflib import unified_diff
@@ -22,6 +26,7 @@ class Differ:
         self._kind = kind
         self._known = {(version.key, version.id): version for version in listed}
         self._complete_keys: set[str] = set()
+        """The keys whose unfiltered history has already been fetched."""
 
     def lines(self, version: Version) -> Iterator[str]:
         """Yield the unescaped lines of a version's diff. Its body must already have been fetched."""
@@ -29,6 +34,8 @@ class Differ:
             yield "the value was purged"
             return
         if not version.parents:
+            # Only a version that was recorded as it was written proves, by having no parents, that the key
+            # was new. Other versions were recorded afterwards, from the stored value.
             if version.source != "write":
                 yield "the previous version is not known"
             yield from self._compare(None, version)

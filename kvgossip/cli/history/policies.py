@@ -1,4 +1,9 @@
-"""The parts of ``kvgossip history`` for operators: listing and changing the policies, and purging a key."""
+"""The parts of ``kvgossip history`` for operators: listing and changing the policies, and purging a key.
+
+A policy switches history on for the keys of one kind (``kv`` or ``mv``) under a prefix, and the longest
+matching prefix wins. A ``keep_ms`` of 0 switches history off: such a policy for ``config/tmp/`` exempts those
+keys from a policy for ``config/``. Purging erases the values in a key's history on every node.
+"""
 
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -28,7 +33,10 @@ def show(client: Client, output: str, *, only_mv: bool) -> None:
 
 
 def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int | None, output: str) -> None:
-    """Set the policy of a prefix. Without ``keep``, only the limit of an existing one changes."""
+    """Set the policy of a prefix: its retention period (``keep``) and versions per key (``limit``).
+
+    Without ``keep``, the prefix must already have a policy, whose retention period is preserved.
+    """
     before = client.call(calls.policies())
     policies = [policy for policy in before if policy.kind == kind and policy.keep_ms]
     if keep is None:

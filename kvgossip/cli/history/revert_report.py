@@ -1,4 +1,8 @@
-"""The output of ``kvgossip revert``: the keys, a summary, and warnings about uncovered data."""
+"""The output of ``kvgossip revert``: the keys, a summary, and warnings about what it could not revert.
+
+``Reverted.to`` is the target time, or None if one key was reverted to a specific version. Each key has an
+``action``: ``restore``, ``delete``, ``unchanged``, or one of the ``_REASONS`` for leaving the key alone.
+"""
 
 import sys
 from collections import Counter

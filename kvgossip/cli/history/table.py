@@ -17,6 +17,7 @@ WRITER_CHARS_MIN = 4
 COUNTER_CHARS_MIN = 6
 """Enough that a shortened version is very unlikely to match another one that a filter has left out."""
 CHANGE_CHARS_MIN = 12
+"""The narrowest CHANGE column, which shows the start of the value. With less room, rows take two lines."""
 CHANGE_CHARS_PREFERRED = 24
 CHANGE_CHARS_MAX = 60
 _STATES = {
@@ -28,7 +29,11 @@ _STATES = {
 
 
 class ShortIds:
-    """Shortens version IDs to ``31c9…-88`` or ``31c9…-…203011``, with enough digits to tell them apart."""
+    """Shortens version IDs to ``31c9…-88`` or ``31c9…-…203011``, with enough digits to tell them apart.
+
+    A version ID has the form of a dot, ``WRITER-COUNTER``. The start of the writer ID and the end of the
+    counter are kept.
+    """
 
     def __init__(self, ids: Iterable[str]) -> None:
         dots = {version_id.partition("-")[::2] for version_id in ids}
@@ -61,6 +66,7 @@ def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]
     """Print one row for each version. Returns those whose text had to be shortened."""
     short_id, width = ShortIds.of_versions(versions), terminal_width() or sys.maxsize
     header = ["TIME (UTC)", "ACCOUNT", "NODE", *["KEY"] * has_keys, "VERSION", "STATE"]
+    # Use the first one-line layout that leaves enough room for the values: full states, then brief ones.
     for is_brief, change_chars in ((False, CHANGE_CHARS_PREFERRED), (True, CHANGE_CHARS_MIN)):
         rows = [
             [*_leading_cells(item, has_keys=has_keys), short_id(item.id), remarks(item, is_brief=is_brief)]
@@ -124,7 +130,11 @@ def heading(version: Version, short_id: ShortIds) -> str:
 
 
 def remarks(version: Version, *, is_brief: bool = False) -> str:
-    """Format the STATE cell: whether the version is current, expired or lost, and if it is a snapshot."""
+    """Format the STATE cell: whether the version is current, expired or lost, and if it is a snapshot.
+
+    A *lost* version was overwritten by a concurrent write. A *snapshot* records the result of increments or
+    touches (changes of the TTL without rewriting the value), which get no versions of their own.
+    """
     state = _STATES.get(version.state, version.state)
     if version.state == "current" and 0 < (version.expires_ms or 0) <= time() * 1_000:
         state = "expired"

@@ -25,7 +25,8 @@ def since_text(text: str) -> str:
 def to_text(text: str) -> str:
     """Convert ``--to`` to the API's time format. Raises ``CommandError``.
 
-    A time from the table stands for the end of that second, so that it includes the version of its row.
+    The table of ``kvgossip history`` shows a version written at 10:04:11.600 as 10:04:11. A time copied from
+    that table therefore stands for the end of its second, so that the revert includes that version.
     """
     if is_version(text):
         return text

@@ -9,7 +9,10 @@ from kvgossip.client.history.results import Version
 
 
 def with_body(client: Client, kind: str, version: Version) -> Version:
-    """Fetch the value if the listing left it out. One that has been erased since then counts as purged."""
+    """Return ``version`` with its value, fetching the value if the listing left it out.
+
+    If the node no longer has the value, the version is reported as purged, as after ``history --purge``.
+    """
     if not calls.is_missing_body(version):
         return version
     call = calls.get_body(kind, raw(version.key.encode()), version)

@@ -1,7 +1,8 @@
 """The listings of ``kvgossip history``: the versions of a key or a prefix, newest first.
 
-A node lists a prefix key by key, so all its versions are read before the first is printed. Only small values
-are part of that listing. The others are fetched one at a time, and only if the output shows them.
+A node lists a prefix in key order, so all versions must be read and sorted by time before the first is
+printed. Only small values are part of that listing. The others are fetched one at a time, and only if the
+output shows them.
 """
 
 from collections.abc import Sequence
@@ -31,6 +32,7 @@ class Query(NamedTuple):
     prefix: str
     since: str | None
     only_conflicts: bool
+    """Selects only *lost* writes: those that last-write-wins discarded in favor of a concurrent write."""
 
 
 def show(client: Client, query: Query, output: str, *, with_diff: bool) -> ExitCode:
@@ -60,13 +62,14 @@ def show(client: Client, query: Query, output: str, *, with_diff: bool) -> ExitC
 
 
 def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
-    """The versions, and whether a policy covers the key or the whole prefix."""
+    """Return the versions, and whether history is on: a policy covers the key or the whole prefix."""
     kind, key, prefix, since, conflicts = query
     if key is not None:
         page = client.call(calls.versions(kind, raw(key), since, conflicts=conflicts))
         return page.versions, page.policy is not None
     pages = [client.call(call) for call in calls.version_pages(kind, raw(prefix), since, conflicts=conflicts)]
     versions = [version for page in pages for version in page.versions]
+    # A stamp is a hybrid logical clock timestamp, written as "milliseconds.counter".
     versions.sort(key=lambda version: [*map(int, version.stamp.split("."))], reverse=True)
     return versions, pages[0].policy is not None
 

@@ -8,6 +8,9 @@ the same command completes the join:
 3. ``joined.toml``: the cluster name and some seeds. Once it exists, invitations are ignored.
 
 Later starts read the last two (``cli/flags/configuration.py``), so they need only ``--data-dir``.
+
+An invitation is a single-use credential that ``kvgossip invite`` prints on an existing node. To redeem it is
+to exchange it, at that node, for the cluster secret.
 """
 
 import argparse
@@ -174,6 +177,7 @@ def _previous_cluster_name(path: Path) -> str | None:
     names: list[str] = []
 
     def find_digest_seed(store: RocksStore) -> int:
+        """Return the hash seed that the store needs in order to open, and note the cluster name."""
         stored = store.get_meta(META_CLUSTER)
         if stored is None:
             return ClusterSecret.derive("").digest_seed
@@ -181,6 +185,7 @@ def _previous_cluster_name(path: Path) -> str | None:
         names.append(record.name)
         return record.identity.digest_seed
 
+    # If rows were lost, the node must still learn of that at its next start, so keep the marker.
     store = RocksStore(path, find_digest_seed, keeps_data_loss_marker=True)
     try:
         if store.tree.root.row_count or next(iter(store.scan_meta(META_MEMBERS)), None) is not None:

@@ -46,6 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     records: list[ClusterRecord] = []
 
     def find_digest_seed(store: RocksStore) -> int:
+        """Return the hash seed that the store needs in order to open, and keep the cluster record."""
         stored = store.get_meta(META_CLUSTER)
         if stored is None:
             raise CommandError(
@@ -57,13 +58,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     try:
         if not has_database(path):
             raise CommandError(f"{path} is not a kvgossip data directory")
+        # If rows were lost, the node must still learn of that at its next start, so keep the marker.
         store = RocksStore(path, find_digest_seed, keeps_data_loss_marker=True)
         try:
             old_name, identity = records[0].name, records[0].identity
             record = ClusterRecord(name, identity if name == old_name else identity.renamed(name))
             meta: dict[str, bytes | None] = {
                 META_CLUSTER: record.encode(),
+                # Settled: the node must not switch to another cluster that it finds at its seeds.
                 META_DISCOVERY: DiscoveryRecord.SETTLED.value,
+                # The directory may be a copy, so untie it from its host and address. The node then takes a
+                # new writer ID at its next start (node/write_path/writer_id.py).
                 META_WRITER: without_location(store.get_meta(META_WRITER)),
             }
             batch = Batch(meta=meta)

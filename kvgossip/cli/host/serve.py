@@ -368,6 +368,8 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
     await asyncio.gather(node.stop(), ports.close())
     log.close()
     must_restart = has_new_secret and not shutdown.was_signaled
+    # The node is hung if its stop timed out waiting for the disk. Skip Python's cleanup, which could block
+    # too.
     if node.is_hung and not must_restart:
         os._exit(ExitCode.OK)
     if node.is_hung:

@@ -1,7 +1,7 @@
 """``kvgossip delete``: delete keys by name, or all keys under a prefix.
 
-A prefix takes one request, which the node processes incrementally, keeping keys that are written after it
-started. An interrupted request leaves some keys undeleted, and can be repeated.
+Deleting a prefix takes one request, which the node processes incrementally. Keys that are written after the
+request started are kept. An interrupted request leaves some keys undeleted, and can be repeated.
 """
 
 import argparse
@@ -59,6 +59,9 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
     The response to a DELETE does not say whether the key existed, so the request carries ``If-Match: *``. If
     that precondition fails, the request is repeated without it, because a tombstone must still supersede
     older writes that have not reached this node yet.
+
+    Whether a key existed matters only for a hint, such as "this name is a set". Each hint costs further
+    requests, so the precondition is dropped after ``LOOKUPS_MAX`` missing keys.
     """
     from kvgossip.cli.client.client import Client, key_target
 

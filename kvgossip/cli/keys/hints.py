@@ -1,7 +1,8 @@
 """Hints on stderr about data that a command does not see.
 
 Keys, multi-value keys, sets and maps have separate namespaces, so ``delete online`` leaves the set ``online``
-alone. These functions find out whether that has happened, and name the command to use instead.
+alone. These functions look up whether a name exists as another data type, and name the command to use
+instead.
 
 A lookup costs requests. So it is made only if a command did not find the name that it was given, or if it
 runs on a terminal. Lookups are best effort: after an error, such as a missing permission, there is no hint.
@@ -61,6 +62,7 @@ def wrong_type_hint(nodes: Nodes, name: str, kind: str, action: str) -> str | No
     """Return a hint if ``name`` exists as another data type, but not as ``kind``."""
     others = [other for other in KINDS if other != kind]
     found = []
+    # For a set or map, "not found" may refer to one element, so first check the collection itself.
     for existing in _existing_kinds(nodes, name, [kind, *others] if kind in ("set", "map") else others):
         if existing == kind:  # only a member or a field was missing
             return None

@@ -1,4 +1,7 @@
-"""``kvgossip list``: list the keys of one kind in byte order, fetching one page at a time."""
+"""``kvgossip list``: list the keys of one kind in byte order, fetching one page at a time.
+
+The kind is ``kv`` (last-write-wins) or, with ``--mv``, ``mv`` (multi-value). Each has its own namespace.
+"""
 
 import argparse
 from collections.abc import Iterator

@@ -1,4 +1,8 @@
-"""``kvgossip trace``: show which nodes have stored the latest write of a key."""
+"""``kvgossip trace``: show which nodes have stored the latest write of a key.
+
+A write is identified by its dot (writer ID and counter). The command reads the key to learn the dot, and
+``/v1/writes/DOT`` then asks every member about that dot.
+"""
 
 import argparse
 from typing import TYPE_CHECKING

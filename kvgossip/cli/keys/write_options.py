@@ -94,7 +94,7 @@ def write(
     ttl: str | None = None,
     copies: str | None = None,
 ) -> "Reply":
-    """PUT ``value`` to the key in ``arguments``. Without ``ttl``, it keeps its own expiry time.
+    """PUT ``value`` to the key in ``arguments``. Without ``ttl``, ``value.expires_ms`` applies.
 
     Raises ``CommandError``.
     """
@@ -103,6 +103,7 @@ def write(
 
     if ttl is None and value.expires_ms is not None:
         ttl = _seconds(remaining_ttl_ms(Client(arguments.url), value.expires_ms))
+    # The node must stop waiting for replicas, and answer 202, before this client's request times out.
     wait = None if copies is None else f"{min(COPIES_WAIT_S, arguments.timeout / 2):g}"
     target = key_target(key_kind(arguments), arguments.key, ttl=ttl, copies=copies, **{"max-wait": wait})
     reply = Client(arguments.url).request("PUT", target, body=value.body, headers=value.headers | headers)
@@ -121,6 +122,7 @@ def _copies(text: str) -> str:
 
 
 def _describe_replication(goal: str, copies_header: str) -> str:
+    """Explain a write that missed its ``--copies`` goal. The header ``2/3`` means stored on 2 of 3 nodes."""
     count, _, all_count = copies_header.partition("/")
     written = f"written, and stored on {count} of {all_count} nodes so far"
     if goal.isdigit() and int(goal) > int(all_count):

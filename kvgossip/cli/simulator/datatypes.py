@@ -1,4 +1,7 @@
-"""``kvgossip sim tallies``: three-node experiments on counters, sets and maps."""
+"""``kvgossip sim tallies``: three-node experiments on counters, sets and maps.
+
+"Tallies" is the command's released name for these data types.
+"""
 
 import argparse
 from typing import Any

@@ -116,6 +116,7 @@ def run_spread(arguments: argparse.Namespace) -> ExitCode:
     tasks = spread.tasks(nodes, fanout, arguments.seeds or spread.SEEDS)
     command = f"kvgossip sim spread --nodes {','.join(map(str, nodes))} --fanout {fanout}"
     if arguments.whole:
+        # Run only the settings in which a node eventually stops forwarding a rumor ("loses interest").
         rows = (full_replicas.run_task(task) for task in tasks if spread.loses_interest(task.setting))
         return _run_experiment(
             arguments, "whole", f"whole-fanout-{fanout}", f"{command} --whole", lambda _: rows
@@ -217,7 +218,12 @@ def _run_experiment(
     command: str,
     rows: "Callable[[Executor | None], Iterable[ResultRow]]",
 ) -> ExitCode:
-    """Run an experiment, print its table, and write its files."""
+    """Run an experiment, print its table, and write its files.
+
+    ``experiment`` is the kind of experiment, and ``name`` identifies this result, as in ``spread`` and
+    ``spread-fanout-2``. ``command`` is recorded so that readers can reproduce the result. ``rows`` does the
+    work, on the process pool that it is given, or in this process if it is given None.
+    """
     import time
     from concurrent.futures import ProcessPoolExecutor
 

@@ -1,4 +1,8 @@
-"""``kvgossip sim glomers``: the broadcast challenge of Gossip Glomers, scored as Maelstrom does."""
+"""``kvgossip sim glomers``: the broadcast challenge of Gossip Glomers, scored as Maelstrom does.
+
+A *setting* is a gossip strategy, such as ``mail`` (direct mail: a writer sends its update to every node
+itself). A ``Game`` is one simulated run of a setting with one seed (``sim/glomers.py``).
+"""
 
 import argparse
 from typing import Any

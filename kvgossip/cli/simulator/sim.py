@@ -3,6 +3,9 @@
 A seed determines an entire run: nodes, clients, faults and the final heal. Each run is summarized in one
 line. If an invariant is violated, the command prints the violation, shrinks the run to a small case that
 still fails, and prints the command that replays it. Totals over all seeds follow at the end.
+
+A mutant is a deliberate bug that a checker must detect (``sim/mutants.py``). A *window* is one scheduled
+fault of a run.
 """
 
 import argparse
@@ -283,6 +286,12 @@ def _numbers(text: str) -> tuple[int, ...]:
 
 
 def _line(report: "Report") -> str:
+    """Summarize a run in one line. ``sim/case.py`` defines the fields of the report.
+
+    The *core* is the subset of nodes that is healed first, and must converge while the others stay broken.
+    "Settled" means converged. A write is *erased* if an operator deleted the last disk that held it, and
+    *lost* if it lost a last-write-wins conflict. The *trace* is a hash of all events.
+    """
     state = "ok    " if report.violation is None else "BROKEN"
     zones = f" in {report.zone_count} zones" if report.zone_count else ""
     history = f" {report.recorded_count} recorded, {report.lost_count} lost," * report.case.has_history
@@ -304,6 +313,7 @@ def _faults(report: "Report") -> str:
 
 
 def _mutant_line(outcome: "MutantResult") -> str:
+    """Say which invariant caught a mutant, and name the expected invariant if that was another one."""
     name = outcome.mutant.name
     if outcome.invariant is None:
         return f"{name}: SURVIVED {outcome.seed} seeds in {outcome.seconds:.1f} s"

@@ -15,6 +15,8 @@ class ExitCode(IntEnum):
     UNHEALTHY = 5
     """The node cannot do its work, or the nodes are not converged."""
     CONFLICT = 6
+    """The current state is in the way: a precondition failed, a key has siblings, or ``diff`` found changes.
+    """
     UNDER_REPLICATED = 7
     """The write is stored, but on fewer nodes than ``--copies`` or ``leave`` requires."""
     SKIPPED = 8

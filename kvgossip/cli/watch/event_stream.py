@@ -2,7 +2,17 @@
 
 An error before the first event ends the command, because it probably means a wrong setting. After that, the
 watch always reconnects and resumes, as the Python client does (``client/following``). If the node's data is
-incomplete, the watch waits for it even before the first event.
+incomplete (it has not finished bootstrapping), the watch keeps retrying even before the first event.
+
+A watch first sends the current keys, and then each change. Besides these key events, it sends:
+
+* ``present``: the client has now received the current state.
+* ``mark``: a heartbeat.
+* ``reset``: the client must discard its state, because all keys will be sent again.
+* ``end``: the node is closing the stream.
+
+The *watch token* in an event is the position from which a new connection resumes (``service/watch.py``). A
+*target* is the path and query of a watch request.
 """
 
 import random
@@ -57,6 +67,7 @@ def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handle
 
     A thread reads each stream. The handlers and ``consumer`` run in the main thread.
     """
+    # An item is an event with its handler, the error of a reader thread, or None if a child has exited.
     queue: SimpleQueue[tuple[Handler, Event] | Exception | None] = SimpleQueue()
     outage = OutageReporter()
 
@@ -122,6 +133,7 @@ class OutageReporter:
         self._quiet_until_s = 0.0
 
     def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
+        """Print ``error`` if it starts a new outage, or if it has a special cause not yet reported."""
         cause = "incomplete" if is_incomplete else "account" if error.status in _REJECTS_ACCOUNT else ""
         with self._lock:
             self._targets.add(target)
@@ -174,6 +186,7 @@ class _Events(Subscription[Event]):
 
     def __init__(self, target: str, only_new: bool) -> None:
         super().__init__(f"{target}&only-new" if only_new else target)
+        # Used after the first event. It omits only-new, so that a watch that starts over gets all keys.
         self._resume_target = target
         self._needs_reset = False
         self._rejection_count = 0
@@ -190,6 +203,7 @@ class _Events(Subscription[Event]):
         kind = event["event"]
         texts = (kind, event.get("token", ""), event["key"] if kind in _KEY_EVENTS else "")
         if not all(isinstance(text, str) for text in texts):
+            # The base class reports this as a response that did not come from a kvgossip node.
             raise TypeError
         if kind == "end":
             return []

@@ -1,7 +1,7 @@
 """Tracks the state of watched keys, and debounces the changes to report to a command.
 
-Only names, values and content types count. A TTL renewal is not a change, and neither is a watch reset after
-which the node resends the same keys.
+Only names, values and content types count. A touch (a new TTL for the same value) is not a change, and
+neither is a watch reset after which the node resends the same keys.
 """
 
 import json
@@ -52,7 +52,11 @@ class ChangeTracker:
             self._update(event["key"], None, event)
 
     def invalidate(self, key: str) -> None:
-        """Report ``key`` again, because the command may have seen a value other than the reported one."""
+        """Report ``key`` again, because the command may have seen a value other than the reported one.
+
+        ``watch --files`` calls this whenever it changes a key's file. If a value goes from A to B and back
+        within the debounce delay, the digests show no change, but the command may have read B from the file.
+        """
         if self._reported is not None:
             self._reported[key] = b""  # neither a digest nor absent
         self._record_change()
@@ -63,7 +67,10 @@ class ChangeTracker:
         self._first_change_s = None
 
     def wait_s(self) -> float | None:
-        """Return the seconds until ``take_changed`` is due, or None if that takes another event."""
+        """Return the seconds until ``take_changed`` is due, which is exactly 0.0 once it is.
+
+        Return None if there is no deadline, because nothing has changed or the watch has not caught up.
+        """
         if self._first_change_s is None or not self.is_caught_up:
             return None
         return max(self._due_s - time.monotonic(), 0.0)
@@ -73,6 +80,7 @@ class ChangeTracker:
 
         Return None if no report is due yet, or if nothing has changed.
         """
+        # None means nothing to report, and a positive wait means that the debounce delay is still running.
         if self.wait_s() != 0.0:
             return None
         self._first_change_s = None

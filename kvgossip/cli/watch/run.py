@@ -84,7 +84,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _prefixes(setting: str | list[str] | None) -> list[str]:
-    """Deduplicate the prefixes, keeping the last occurrence. Return none if any is empty.
+    """Deduplicate the prefixes, keeping the last occurrence. If any is empty, return an empty list.
 
     ``setting`` is a single string if it came from a variable or a file.
     """

@@ -13,7 +13,11 @@ from kvgossip.cli.watch.supervisor import Supervisor
 
 
 class ProgramRunner:
-    """Consumes one watch per prefix. The program is only started when all of them have caught up."""
+    """Consumes one watch per prefix. The program is only started when all of them have caught up.
+
+    A watch has caught up once it has received all current keys. ``run_consumer``
+    (``cli/watch/event_stream.py``) passes each event to a ``handler``, and then calls ``react``.
+    """
 
     def __init__(
         self,
@@ -37,6 +41,10 @@ class ProgramRunner:
         return lambda event: self._trackers[prefix].handle_event(event["event"], event)
 
     def wait_s(self) -> float | None:
+        """Return the seconds left of the debounce delay, or 0.0 if changes are due to be applied.
+
+        Return None if no change is pending, or if a watch has not caught up.
+        """
         if not all(tracker.is_caught_up for tracker in self._trackers.values()):
             return None
         waits_s = [tracker.wait_s() for tracker in self._trackers.values()]
@@ -61,6 +69,7 @@ class ProgramRunner:
             return  # only a content type or an overridden key has changed
         self.stop()
         self._environment = environment
+        # The program runs in a background process group, where reading the terminal would suspend it.
         stdin = DEVNULL if os.isatty(0) else None
         self._supervisor.start(self._argv, environment, stdin=stdin, executable=self._executable)
 

@@ -1,4 +1,9 @@
-"""Keeps the directory and the command of ``kvgossip watch --files --exec`` in sync with the keys."""
+"""Keeps the directory and the command of ``kvgossip watch --files --exec`` in sync with the keys.
+
+Files are updated at each event, whereas the command runs only after a debounce delay. Two events concern no
+particular key: ``reset`` announces that the node will resend all keys, and ``present`` says that the watch
+has received the current state.
+"""
 
 import argparse
 import json

@@ -115,6 +115,7 @@ def _target(arguments: argparse.Namespace) -> str:
 
 
 def _print(event: "Event", output: str) -> None:
+    """Print an event, with a line per sibling. Heartbeats (``mark`` events) appear only in JSON output."""
     from datetime import datetime
 
     from kvgossip.cli.terminal.names import escape_fully

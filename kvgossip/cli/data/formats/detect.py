@@ -1,4 +1,7 @@
-"""Detects the format of an import file: native JSON lines, or the output of another tool."""
+"""Detects the format of an import file: native JSON lines, or the output of another tool.
+
+"Native" means kvgossip's own format, as written by ``kvgossip export``: one JSON object per line.
+"""
 
 import json
 import re
@@ -17,9 +20,16 @@ _NATIVE_PREFIXES = tuple(f'{{"{name}"'.encode() for name in _NATIVE_FIELDS)
 _SESSION = re.compile(r"new|[\w=.-]{16,}")
 """Matches a session token, which is the only content of an empty listing made in a session."""
 _SECTION = re.compile(rb"\[+[A-Za-z][^\[\],]*\]+[ \t]*(?:[#;].*)?")
+"""Matches an INI or TOML section header, whose bracket would otherwise be taken for a JSON array."""
 _FIRST_LINE = re.compile(r"(?:^|(?<=\r))[^\S\r\n]*+([^\s#][^\r\n]*)", re.MULTILINE)
+"""Finds the first line that is neither blank nor a comment."""
 _YAML = re.compile(r"---|%YAML|%TAG|\{|[\"']?[\w./-]+[\"']?[ \t]*:(?:[ \t]|\Z)")
+"""Matches a first line that could be YAML. An env file may also start with ``NAME: value``, though.
+
+A file therefore counts as a Kubernetes manifest only if ``_KIND`` and ``_KUBERNETES`` are found in it too.
+"""
 _FLOW_YAML = re.compile(r"\s*+\{\s*+(?:apiVersion|kind|metadata|data)\s*+:")
+"""Matches a manifest such as ``{kind: Secret}``, which starts like JSON but has unquoted names."""
 _KIND = re.compile(r"""(?:^|[\r{,])[ \t]*+["']?kind["']?[ \t]*+:[ \t\r\n"']""", re.MULTILINE)
 _KUBERNETES = re.compile(
     r"""\b(?:apiVersion["']?[ \t]*+:|kind["']?[ \t]*+:[\s"']*+(?:ConfigMap|Secret|List))"""

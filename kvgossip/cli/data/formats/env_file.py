@@ -30,6 +30,7 @@ NOT_KUBERNETES = "is YAML, but import reads YAML only for ConfigMaps and Secrets
 
 _BLANK = r"[ \t\v\f\x85\xa0]"
 _NAME = rf"(?:export{_BLANK}++(?=\w))?(?P<name>(?![-.\[\]]++(?!\w))[\w.\[\]-]++){_BLANK}*+"
+"""A variable name, with an optional ``export`` before it. Punctuation alone, such as ``---``, is no name."""
 _STATEMENT = re.compile(
     rf"""
     (?P<indent>{_BLANK}*+) (?:
@@ -47,6 +48,12 @@ _STATEMENT = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+"""Matches a blank or comment line, a variable, or an invalid line (the group ``other``).
+
+A variable's value is in the group ``double``, ``single`` or ``plain``, according to its quotes. A bare name
+has none of them. A closing quote must be followed by a comment, the end of the line or another assignment.
+Otherwise the text falls through to ``plain``, where ``_problem`` rejects it.
+"""
 _ASSIGNMENT = re.compile(rf"(?:^|(?<=\r)){_BLANK}*+{_NAME}(?P<separator>[=:])", re.MULTILINE)
 _BARE_NAME = re.compile(rf"{_BLANK}*+{_NAME}")
 _INTERPOLATED = re.compile(r"\$[$({A-Za-z_]")

@@ -61,12 +61,18 @@ def read_json(text: str, options: ConflictOptions) -> ParsedFile:
         return _read_etcd(pairs)
     if is_record(document):
         return ParsedFile("the output of kvgossip get", [_read_native(document)])
+    # Parse again with numbers as strings, so that a value such as 1.10 keeps its spelling.
     flat = json.loads(text, object_pairs_hook=Fields, parse_int=str, parse_float=str, parse_constant=str)
     return _read_flat(flat)
 
 
 def is_record(fields: dict[str, Any]) -> bool:
-    """Return whether an object describes one key, as opposed to flat JSON with a ``key`` field."""
+    """Return whether an object describes one key, as opposed to flat JSON with a ``key`` field.
+
+    ``{"key": "a", "value": "b"}`` describes the key ``a``, whereas ``{"key": "a", "port": 80}`` is flat JSON
+    with two keys. Batch operations, batch results, the output of ``get -o json``, listing items and Consul
+    entries are each recognized by their characteristic fields.
+    """
     if "key" not in fields:
         return False
     if fields.get("op") in _OPERATIONS or fields.keys() & {"value_base64", "siblings"}:

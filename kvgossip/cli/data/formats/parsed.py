@@ -19,7 +19,7 @@ class ParsedKey(NamedTuple):
     location: str
     """Where the key is in the file, for error messages."""
     fields: Mapping[str, Any]
-    """The fields of an export line. Empty if ``problem`` is set."""
+    """The JSON fields that ``kvgossip export`` would write for this key. Empty if ``problem`` is set."""
     problem: str = ""
 
 

@@ -58,6 +58,7 @@ class _Anchored(NamedTuple):
     node_count: int
     char_count: int
     height: int
+    """The number of nesting levels below the value. An alias adds them to the depth at which it appears."""
 
 
 def _read(text: str, loader: type[yaml.BaseLoader]) -> list[object]:
@@ -81,6 +82,11 @@ class _Builder:
                     yield document
 
     def _build(self, event: yaml.Event, depth: int) -> object:
+        """Build the value that starts with ``event``.
+
+        The counts of YAML nodes and characters are running totals, so their growth during this call is the
+        expanded size of the value. ``_deepest`` is reset here to measure the value's height in the same way.
+        """
         if isinstance(event, yaml.AliasEvent):
             return self._resolve(event, depth)
         node_count, char_count, deepest = self._node_count, self._char_count, self._deepest

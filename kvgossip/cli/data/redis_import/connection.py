@@ -25,7 +25,9 @@ class Rejected(Enum):
     """An error reply that may concern only one key or one optional command."""
 
     WRONG_TYPE = auto()
+    """The key has been replaced by one of another type since its type was read."""
     KEY_FORBIDDEN = auto()
+    """The ACL of the Redis user does not allow access to this key."""
     UNAVAILABLE = auto()
     """An optional command is unknown to the server, or forbidden to the user."""
 

@@ -44,6 +44,7 @@ class KeyPage(NamedTuple):
     key: Key
     rows: list[tuple[Key, Value]]
     collection_expires_ms: int = 0
+    """When the whole hash or set expires, or 0 for never. A string's expiry time is part of its value."""
     is_first: bool = True
 
 
@@ -100,6 +101,10 @@ class _Reply:
     """The reply to a ``read_command``, with expiry times by the node's clock, or 0 for none."""
 
     content: Any
+    """The bytes of a string, ``[cursor, items]`` for a collection, or a ``Rejected``.
+
+    The items of a hash alternate between field names and values.
+    """
     exists: bool
     expires_ms: int
     field_expires_ms: Sequence[int] = ()
@@ -267,7 +272,11 @@ def _rows_of(
 
 
 def _has_changed(source: _SourceKey, reply: _Reply) -> bool:
-    """True if a first page shows that the key has another type now, or was missing for a moment."""
+    """True if a first page shows that the key has another type now, or was missing for a moment.
+
+    Redis answers a read of a missing key with an empty string or an empty scan. That reveals the gap if the
+    string was measured as nonempty, and always for a collection, since Redis has no empty collections.
+    """
     if isinstance(reply.content, Rejected):
         return True
     if kind_of(source.key) is Kind.KV:
@@ -276,7 +285,10 @@ def _has_changed(source: _SourceKey, reply: _Reply) -> bool:
 
 
 def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:
-    """The expiry time for a reply to PTTL or HPTTL. A field that has just vanished expires at once."""
+    """Convert a reply to PTTL or HPTTL to an expiry time, or to 0 if there is no TTL (the reply -1).
+
+    The reply -2, for a field that has just vanished, gives a time in the past, so the field expires at once.
+    """
     if isinstance(ttl_ms, Rejected) or ttl_ms == -1:
         return 0
     return min(now_ms + ttl_ms, STAMP_MS_MAX)

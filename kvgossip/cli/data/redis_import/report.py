@@ -19,7 +19,11 @@ _NOUNS = {Kind.KV: ("string", "strings"), Kind.MAP: ("hash", "hashes"), Kind.SET
 
 
 class KeyOutcome(Enum):
-    """The outcome for a key. If its pages have different outcomes, the one defined last applies."""
+    """The outcome for a key.
+
+    A large hash or set is copied in pages. If their outcomes differ, ``FAILED`` takes precedence over
+    ``COPIED``, and ``COPIED`` over ``UNCHANGED``. The writer relies on the order of these members.
+    """
 
     UNCHANGED = auto()
     COPIED = auto()
@@ -33,6 +37,7 @@ class Skipped(NamedTuple):
     name: bytes
     element: bytes | None = None
     noun: str = "key"
+    """What the report calls the skipped item, such as "key", "field" or "member"."""
 
 
 @dataclass(slots=True)

@@ -1,7 +1,8 @@
 """Write the pages of a Redis database to a node in batches, leaving out what the node already has.
 
-The TTL of a hash or set is set on the collection by a ``touch`` operation after each written page. Both
-are in the same batch, so a collection that expires during the import leaves no elements behind.
+A page is one string, or some elements of a hash or set (``reader.py``). If the collection has a TTL, each
+written page is followed by a ``touch``, which changes a TTL without rewriting the value. The page and its
+touch are in the same batch, so a collection that expires during the import leaves no elements behind.
 """
 
 import sys
@@ -66,8 +67,9 @@ class Writer:
     def _find_stale_ttls(self, pages: Sequence[KeyPage]) -> list[KeyChange]:
         """Plan to clear the TTL of collections that have one on the node, but none in Redis.
 
-        Reading back an element that was just written reveals the collection's TTL. Clearing the TTL
-        unconditionally would store an extra row for every collection.
+        A read of an element reports the earlier of its own expiry time and its collection's. So this reads
+        back the longest-lived element that was just written: a different expiry time must be the
+        collection's. Clearing the TTL unconditionally would store an extra row for every collection.
         """
         latest = {page.key: page for page in pages if is_collection_key(page.key)}
         probes = {
