@@ -1,10 +1,11 @@
 """Push-sum values: the mass that nodes exchange, and the cluster-wide estimates derived from it.
 
 Source: Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information" (2003). Every node starts an
-epoch with its own metric values and a count of 1. The node that started the epoch also has a weight of 1.
-Nodes repeatedly send half of this mass to a peer, which conserves the totals. As the mass spreads evenly, the
-ratios on every node converge: sum / count to the average, count / weight to the number of nodes, and sum /
-weight to the sum. The minimum and maximum of each metric are gossiped with the mass.
+*epoch* (one run of the algorithm, see ``protocol/aggregation/epochs.py``) with its own metric values and a
+count of 1. The node that started the epoch also has a weight of 1. Nodes repeatedly send half of this mass to
+a peer, which conserves the totals. As the mass spreads evenly, the ratios on every node converge: sum / count
+to the average, count / weight to the number of nodes, and sum / weight to the sum. The minimum and maximum of
+each metric are gossiped with the mass.
 
 Invariant: each sum lies between count * minimum and count * maximum. Mass that violates this is rejected. The
 same bounds limit the error that lost mass causes.
@@ -33,7 +34,7 @@ _ROUNDING = 1e-9
 class Mass:
     """A node's push-sum state.
 
-    ``sums``, ``least`` and ``greatest`` have one item per metric in ``METRICS``.
+    ``sums``, ``least`` (the minima) and ``greatest`` (the maxima) have one item per metric in ``METRICS``.
     """
 
     weight: float
@@ -113,6 +114,7 @@ class Estimate:
 
     epoch: int
     read_ms: int
+    """When the metric values of this epoch were read."""
     mass: Mass
     seen: tuple[Mass, ...]
     member_count: int
@@ -125,11 +127,11 @@ class Estimate:
 
     @property
     def is_plausible(self) -> bool:
-        """False if the epoch reached only a few nodes, because the others were in another one."""
+        """False if the epoch reached only a few nodes, because the others were in a different epoch."""
         return self.mass.weight > 0 and self.missing < self.member_count / 2
 
     def aggregate(self, metric: str, now_ms: int) -> Aggregate:
-        """Raises ``ValueError`` for an unknown metric."""
+        """Return the cluster-wide estimate of ``metric``. Raises ``ValueError`` for an unknown metric."""
         if metric not in METRICS:
             raise ValueError(f"{metric!r} is not a metric; use one of {', '.join(METRICS)}")
         index = METRICS.index(metric)
@@ -147,7 +149,12 @@ class Estimate:
         )
 
     def _error(self, index: int) -> float:
-        """Estimate the error: twice the spread of recent estimates, plus the maximum per uncertain node."""
+        """Estimate the relative error of the metric ``METRICS[index]``, as the sum of two terms.
+
+        The first term covers incomplete convergence, and is twice the ``spread`` of the recent estimates. The
+        second covers the ``share`` of nodes that were miscounted, joined or left. Each of these nodes is
+        assumed to have the maximum value, which is ``skew`` times the average.
+        """
         mass, seen = self.mass, [mass for mass in self.seen if mass.weight]
         total, count = mass.sums[index], mass.count
         spread = max(
@@ -161,6 +168,7 @@ class Estimate:
 
 
 def _spread(final: float, recent: Iterable[float]) -> float:
+    """Return the largest relative deviation of a ``recent`` estimate from the ``final`` one."""
     return max((abs(other - final) / final for other in recent), default=0.0) if final else 0.0
 
 

@@ -50,11 +50,11 @@ class ClusterIdentity:
 
     @staticmethod
     def restored(id_: bytes, rng: Random) -> "ClusterIdentity":
-        """Build the identity of a node restored from a backup, with a new random seed.
+        """Build the identity of a node restored from a backup, with a new random digest seed.
 
         Backups omit the seed, because it derives from the secret. If two nodes have the same ID and different
-        seeds, the lower seed wins. This one is close to the maximum, so a running cluster keeps its seed and
-        only the restored node recomputes its digests.
+        seeds, the lower seed wins. The new seed is close to the maximum, so a running cluster keeps its seed
+        and only the restored node recomputes its digests.
         """
         return ClusterIdentity(id_, (1 << 64) - 1 - rng.getrandbits(40))
 

@@ -25,7 +25,9 @@ class ClusterSecret:
 
     cluster: str
     digest_seed: int
+    """A seed for key hashes and entry digests (``model/digest.py``)."""
     context_key: bytes
+    """Signs client tokens: causal contexts, session tokens and watch tokens."""
     check: bytes
     """Stored in the data directory to detect a changed secret. It does not reveal the secret."""
     handshake_key: bytes

@@ -2,6 +2,8 @@
 
 A retry is deduplicated only on a node that has the record: the node that served the first request, and every
 node to which the record has replicated. Any other node applies the increment again.
+
+A record is an ordinary replicated row with a TTL. ``Kind.RECEIPT`` is the released name of its data type.
 """
 
 from dataclasses import dataclass

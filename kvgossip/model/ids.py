@@ -38,7 +38,9 @@ class Kind(IntEnum):
     """
 
     KV = 1
+    """A last-write-wins register, or a counter."""
     MV = 2
+    """A multi-value register, which keeps concurrent writes as siblings."""
     SET = 3
     MAP = 4
     RECEIPT = 5
@@ -48,7 +50,8 @@ class Kind(IntEnum):
     PURGE = 8
     """RECORD, POLICY and PURGE are history rows (``model/history/``).
 
-    Their names start with a key or prefix, including its kind.
+    They hold one version of a key, the retention settings of a prefix, and a marker that erases a key's old
+    values, respectively. Their names start with a key or prefix, including its kind.
     """
 
 
@@ -58,6 +61,7 @@ CLIENT_KINDS = (Kind.KV, Kind.MV, *COLLECTIONS)
 RECORD_SUFFIX_BYTES = 26
 """The length of the version suffix in the key of a history record."""
 ROW_KEY_BYTES_MAX = 2 + KEY_BYTES_MAX + RECORD_SUFFIX_BYTES
+"""The longest storage key, that of a history record: two kind bytes, the name and the suffix."""
 _FIRST_HISTORY_KIND = int(Kind.RECORD)
 _FIRST_COLLECTION, _LAST_COLLECTION = int(Kind.SET), int(Kind.MAP)
 _SEPARATOR = 0
@@ -154,13 +158,17 @@ def is_history(key: Key) -> bool:
 
 
 def _check_history_key(raw: bytes) -> Key:
+    """Validate the key of a history row, and the ``kv`` or ``mv`` key or prefix (``subject``) within it."""
     subject = raw[1:]
     if raw[0] == Kind.RECORD:
         subject, suffix = subject[:-RECORD_SUFFIX_BYTES], subject[-RECORD_SUFFIX_BYTES:]
+        # The suffix is the separator 0xff, a timestamp (which never starts with 0xff), a dot, and a
+        # ``Source`` from 0 to 2 (``model/history/record.py``).
         if not subject or suffix[0] != 0xFF or suffix[1] == 0xFF or suffix[-1] > 2:
             raise EncodingError("not the key of a history record")
     if not subject or subject[0] not in (Kind.KV, Kind.MV):
         raise EncodingError("a history row of a kind of key that has no history")
+    # Only a policy may have an empty name, as the prefix that matches all keys.
     if len(subject) > 1 or raw[0] != Kind.POLICY:
         check_key(subject)
     return Key(raw)

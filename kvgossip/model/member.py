@@ -58,9 +58,12 @@ class MemberState(IntEnum):
 
     ALIVE = 0
     SUSPECT = 1
+    """It failed a probe, and will be declared down unless it refutes the claim in time."""
     DOWN = 2
     LEFT = 3
+    """It announced its own departure."""
     FORGOTTEN = 4
+    """It was removed from the cluster. The claim acts as a tombstone for its record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +122,10 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """The metadata that a member publishes about itself. ``peer`` and ``api`` are ``host:port``."""
+    """The metadata that a member publishes about itself. ``peer`` and ``api`` are ``host:port``.
+
+    Other nodes connect to ``peer``, and clients to ``api``.
+    """
 
     replica: ReplicaId
     generation: Generation
@@ -196,6 +202,7 @@ class Member:
         return (self.generation, texts, self.features, self.tags)
 
     def _rank(self) -> tuple[object, ...]:
+        """Order by generation and version. The other fields only make a tie resolve equally everywhere."""
         load = self.load
         metrics = (load.keys, load.writes_per_s, load.cpu_permille, load.memory_bytes, load.disk_free_bytes)
         data_summary = (self.root, self.entries, self.staleness_ms)

@@ -1,8 +1,11 @@
 """Tracks writes that were overwritten before they had reached every node.
 
-Such a write is no longer gossiped. A node that receives only the newer version would have a gap in its node
-clock until its next anti-entropy exchange. To avoid this, each version is sent with the dots that it
-superseded.
+Gossip carries only the current version of a key, so such a write is no longer sent. A node that receives only
+the newer version would have a gap in its node clock (the set of all dots that it has applied) until its next
+anti-entropy exchange. To avoid this, each version is sent with the dots that it superseded.
+
+For example, if a node writes a key with dots 7 and 8 in quick succession, a peer may receive only version 8.
+That version lists 7 as superseded, so the peer adds both dots to its clock.
 """
 
 from typing import NamedTuple
@@ -32,14 +35,16 @@ class SupersededDots(NamedTuple):
         """Return True if this version incorporates ``other``, which must not be newer."""
         if self.version_vector is not None:
             return all(map(self.version_vector.covers, other.dots))
+        # A touch changes the TTL without rewriting the value. The register keeps its timestamp and first dot,
+        # and gains a second dot, so it incorporates the earlier version although the timestamps are equal.
         is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
         return other.version_vector is None and (self.stamp > other.stamp or is_touch)
 
     def superseding(self, earlier: "SupersededDots") -> "SupersededDots":
         """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.
 
-        They are omitted if this version does not incorporate them, as happens when a node writes to a row
-        that it has lost.
+        The dots are omitted if this version does not incorporate ``earlier``, as happens when a node writes
+        to a row that it has lost. Peers would otherwise record writes whose effect they never received.
         """
         dots, stamp, version_vector, superseded = self
         if not self.includes(earlier):

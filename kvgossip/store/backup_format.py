@@ -59,7 +59,7 @@ class About:
     """The backup header. Its field names are JSON keys. A new field needs a default for older backups."""
 
     taken_ms: int
-    """The time of the snapshot in Unix milliseconds, by the node's corrected clock."""
+    """The time of the snapshot in Unix milliseconds, by the node's clock after correction for skew."""
     node: str
     replica: str
     software: str
@@ -68,7 +68,7 @@ class About:
     forget_after_ms: int
     """How long the cluster remembers a removed member.
 
-    Restoring the member list of a backup older than this may reintroduce one.
+    Restoring the member list of a backup older than this may reintroduce a removed member.
     """
     partial_because: str = ""
     """Why the backup may be incomplete, phrased to follow "the node". Omitted from the header if empty."""
@@ -118,7 +118,10 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads and verifies one backup. ``about`` and ``meta`` are read at once, and the rows are streamed."""
+    """Reads and verifies one backup. ``about`` and ``meta`` are read at once, and the rows are streamed.
+
+    Error messages call the backup "it", and leave naming the file to the caller.
+    """
 
     def __init__(self, read: Read) -> None:
         """Raises ``BackupError`` if the stream is not a backup that this version can read."""
@@ -251,6 +254,7 @@ def _explain_bad_magic(start: bytes) -> str:
             return f"it is compressed; decompress it with {program} first, for example into a pipe"
     if _MAGIC.startswith(start):
         return "it is truncated within its first bytes"
+    # Dropping zero bytes also recognizes a signature that was converted to UTF-16.
     if b"kvgo" in start.replace(b"\0", b""):
         return "it was altered by a transfer in text mode; copy it again as binary"
     return "it is not a kvgossip backup"

@@ -1,7 +1,12 @@
 """The ``Store`` protocol: committed rows, indexed by key and by key hash, and their Merkle tree.
 
-A *row* is a stored entry: its key, key hash, digest, timestamp, GC deadline and encoded bytes. A commit has
-three phases, because a writer thread (or a simulated disk) performs it while the replica keeps running:
+A *row* is a stored entry: its key, key hash, digest, timestamp, GC deadline and encoded bytes. The *digest*
+is a hash of the key and entry, and the *GC deadline* says when the garbage collector must next examine the
+row (``model/gc/deadline.py``). The *fingerprint* of a range of key hashes is the sum and count of its digests
+(``merkle_tree.py``).
+
+A commit has three phases, because a writer thread (or a simulated disk) performs it while the replica keeps
+running:
 
     prepare(batch)   replica thread: adds the changed Merkle leaves to the batch; read-only
     write(batch)     writer thread: makes the batch durable, but not yet visible
@@ -85,7 +90,10 @@ class Batch:
     meta: dict[str, bytes | None] = field(default_factory=dict)
     """Metadata records by name (identity, node clock, HLC, members). None deletes a record."""
     corrections: list[LeafCorrection] = field(default_factory=list)
-    """Corrections to Merkle leaves that the scrubber found to disagree with their rows."""
+    """Corrections to Merkle leaves that the scrubber found to disagree with their rows.
+
+    The scrubber (``node/scrubber.py``) is the background check of the stored data.
+    """
     leaves: dict[int, bytes] = field(default_factory=dict)
     """Set by ``prepare``: the Merkle tree records to write with the rows."""
     tombstone_count: int = 0
@@ -188,6 +196,8 @@ class Store(Protocol):
         """Return the first (deadline, key) pairs with ``first <= deadline <= last``, in order.
 
         With ``after``, resume after the position (``first``, ``after``).
+
+        This reads the GC index, which omits rows without a deadline.
         """
         ...
 

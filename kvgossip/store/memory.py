@@ -3,6 +3,9 @@
 It serves tests, nodes without a data directory, and the simulator, where ``reopen`` models a crash and
 ``copy`` a copy of the directory. It holds the published rows and at most one written but unpublished batch,
 exactly as a disk would.
+
+``interface.py`` documents the methods and the three phases of a commit: ``prepare`` computes the changes to
+the Merkle tree, ``write`` makes the batch survive a crash, and ``publish`` makes it visible to reads.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -95,9 +98,12 @@ class MemoryStore:
         """Tests set this to simulate a full disk, on which the node accepts only deletes."""
         self._rows: SortedDict[Key, bytes] = SortedDict()
         self._digests: SortedDict[tuple[int, Key], int] = SortedDict()
+        """Each row's digest by (key hash, key), the order in which anti-entropy scans rows."""
         self._meta: dict[str, bytes] = {}
         self._leaves: dict[int, bytes] = {}
+        """The Merkle tree's records as a disk would hold them, from which ``reopen`` loads the tree."""
         self._gc_deadlines: dict[Key, int] = {}
+        """When the garbage collector must next examine each row. ``_gc_index`` sorts these by deadline."""
         self._gc_index: SortedSet[tuple[int, Key]] = SortedSet()
         self.tombstone_count = 0
         self._written: Batch | None = None
@@ -145,6 +151,7 @@ class MemoryStore:
     def scan_positions(
         self, first: int, last: int, *, rows_max: int, after: Key | None
     ) -> list[TreePosition]:
+        # The pair of booleans says whether the lower and the upper bound are inclusive.
         positions = self._digests.irange((first, after or b""), (last + 1, b""), (after is None, False))
         return list(islice(positions, rows_max))
 

@@ -1,15 +1,21 @@
 """The layout of the Merkle tree's leaves, in flat arrays and in on-disk records.
 
+A leaf at *depth* d covers the rows whose key hashes share a d-bit prefix, and that prefix is its index. The
+tree (``merkle_tree.py``) grows by *splitting* its leaves from left to right: leaf i is replaced with leaves
+2i and 2i + 1 of depth d + 1. Leaves therefore exist at two depths at most, with one ``Leaves`` array for
+each.
+
 A leaf is a 128-bit sum of digests and a 32-bit row count. Eight adjacent leaves of one depth form a 160-byte
-*page*: twenty array words in memory, and one record with the same bytes on disk. Pages are large enough that
+*page*: twenty 64-bit words in memory, and one record with the same bytes on disk. Pages are large enough that
 the tree for ten million rows loads in a fraction of a second, and small enough that a single-key write is
 cheap. A commit touches one page per row, so pages are copied verbatim and never unpacked.
 
     record 0                     header = version seed-check depth split-count sum row-count
     record depth << 32 | page    page   = 8 high halves, 8 low halves, 8 row counts
 
-All integers are little-endian, and two row counts share a word. An all-zero page may be omitted. Once a leaf
-has been split, its value in the page is meaningless. The page is deleted when all its leaves have been split.
+All integers are little-endian, and two row counts share a word, with the even leaf's count in the low half.
+An all-zero page may be omitted. Once a leaf has been split, its value in the page is meaningless. The page is
+deleted when all its leaves have been split.
 """
 
 import struct
@@ -56,6 +62,7 @@ class TreeHeader:
     seed_check: bytes
     depth: int
     split_count: int
+    """How many of the ``2 ** depth`` leaves have been split. Once all have, ``depth`` is incremented."""
     sum: int
     row_count: int
 
@@ -96,6 +103,7 @@ class Leaves:
 
     def grow(self, leaf_count: int) -> None:
         """Make room for ``leaf_count`` leaves; new ones are zero."""
+        # ``-(-a // b)`` divides and rounds up.
         missing = -(-leaf_count // PAGE_LEAVES) * PAGE_WORDS - len(self._words)
         if missing > 0:
             self._words.extend(array("Q", bytes(8)) * missing)
@@ -105,13 +113,18 @@ class Leaves:
         return _leaf(self._words, page_number * PAGE_WORDS, slot)
 
     def total(self, first: int, end: int) -> tuple[int, int]:
-        """Return the unreduced digest sum and the row count (below 2 ** 32) of the leaves in [first, end)."""
+        """Return the digest sum and the row count of the leaves in [first, end).
+
+        The sum is not yet reduced modulo 2 ** 128. The row count must be below 2 ** 32, because counts are
+        added in their packed pairs, and the low half must not carry into the high half.
+        """
         first_page, end_page = -(-first // PAGE_LEAVES), end // PAGE_LEAVES
         if first_page >= end_page:
             return self._total_one_by_one(range(first, end))
         digests, rows = self._total_one_by_one(
             chain(range(first, first_page * PAGE_LEAVES), range(end_page * PAGE_LEAVES, end))
         )
+        # Whole pages are summed by column (the same word of every page), which avoids a Python loop per leaf.
         words = self._words[first_page * PAGE_WORDS : end_page * PAGE_WORDS]
         sums = [sum(words[column::PAGE_WORDS]) for column in range(PAGE_WORDS)]
         high, low, pairs = (
@@ -140,6 +153,7 @@ class Leaves:
             page = pages.get(page_number)
             if page is None:
                 offset = page_number * PAGE_WORDS
+                # Slicing copies the page. A page beyond the array, for newly split leaves, starts as zeros.
                 page = pages[page_number] = words[offset : offset + PAGE_WORDS] or array(
                     "Q", bytes(PAGE_BYTES)
                 )
@@ -165,7 +179,7 @@ class Leaves:
 
     @staticmethod
     def completed_pages(first: int, end: int) -> range:
-        """Return the pages whose last leaf is in [first, end)."""
+        """Return the pages whose last leaf is in [first, end). Splitting that leaf makes a page obsolete."""
         return range(first // PAGE_LEAVES, end // PAGE_LEAVES)
 
     def _total_one_by_one(self, indices: Iterable[int]) -> tuple[int, int]:

@@ -32,9 +32,13 @@ from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.store.merkle_leaves import HEADER_RECORD, LeafDelta, Leaves, TreeHeader, page_record, seed_check
 
 TOP_BITS = 8
+"""The depth of an empty tree, and of the cached level (``_top_sums`` and ``_top_counts``)."""
 ROWS_PER_LEAF = 32
 PRESPLIT_ROWS_PER_LEAF = 4
-"""Pre-splitting adds one leaf per this many new rows, so the tree stays small if they never arrive."""
+"""Pre-splitting adds at most one leaf per this many inserted rows.
+
+The tree thus stays small if the rows announced through ``expect`` never arrive.
+"""
 HASH_BITS = 64
 
 
@@ -62,8 +66,11 @@ class DigestChange(Protocol):
 class LeafCorrection(NamedTuple):
     """The amounts to add to a leaf's sum and row count after the scrubber found them to be wrong.
 
-    ``hash`` is the last hash in the leaf. If the leaf is split before the correction is applied, both the
-    error (see ``_split``) and this hash end up in the upper half.
+    The scrubber (``node/scrubber.py``) compares leaves with their rows in the background.
+
+    ``hash`` is the last hash in the leaf, in case the leaf is split before the correction is applied. A split
+    recomputes the lower half from its rows and derives the upper half by subtraction, so the error moves to
+    the upper half, which also contains this hash.
     """
 
     hash: int
@@ -269,6 +276,7 @@ class MerkleTree:
         return depth == self._header.depth + 1 and self._deep.put_page(page, data)
 
     def _node_fingerprint(self, prefix: int, bits: int) -> Fingerprint:
+        """The fingerprint of a range at or above the leaf level, from the cached top level if possible."""
         if bits <= TOP_BITS:
             first, end = prefix << TOP_BITS - bits, prefix + 1 << TOP_BITS - bits
             return Fingerprint(sum(self._top_sums[first:end]) & DIGEST_MASK, sum(self._top_counts[first:end]))
@@ -280,13 +288,18 @@ class MerkleTree:
         if bits > depth:
             return Fingerprint(*self._deep[prefix])
         first, end = prefix << depth - bits, prefix + 1 << depth - bits
+        # The leaves before ``middle`` have been split, so each is represented by two deep leaves.
         middle = min(max(first, split_count), end)
         split_sum, split_rows = self._deep.total(2 * first, 2 * middle)
         unsplit_sum, unsplit_rows = self._shallow.total(middle, end)
         return Fingerprint((split_sum + unsplit_sum) & DIGEST_MASK, split_rows + unsplit_rows)
 
     def _splits_needed(self, row_count: int) -> int:
-        """Return the number of leaves to split in a batch that brings the store to ``row_count`` rows."""
+        """Return the number of leaves to split in a batch that brings the store to ``row_count`` rows.
+
+        The target is one leaf per ``ROWS_PER_LEAF`` rows, or more if rows are expected and the leaves are at
+        most half full. A batch never splits beyond the end of the current level.
+        """
         header, wanted = self._header, row_count // ROWS_PER_LEAF
         if 2 * header.row_count <= header.leaf_count * ROWS_PER_LEAF:  # else each split would read many rows
             presplit = header.leaf_count + (row_count - header.row_count) // PRESPLIT_ROWS_PER_LEAF
@@ -326,6 +339,7 @@ class MerkleTree:
     def _records(
         self, header: TreeHeader, shallow: Sequence[LeafDelta], deep: Sequence[LeafDelta]
     ) -> dict[int, bytes]:
+        """Encode the new header and the changed pages of leaves. A fully split page gets an empty record."""
         depth, split_count = self._header.depth, self._header.split_count
         records = {HEADER_RECORD: header.encode()}
         for page, data in self._shallow.pages_with(shallow):

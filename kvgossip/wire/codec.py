@@ -59,6 +59,7 @@ WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
 _new = tuple.__new__
+"""Constructs a named tuple in a third of the usual time."""
 
 
 def _reject_container(*parts: object) -> None:
@@ -77,6 +78,7 @@ if msgpack.Unpacker.__module__ == "msgpack.fallback":
     }
 
 _REQUIRED = object()
+"""The ``default`` of a field that must be present."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,10 +319,7 @@ def _optional_record(cls: Any, fields: Fields) -> _Field:
 
 @_Field
 def _inline_entry(unpacker: msgpack.Unpacker) -> messages.InlineEntry:
-    """Read a key and its entry. This is inlined for speed, because a frame can have hundreds of them.
-
-    ``_new`` constructs a named tuple in a third of the usual time.
-    """
+    """Read a key and its entry. This is inlined for speed, because a frame can have hundreds of them."""
     count = unpacker.read_array_header()
     key, data = unpacker.unpack(), unpacker.unpack()
     if count < 2 or type(key) is not bytes or type(data) is not bytes:
@@ -339,7 +338,11 @@ def _make_mass(*fields: Any) -> Mass:
 
 
 def _make_record(*fields: Any) -> messages.Record:
-    """Build a record from its wire fields, which interleave the member's metadata and its claim."""
+    """Build a record from its wire fields, which interleave the member's metadata and its claim.
+
+    The *claim* is the member's SWIM state and incarnation. The last three fields were added in later
+    releases, so they follow the claim although two of them belong to ``Member``.
+    """
     *member_fields, incarnation, state, entries, staleness_ms, gone_ms = fields
     member = Member(*(*member_fields, entries, staleness_ms))
     member.check()
@@ -352,6 +355,8 @@ def _write_record(record: messages.Record) -> tuple[Any, ...]:
     return _trim_empty_fields((*fields, member.entries, member.staleness_ms, record.gone_ms), len(fields))
 
 
+# The field types of ``_TABLE``. Fields have no names here: ``wire/messages.py`` names and explains them, in
+# the same order. A blob with a ``multiple`` is a packed list of items of that many bytes.
 _u128 = _Field(_read_u128, lambda number: number.to_bytes(16, "big"))
 _u64 = _uint(_U64_MAX)
 _u16 = _uint((1 << 16) - 1)
@@ -364,13 +369,17 @@ _any_blob = _blob(FRAME_BYTES_MAX)
 _fingerprints = _blob(FRAME_BYTES_MAX, multiple=4)
 _hashes = _blob(FRAME_BYTES_MAX, multiple=8)
 _pairs = _blob(FRAME_BYTES_MAX, multiple=16)
+"""Hash ranges, each as its first and last hash."""
 _ranges = _blob(FRAME_BYTES_MAX, multiple=9)
+"""Hash ranges, each as a prefix (8 bytes) and its length in bits (1 byte)."""
 _packed_rows = _blob(FRAME_BYTES_MAX)
 _position = _blob(ROW_KEY_BYTES_MAX)
+"""The key after which a fetch resumes. Unlike ``_key``, it may be empty."""
 
 _dot = _array(Dot, (_replica, _u64))
 _entries = _list_of(_inline_entry)
 _offers = _list_of(_record(messages.Offer, (_key, _u128, _size, _list_of(_dot))))
+"""Announcements of entries that are too large to send inline: key, digest, size and dots."""
 _superseded = _list_of(_array(messages.SupersededWrites, (_u32, _any_blob)))
 _confirmation = _optional_record(messages.DeliveryConfirmation, (_u64, _u64, _u64, _u32))
 _REPLICA_INFO_FIELDS: Fields = (_replica, _u32, _u64, _u64)
@@ -511,6 +520,7 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
     (87, messages.RouteAsk, (_zone,)),
     (88, messages.RouteAnswer, (_zone, _flag)),
 )
+"""In these released names, ``*Ask`` is a request, ``*Told`` a response, and ``Frontier`` the GC horizon."""
 
 _VERSION = bytes([WIRE_VERSION])
 _pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack

@@ -7,6 +7,11 @@ are packed into one bytes field, so that a frame does not decode into many small
 Attributes are encoded in the order in which they are declared (``wire/codec.py``), so a new one must go last.
 The class names of messages appear in simulator traces and in ``docs/PROTOCOL.md``, and are fixed. ``*Ask`` is
 a request, and ``*Answer`` or ``*Told`` is its response.
+
+A response echoes the ``sequence`` or ``number`` of its request. A ``clock`` is an encoded node clock, the set
+of dots (write identifiers) that a node has applied, and a ``root`` is a Merkle root. The *GC horizon* is the
+set of writes that all members have seen, whose tombstones may be collected (``model/gc/horizon.py``). A
+*feature level* tells which messages a release understands (``FEATURES`` and ``*_SINCE`` in ``config.py``).
 """
 
 from dataclasses import dataclass
@@ -62,6 +67,7 @@ class DiscoveryState(IntEnum):
     ALONE = 2
     """The node is not searching, but a cluster may adopt it, because it has no peers or no data yet."""
     SETTLED = 3
+    """The node has committed to its current cluster, which has data, and has stopped searching."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +226,8 @@ class MemberNews:
 class SupersededWrites(NamedTuple):
     """The writes that one item of a push superseded before they had reached every node.
 
-    ``item_index`` counts the entries of the push first, and then its offers.
+    ``item_index`` counts the entries of the push first, and then its offers. ``clock`` holds the dots of the
+    superseded writes, which the receiver adds to its node clock (``model/superseded_dots.py``).
     """
 
     item_index: int
@@ -229,6 +236,9 @@ class SupersededWrites(NamedTuple):
 
 class DeliveryConfirmation(NamedTuple):
     """The delivery status in a push from the replication log (``protocol/gossip/replication_log.py``).
+
+    In a small cluster, the node that accepts a write sends it to the other members directly. This status
+    tells them whether that is succeeding, in which case they need not gossip the write themselves.
 
     All members of the set with the fingerprint ``members`` have acknowledged the log positions from
     ``acked_from`` up to but excluding ``acked_to``, and are being sent the writes in this push. The
@@ -242,7 +252,7 @@ class DeliveryConfirmation(NamedTuple):
 
 
 NOT_ALL_REACHABLE = 0
-"""Replaces the fingerprint when a live member is unresponsive, so that receivers forward the updates."""
+"""The value of ``members`` when a live member is unresponsive, so that receivers forward the updates."""
 REPLAY_MARKER = DeliveryConfirmation(NOT_ALL_REACHABLE, 1, 0)
 """Marks a push that replays writes which the receiver missed while it was away. They are not forwarded.
 
@@ -275,7 +285,7 @@ class RumorAnswer:
 
 @dataclass(frozen=True, slots=True)
 class RumorPull:
-    """Requests the peer's hot rumors. The peer responds with a ``RumorPush`` only if it has any."""
+    """Requests the updates that the peer is still gossiping. It sends a ``RumorPush`` only if it has any."""
 
 
 # -- transfer of large entries ---------------------------------------------------------------------------
@@ -306,6 +316,10 @@ class Chunk:
 @dataclass(frozen=True, slots=True)
 class ExchangeOpen:
     """Starts an anti-entropy exchange with a comparison of roots. ``salt`` salts the truncated hashes.
+
+    The initiator sends every request, and ``session`` identifies the exchange. It descends the Merkle tree
+    with ``Compare``, pulls entries with ``Fetch``, pushes entries with ``Give``, and finally swaps node
+    clocks with ``ClockShare``.
 
     ``gc_horizon_id`` identifies the sender's GC horizon (``model/gc/horizon.py``). ``is_behind`` means that
     the sender knows of a later horizon but lacks some of its writes, so it may hold data that all other nodes
@@ -338,7 +352,11 @@ class ExchangeOpened:
 
 @dataclass(frozen=True, slots=True)
 class RangeChildren:
-    """The 32-bit fingerprints of the ranges one level below a range."""
+    """The 32-bit fingerprints of the ranges one level below a range.
+
+    A *range* is a Merkle tree node: all key hashes whose top ``bits`` bits equal ``prefix``. Its
+    *fingerprint* is a hash of its rows.
+    """
 
     prefix: int
     bits: int
@@ -378,8 +396,8 @@ class Compared:
     children. Ranges that do not fit are only listed in ``undescribed`` (prefix and bits, 9 bytes each).
 
     For a range sent as rows, it contains the responder's differing or additional entries. ``wanted`` (8 bytes
-    each) lists the key hashes of the rows that the responder needs. For the last ``earlier_count`` of them,
-    it has a row with an older timestamp.
+    each) lists the key hashes of the rows that the responder needs. For the last ``earlier_count`` of these
+    hashes, the responder has a row with an older timestamp.
     """
 
     session: int
@@ -450,8 +468,9 @@ class Given:
     """The response to ``Give``, sent once the entries are durable. ``rejected_count`` could not be merged.
 
     ``collisions`` lists the key hashes (8 bytes each) among the first ``later_count`` items at which the
-    responder also has a different key. ``stale_decisions`` is either empty or has one byte per item, entries
-    first, with a ``ROW_*`` constant from ``model/gc/resurrection.py``.
+    responder also has a different key, which the initiator then fetches. ``stale_decisions`` is either empty
+    or has one byte per item, entries first, with a ``ROW_*`` constant from ``model/gc/resurrection.py``. It
+    tells the initiator whether to drop its copy, because the data was deleted and garbage-collected.
     """
 
     session: int
@@ -592,8 +611,8 @@ class ClockTold:
     """The response to ``ClockAsk``. ``clock`` is empty if its hash matched the request.
 
     The responder will issue no further write with a timestamp up to ``until``. ``members`` is the fingerprint
-    of the set of members that it waits for. It has deleted the elements of collections whose expiry was final
-    by ``cleared_ms``.
+    of the set of members whose agreement it requires. The responder has deleted the elements of the sets and
+    maps that had irrevocably expired by ``cleared_ms``.
     """
 
     number: int
@@ -653,7 +672,11 @@ GATEWAY_WAIT_MS_MAX = (1 << 32) - 1
 
 @dataclass(frozen=True, slots=True)
 class GatewayAsk:
-    """Asks the sender's own gateway to sync with ``zone``, unless it did so in the last ``waited_ms``."""
+    """Asks the sender's own gateway to sync with ``zone``, unless it did so in the last ``waited_ms``.
+
+    A *gateway* is the member of a zone that runs anti-entropy with other zones on that zone's behalf
+    (``protocol/cross_zone/zone_map.py``).
+    """
 
     zone: str
     waited_ms: int
@@ -661,6 +684,7 @@ class GatewayAsk:
 
 class GatewayOutcome(IntEnum):
     PENDING = 0
+    """The sync has not finished, so the node that asked should keep waiting."""
     SYNCED = 1
     FAILED = 2
     """The gateway cannot reach the other zone's gateway, so the node that asked should try for itself."""
@@ -676,7 +700,10 @@ class GatewayAnswer:
 
 @dataclass(frozen=True, slots=True)
 class RouteAsk:
-    """Asks whether the receiver can relay writes to ``zone``. It responds once it has reached that zone."""
+    """Asks whether the receiver can relay writes to ``zone``. It responds once it has reached that zone.
+
+    A node that cannot reach a zone directly uses this to find a peer that forwards its writes there.
+    """
 
     zone: str
 

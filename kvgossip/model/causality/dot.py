@@ -17,7 +17,10 @@ from kvgossip.model.ids import ReplicaId
 COUNTER_MAX = (1 << 64) - 1
 _DOT = re.compile(r"([0-9a-f]{16})-([1-9][0-9]{0,19})")
 START_BITS = 20
-"""A process can issue a million dots per millisecond without reaching the counters of a later restart."""
+"""A restarted writer resumes at its wall time in milliseconds, shifted left by this many bits.
+
+A process can thus issue a million dots per millisecond without reaching the counters of a later restart.
+"""
 START_WALL_MS_MAX = 1 << 43
 """The latest supported start time (the year 2248), which leaves headroom in the 64-bit counter."""
 
@@ -52,5 +55,9 @@ def first_counter(last: int, wall_ms: int) -> int:
 
 
 def is_restart_counter(counter: int) -> bool:
-    """Return True if a restart resumed at ``counter``, so that the gap below it contains no writes."""
+    """Return True if a restart resumed at ``counter``, so that the gap below it contains no writes.
+
+    This is a heuristic: it looks for the zero low bits of ``first_counter``, which about one ordinary counter
+    in a million also has.
+    """
     return counter % (1 << START_BITS) == 0

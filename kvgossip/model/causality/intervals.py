@@ -17,6 +17,7 @@ def contains(intervals: Intervals, counter: int) -> bool:
     first, last = intervals[0]
     if counter <= last:  # nearly always: a replica's dots arrive in order
         return first <= counter
+    # Find the last interval that starts at or below ``counter``, and check that it reaches that far.
     return intervals[bisect_right(intervals, (counter, _ABOVE_ALL_COUNTERS)) - 1][1] >= counter
 
 

@@ -1,8 +1,9 @@
 """The node clock: the set of all dots whose effects a node has applied.
 
-It is a node-wide version vector with gaps, stored as ranges of counters per writer. It must never cover a
-write whose effect the node has not received. It therefore grows dot by dot as entries are merged, and absorbs
-a peer's entire clock only after an anti-entropy exchange has repaired every difference.
+A dot is the (writer ID, counter) pair that identifies a write (``dot.py``). The clock is a node-wide version
+vector with gaps, stored as ranges of counters per writer. It must never cover a write whose effect the node
+has not received. It therefore grows dot by dot as entries are merged, and absorbs a peer's entire clock only
+after an anti-entropy exchange has repaired every difference.
 
 Clocks are immutable, so a reference is a snapshot. ``protocol/anti_entropy/initiator.py`` relies on this to
 keep the clock as it was before the first comparison.
@@ -52,10 +53,11 @@ class NodeClock:
         ]
 
     def recordable_dots(self, dots: list[Dot]) -> list[Dot]:
-        """Filter out the ``dots`` that the range limit would drop anyway, as it does most during bootstrap.
+        """Return ``dots`` without those that the range limit would drop, to save the cost of adding them.
 
-        These lie between the last two ranges of a writer that already has ``CLOCK_RANGES_MAX`` ranges. A dot
-        that adjoins a range is kept.
+        A writer that has ``CLOCK_RANGES_MAX`` ranges keeps its lowest ranges and its highest, so a new range
+        between the last two is dropped at once. This happens to most dots during bootstrap, when they arrive
+        out of order. A dot that adjoins a range only extends that range, and is kept.
         """
         gaps = {
             writer: range(intervals[-2][1] + 2, intervals[-1][0] - 1)
@@ -98,7 +100,10 @@ class NodeClock:
         )
 
     def gap_count(self) -> int:
-        """Count the gaps in which writes may be missing, over all writers."""
+        """Count the gaps in which writes may be missing, over all writers.
+
+        A writer skips counters when it restarts. Such a gap contains no writes, and is not counted.
+        """
         return sum(
             first != 1 and not is_restart_counter(first)
             for ranges in self.ranges.values()

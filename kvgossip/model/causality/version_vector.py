@@ -9,9 +9,10 @@ node, and Bob has not read her value. His context must cover his own write but n
 the lower one.
 
 **A write covers an interval, not just its dot.** Write ``d`` of writer ``r`` covers ``p + 1`` to ``d``, where
-``p`` is the highest counter of ``r`` that the entry covered before. This is safe because only ``r`` issues
-these dots, and its entry reflects all of its writes to the key. The cloud therefore compacts into the vector
-as soon as the missing writes arrive, and the only client of a key never has a cloud.
+``p`` is the highest counter of ``r`` that the entry covered before. For example, if ``r`` writes this key
+with counters 3 and 9, the second write covers 4 to 9. This is safe because the entry on ``r`` reflects all of
+its writes to the key, so counters 4 to 8 cannot belong to this key. The cloud therefore compacts into the
+vector as soon as the missing writes arrive, and the only client of a key never has a cloud.
 
 Source: Malkhi, Terry, "Concise Version Vectors in WinFS" (2005). The paper stores the gaps. We store the
 covered intervals instead, because node-wide counters make gaps the common case.
@@ -86,7 +87,10 @@ class VersionVector:
         return intervals[-1][1] if intervals else 0
 
     def last_dots(self) -> list[Dot]:
-        """Return the last dot of each interval, the only one that is certain to be a write to this key."""
+        """Return the last dot of each interval, the only one that is certain to be a write to this key.
+
+        A writer has one counter for all keys, so the other dots of an interval may be writes to other keys.
+        """
         return [Dot(replica, last) for replica, intervals in self.intervals.items() for _, last in intervals]
 
     def join(self, other: "VersionVector") -> "VersionVector":

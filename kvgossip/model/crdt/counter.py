@@ -1,11 +1,17 @@
 """The counter CRDT: a ``kv`` key or map field that clients increment.
 
 A ``CounterEntry`` has three components that merge independently: the register written by PUT and DELETE, the
-per-writer shards that record increments (``counter_shards.py``), and a shared expiry (``expiry.py``). A read
-returns the integer in the register, or 0, plus all shards that are neither reset nor expired. If the register
-holds something other than an integer, a read returns that value unchanged.
+per-writer shards that record increments (``counter_shards.py``), and a *shared expiry*, which is one expiry
+time for the increments of all writers (``expiry.py``). A PUT or DELETE *resets* the shards, which cancels the
+increments that it has observed. A read returns the integer in the register, or 0, plus all shards that are
+neither reset nor expired. If the register holds something other than an integer, a read returns that value
+unchanged.
 
 An entry with neither shards nor an expiry is stored as a bare register, so each state has one representation.
+
+An *element* is a set member or map field. A *touch* is a change of the TTL without rewriting the value
+(``lww_register.py``). A *cutoff* is the HLC timestamp below which writes have expired. ``entry.py`` describes
+the methods that all entry types share.
 """
 
 import re
@@ -46,6 +52,7 @@ class CounterEntry:
 
     @property
     def last_stamp(self) -> Stamp:
+        """The same as ``stamp``. The two differ only in an LWW register."""
         return self.stamp
 
     @property
@@ -53,23 +60,29 @@ class CounterEntry:
         return _is_empty(self.register) and all(shard.is_reset for shard in self.shards)
 
     def is_empty_at(self, expired_ms: int) -> bool:
-        """Return True if no value remains once expiry times up to ``expired_ms`` are final."""
+        """Return True if no value remains once expiry times up to ``expired_ms`` are final.
+
+        An expiry time is *final* once no member can still extend it (``model/gc/horizon.py``).
+        """
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(expired_ms)
         return _is_empty(self.register) and all(
             shard.is_reset or shard.stamp < cutoff for shard in self.shards
         )
 
     def dots(self) -> tuple[Dot, ...]:
-        """Return the dots of the writes that make up this entry, including TTL changes."""
+        """Return the dots of the writes that make up this entry, including touches."""
         return (*self.value_dots(), *self._expiry_dots())
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """Return the dots of the writes that determine the value, excluding TTL changes."""
+        """Return the dots of the writes that determine the value, excluding touches."""
         register = () if self.register is None else self.register.value_dots()
         return (*register, *(shard.dot for shard in self.shards))
 
     def known_dots(self) -> tuple[Dot, ...]:
-        """Return the dots that a node may add to its node clock when it stores this entry."""
+        """Return the dots that a node may add to its node clock when it stores this entry.
+
+        Unlike ``dots``, these include superseded writes from the version vector of a map field.
+        """
         register = () if self.register is None else self.register.known_dots()
         return (*register, *(shard.dot for shard in self.shards), *self._expiry_dots())
 
@@ -79,7 +92,7 @@ class CounterEntry:
 
     @property
     def last_write(self) -> tuple[Dot, Stamp]:
-        """The dot and timestamp of the latest write. A TTL change counts only if there is no other."""
+        """The dot and timestamp of the latest write. A touch counts only if there is no other write."""
         writes = [(shard.stamp, shard.dot) for shard in self.shards]
         if isinstance(self.register, LwwRegister):
             writes.append((self.register.stamp, self.register.dot))
@@ -123,7 +136,7 @@ class CounterEntry:
     def version(self, stored_version: str, wall_ms: int) -> str:
         """Return the version that a read at ``wall_ms`` reports.
 
-        ``stored_version`` identifies the encoded bytes. These do not change when a shard expires, so the
+        ``stored_version`` identifies the encoded bytes. The bytes do not change when a shard expires, so the
         number of expired shards is appended.
         """
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(wall_ms)

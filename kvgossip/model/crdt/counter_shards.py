@@ -2,8 +2,9 @@
 
 A shard stores two snapshots of one writer's running total: the latest one, and the latest one that a PUT or
 DELETE has observed. It contributes their difference to the counter, so a PUT or DELETE removes exactly the
-increments that it has seen. Only the writer produces snapshots, and each belongs to a unique dot. A merge
-therefore keeps the later of two snapshots and **never adds totals together**.
+increments that it has seen. For example, if a DELETE observed a total of 5 while the writer went on to 7, the
+shard contributes 2. Only the writer produces snapshots, and each belongs to a unique dot. A merge therefore
+keeps the later of two snapshots and **never adds totals together**.
 
 A shard is *reset* if it has no increments since that PUT or DELETE. A new shard declares everything before
 its first increment as reset. Otherwise it could be confused with an older shard of the same key that has been
@@ -31,6 +32,7 @@ class CounterShard(NamedTuple):
     """The dot counter of the writer's latest increment, after which its running total was ``total``."""
     total: int
     stamp: Stamp
+    """The HLC timestamp of the writer's latest increment."""
     reset: int
     """The dot counter of the latest increment that a PUT or DELETE has observed."""
     reset_total: int
@@ -51,6 +53,7 @@ class CounterShard(NamedTuple):
 
     @property
     def net_total(self) -> int:
+        """The sum of the increments since the reset, which this shard contributes to the counter."""
         return self.total - self.reset_total
 
     def after_reset(self) -> "CounterShard":
@@ -65,6 +68,7 @@ class CounterShard(NamedTuple):
         """
         last = max(self, other, key=lambda shard: (shard.last, shard.stamp, shard.total))
         reset = max(self, other, key=lambda shard: (shard.reset, shard.reset_total == 0, shard.reset_total))
+        # ``writer``, ``last``, ``total`` and ``stamp``, followed by ``reset`` and ``reset_total``.
         return CounterShard(*last[:4], *reset[4:])
 
 
@@ -99,8 +103,10 @@ def with_increment(
     If that writer's shard is older than ``cutoff``, it has expired. It is reset first, and its running total
     continues.
 
-    A shard that was already reset is replaced instead. It may be a stale copy from a returning node, and a
-    reset record on another node may hold a later total, which the continued total would not include.
+    A shard that was already reset is instead replaced with a new shard that counts from 0. The old shard may
+    be a stale copy from a node that was away, while another node remembers a later reset with a different
+    total (``node/gc/counter_resets.py``). If the stale total were continued, that node would subtract
+    increments that the total never included.
     """
     others = [shard for shard in shards if shard.writer != dot.writer]
     own = next((shard for shard in shards if shard.writer == dot.writer), None)

@@ -1,5 +1,10 @@
 """``Entry``, the replicated state of one key, and operations that apply to every CRDT type.
 
+All entry types have the same methods. ``live`` returns what a read sees, ``after_expiry`` turns expired
+values into tombstones, and ``without_touch`` undoes any *touch* (a change of the TTL without rewriting the
+value). Three methods list dots: ``value_dots`` has the writes that determine the value, ``dots`` adds the
+touches, and ``known_dots`` adds superseded writes that the entry still identifies.
+
 A new data type needs a module in this package, a member of ``Kind`` and of ``Entry``, and an encoding in
 ``model/encoding/``. In higher layers, the write path, the scrubber and the HTTP API must support it. Stores
 and protocols need no change.

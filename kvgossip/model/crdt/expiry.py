@@ -4,9 +4,9 @@ These types have many writers, so one expiry applies to all their writes, includ
 two components. Once the wall time ``at_ms`` is reached, all earlier writes expire. Writes with an HLC
 timestamp below ``before`` have already expired, whatever the time.
 
-A merge takes ``at_ms`` from the later write, and the maximum of ``before``. A TTL change on the other side of
-a partition therefore moves the expiry time, but cannot revive data that had already expired or been deleted
-with its collection.
+A merge takes ``at_ms`` from the later write, and the maximum of ``before``. A *touch* (a change of the TTL
+without rewriting the value) on the other side of a partition therefore moves the expiry time, but cannot
+revive data that had already expired or been deleted with its collection.
 
 A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
@@ -24,8 +24,9 @@ class Expiry(NamedTuple):
     dot: Dot
     stamp: Stamp
     at_ms: int
-    """0 for never."""
+    """The wall time at which all earlier writes expire, or 0 for never."""
     before: Stamp
+    """Writes below this timestamp are gone for good, because of an earlier expiry or a collection delete."""
 
     def cutoff(self, wall_ms: int) -> Stamp:
         """Return the timestamp below which writes have expired at ``wall_ms``."""
@@ -39,8 +40,10 @@ class Expiry(NamedTuple):
     def revoked(self) -> "Expiry":
         """Return a "never expires" that wins over this expiry. Every node derives the same one.
 
-        Its timestamp is only one tick higher, so it does not exceed the timestamp of the write that replaced
-        this expiry.
+        This is needed when a stale peer sends an expiry that a later write has canceled, and the row of that
+        write has been garbage-collected (``model/gc/resurrection.py``). The result stands in for the
+        canceling write. Its timestamp is only one tick above this expiry's, so it cannot exceed the timestamp
+        of that write.
         """
         return self._replace(stamp=Stamp(min(self.stamp + 1, STAMP_MAX)), at_ms=0)
 
@@ -59,7 +62,8 @@ def merge_expiries(local: Expiry | None, remote: Expiry | None) -> Expiry | None
 def next_expiry(old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int) -> Expiry:
     """Return the expiry after a write sets it to ``at_ms`` (0 for never). Expired data stays expired.
 
-    The time is raised above the write's own timestamp, which may be ahead of the wall clock.
+    ``at_ms`` is raised above the write's own timestamp, which may be ahead of the wall clock. Only writes
+    before ``at_ms`` expire, so this write would otherwise never expire.
     """
     at_ms = max(at_ms, stamp_ms(stamp) + 1) if at_ms else 0
     written = Expiry(dot, stamp, at_ms, STAMP_ZERO if old is None else old.cutoff(wall_ms))
@@ -69,13 +73,20 @@ def next_expiry(old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_
 
 
 def is_stamp_past_expiry(expiry: Expiry | None, stamp: Stamp, wall_ms: int) -> bool:
-    """Return True if ``stamp`` has reached the expiry time although the wall clock has not."""
+    """Return True if ``stamp`` has reached the expiry time although the wall clock has not.
+
+    This happens when the HLC runs ahead. A write with such a timestamp would survive the expiry, unless the
+    caller moves the expiry time past it with ``next_expiry``.
+    """
     return expiry is not None and wall_ms < expiry.at_ms and stamp >= stamp_at(expiry.at_ms)
 
 
 @dataclass(frozen=True, slots=True)
 class CollectionExpiry:
-    """The row that stores the expiry of a set or map. A collection that never had one has no such row."""
+    """The row that stores the expiry of a set or map. A collection that never had one has no such row.
+
+    It replicates like any other entry, and so has the methods of all entry types (``entry.py``).
+    """
 
     expiry: Expiry
 
@@ -97,7 +108,10 @@ class CollectionExpiry:
         return (self.expiry.dot,)
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """Return the dot if this write deleted the entire collection. A TTL change affects no value."""
+        """Return the dot if this write deleted the entire collection. A touch affects no value.
+
+        Such a delete is stored as an expiry whose ``before`` is its own timestamp.
+        """
         return (self.expiry.dot,) if self.expiry.before == self.expiry.stamp else ()
 
     def known_dots(self) -> tuple[Dot, ...]:

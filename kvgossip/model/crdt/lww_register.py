@@ -4,8 +4,9 @@ A merge takes the maximum under a total order: HLC timestamp, writer ID, latest 
 and finally the value itself. Timestamp and writer ID identify a write unless a node reissues a timestamp.
 Even then all nodes pick the same winner, because the value breaks the tie.
 
-A *touch* changes the TTL of a value without rewriting it. It is attached to the write of that value, so it
-never wins over a different write. It does win over a copy of the same write that has expired on another node.
+A *touch* changes the TTL of a value without rewriting it. The register keeps the timestamp of the original
+write, so a touch never helps a value win over a later PUT or DELETE. Between two copies of the same write,
+the later touch wins, even if the other copy has already expired and become a tombstone.
 """
 
 from typing import NamedTuple
@@ -17,7 +18,7 @@ from kvgossip.model.ids import ReplicaId
 
 
 class Touch(NamedTuple):
-    """The latest TTL change of a value."""
+    """The dot and timestamp of a value's latest touch. The new expiry time is stored in the value."""
 
     dot: Dot
     stamp: Stamp
@@ -101,7 +102,10 @@ class LwwRegister(NamedTuple):
         return LwwRegister(self.dot, self.stamp, value)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """Return the version that a read reports, which for this type does not depend on the time."""
+        """Return the version that a read reports, which for this type does not depend on the time.
+
+        ``stored_version`` is the hash of the encoded entry. Types whose parts expire separately add a suffix.
+        """
         return stored_version
 
     def _rank(self) -> tuple[object, ...]:

@@ -1,5 +1,10 @@
 """CRDT update operations: increment, put, delete and touch.
 
+A *touch* changes the TTL without rewriting the value. An *element* is a set member or map field. A counter
+(``counter.py``) consists of a register for PUT and DELETE, a shard of increments per writer, and a *shared
+expiry* for all shards. The value in the register has a separate expiry time, and these functions keep the two
+times in step.
+
 Each function is pure and returns the entry after one local write. The caller must choose a timestamp above
 every timestamp in the entry and, for an element, above the timestamps of its set or map.
 """
@@ -42,18 +47,21 @@ def increment_counter(
 ) -> CounterEntry:
     """Apply an increment. ``expires_ms`` (0 for never) is used only if this creates the counter.
 
-    An existing value keeps its expiry time. If that was set on the register alone, the counter inherits it
-    with its original timestamp, so that a concurrent touch still overrides it.
+    An existing value keeps its expiry time. If only the register has that time, as after a PUT with a TTL, it
+    is copied to the shared expiry. The copy has the timestamp of the PUT rather than of this increment, so
+    that a touch concurrent with the increment still wins.
     """
     dot, stamp, wall_ms, cutoff = write
     counter = _counter_or_empty(entry)
     register, shards, old = counter.register, counter.shards, counter.expiry
     expiry = old
     if visible_value(entry, wall_ms, cutoff=cutoff) is None:
+        # A new counter: set its TTL, or cancel the pending expiry of a deleted predecessor.
         if expires_ms or (old is not None and old.at_ms > wall_ms):
             expiry = next_expiry(old, dot, stamp, expires_ms, wall_ms=wall_ms)
     else:
         expiry = _inherit_expiry(old, _expiry_of_value(register, write), wall_ms)
+    # If the HLC has run ahead of the expiry time, move that time, or this increment would never expire.
     if expiry is not None and is_stamp_past_expiry(expiry, stamp, wall_ms):
         expiry = next_expiry(expiry, dot, stamp, expiry.at_ms, wall_ms=wall_ms)
     shard_cutoff = cutoff if old is None else max(cutoff, old.cutoff(wall_ms))

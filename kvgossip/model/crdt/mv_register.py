@@ -117,7 +117,7 @@ class MvRegister:
         return self if merged == self else merged
 
     def without_expired(self, wall_ms: int) -> "MvRegister":
-        """This entry with its expired values superseded."""
+        """Drop expired siblings to make room for a write. Unlike ``after_expiry``, leave no tombstones."""
         kept = tuple(s for s in self.siblings if s.value is None or not s.value.is_expired(wall_ms))
         return MvRegister(self.version_vector, kept)
 
@@ -134,14 +134,18 @@ class MvRegister:
         )
 
     def delete_before(self, cutoff: Stamp) -> "MvRegister":
-        """Replace values written before ``cutoff`` with tombstones. Return ``self`` if there are none."""
+        """Replace values written before ``cutoff`` with tombstones. Return ``self`` if there are none.
+
+        Set members and map fields are also stored in this type. ``cutoff`` comes from the expiry of their
+        collection (``expiry.py``).
+        """
         if not any(s.value is not None and s.stamp < cutoff for s in self.siblings):
             return self
         siblings = (Sibling(s.dot, s.stamp, None) if s.stamp < cutoff else s for s in self.siblings)
         return MvRegister(self.version_vector, tuple(siblings))
 
     def without_touch(self) -> "MvRegister":
-        """Return ``self``, because multi-value registers cannot be touched."""
+        """Return ``self``, because multi-value registers do not support a touch (a TTL-only change)."""
         return self
 
     def check_invariants(self) -> None:
@@ -156,8 +160,9 @@ _EMPTY_REGISTER = MvRegister(EMPTY_CONTEXT, ())
 CONTEXT_CLOUD_MAX = 32
 """The maximum number of dot cloud intervals (24 bytes each) in the context of a response.
 
-This node has already superseded the omitted writes. At worst, a lagging node returns a client's old value
-alongside its new one until the two nodes synchronize.
+The dot cloud is the part of a version vector beyond its gap-free prefix. Excess intervals are omitted, which
+is safe because this node has already superseded their writes. At worst, a lagging node returns a client's old
+value alongside its new one until the two nodes synchronize.
 """
 
 
@@ -172,6 +177,7 @@ def find_duplicate_write(
     """
     if entry is None or (value is not None and value.expires_ms):
         return None
+    # A delete without a context removes all siblings, so it is a duplicate if no value is left.
     if context is None and value is None:
         return (entry.siblings[-1], entry.version_vector) if entry.siblings and entry.is_tombstone else None
     seen = context or EMPTY_CONTEXT
@@ -212,6 +218,8 @@ def write_mv(
     entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
     if not concurrent:
         return entry, version_vector
+    # The client has not seen the surviving siblings, so its context must not cover them. It gains only the
+    # replaced dots, and this writer's counters since its previous write to the key.
     next_context = context.with_dots(sibling.dot for sibling in replaced).with_interval(
         replica, first, counter
     )
@@ -231,4 +239,5 @@ def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:
 
 
 def _is_redundant(value: Value | None, known: Iterable[Value]) -> bool:
+    """True for a tombstone, or if a ``known`` value has the same content and expires no sooner."""
     return value is None or any(other.outlives(value) for other in known)

@@ -8,10 +8,10 @@ DEFAULT_CONTENT_TYPE = "application/octet-stream"
 class Value(NamedTuple):
     """A body of raw bytes with its attributes. Ordered, so that a value can break a tie in a merge.
 
-    An empty ``content_type`` stands for ``application/octet-stream``: equal values have equal bytes.
-    ``expires_ms`` is an absolute wall time set by the writer's corrected clock, 0 for never. It is part of
-    the value. Reads treat an expired value as absent, but merges and the Merkle tree treat it like any
-    other, so all replicas agree and no older value returns.
+    An empty ``content_type`` stands for ``application/octet-stream``, which is never spelled out, so that
+    equal values have equal encodings. ``expires_ms`` is an absolute wall time by the writer's clock
+    (corrected for skew), or 0 for never. It is part of the value. Reads treat an expired value as absent, but
+    merges and the Merkle tree treat it like any other, so all replicas agree and no older value returns.
     """
 
     body: bytes
@@ -22,8 +22,7 @@ class Value(NamedTuple):
         return 0 < self.expires_ms <= wall_ms
 
     def outlives(self, other: "Value") -> bool:
-        """True if this value makes ``other`` redundant: same body and content type, and it expires no
-        sooner."""
+        """True if this value has the body and content type of ``other``, and expires no sooner."""
         if self[:2] != other[:2]:
             return False
         return self.expires_ms == 0 or 0 < other.expires_ms <= self.expires_ms

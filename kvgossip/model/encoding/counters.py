@@ -6,6 +6,10 @@
     shard             = writer last total stamp reset reset-total
 
 Bit 0 of ``flags`` is set if an expiry follows. The register is a ``kv`` or ``mv`` entry. Totals are signed.
+
+A shard is one writer's share of the increments (``model/crdt/counter_shards.py``), and a collection expiry
+row holds the TTL of a set or map (``model/crdt/expiry.py``). Those modules explain the fields. The leading 3
+or 4 is the format byte, ``count`` has 4 bytes, and each field of an expiry or shard has 8.
 """
 
 import struct

@@ -11,6 +11,10 @@ encoder can produce, so nothing needs normalizing. The first byte is the format 
     sibling = replica counter stamp flags [expires] type-length type body-length body
     clock   = version count (replica count (first last)*)*
 
+A *touch* is a change of the TTL without rewriting the value, and a *dot cloud* is the part of a version
+vector beyond its gap-free prefix. ``replica counter`` is a dot, ``stamp`` an HLC timestamp, and ``type`` the
+content type.
+
 ``flags``: bit 0 marks a tombstone (only a touch can follow), bit 1 an expiry time, and bit 2 a touch. The
 expiry time in a touch overrides the original one. Counters and collection expiry rows are defined in
 ``counters.py``. Decoding is total: any input yields a value or raises ``EncodingError``.
@@ -48,6 +52,7 @@ from kvgossip.model.ids import Key, Kind, ReplicaId, is_collection_key
 
 CLOCK_FORMAT = 1
 
+# Plain integers are faster than enum members. They are compared with ``key[0]``, the key's data type.
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _COUNTER_PREFIX = bytes([COUNTER_FORMAT])
 _NO_STAMP = bytes(8)
@@ -81,7 +86,7 @@ def decode_entry(key: Key, data: bytes) -> Entry:
 
 
 def encode_without_touch(entry: Entry, data: bytes) -> bytes:
-    """Return the bytes that determine the client-visible version, which ignores TTL changes.
+    """Return the bytes that determine the client-visible version, which ignores touches.
 
     ``data`` is the encoding of ``entry``, and is reused if possible.
     """
@@ -101,6 +106,7 @@ def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
     """Return the result of ``peek_stamp`` as eight big-endian bytes."""
     if key[0] != _KV or data[:1] == _COUNTER_PREFIX:
         return _NO_STAMP
+    # The timestamp follows the version and flags bytes.
     return data[2:10].rjust(8, b"\0")
 
 
@@ -137,7 +143,11 @@ _REGISTER_DECODERS: dict[int, Callable[[bytes], Register]] = {
     Kind.POLICY.value: decode_kv,
     Kind.PURGE.value: decode_kv,
 }
-"""The register decoder for each kind, indexed by the first byte of the key."""
+"""The register decoder for each kind, indexed by the first byte of the key.
+
+Set members and map fields are multi-value registers. Idempotency records (``RECEIPT``) and the three kinds of
+history row are LWW registers.
+"""
 
 
 def _decode_clock(data: bytes) -> tuple[NodeClock, int]:

@@ -1,5 +1,9 @@
 """Canonical on-disk encoding of a cluster member's record.
 
+A row combines the metadata that a member publishes with the *claim* about its state, such as alive or down
+(``model/member.py``). ``since`` is when the member went down or left, and ``features`` is its protocol
+feature level.
+
     row = format state tag-count replica generation version incarnation since features (length text)*
 
 The texts are name, peer, api, software and zone, followed by the key and value of each tag. Load, health

@@ -1,4 +1,15 @@
-"""Binary encoding of LWW (``kv``) and multi-value (``mv``) registers. ``entries.py`` has the format."""
+"""Binary encoding of LWW (``kv``) and multi-value (``mv``) registers. ``entries.py`` has the full grammar.
+
+A ``kv`` entry is a fixed header (format, flags, timestamp, dot), an optional expiry time, an optional *touch*
+(a later change of the TTL without rewriting the value), the content type and the body.
+
+An ``mv`` entry is a format byte followed by lists, each with a 4-byte count: the version vector, which thus
+starts at offset 5, an optional *dot cloud* (intervals of dots beyond the gap-free vector), and the siblings.
+An *element*, which is a set member or map field, is also encoded as an ``mv`` entry.
+
+Truncated input makes the decoders raise ``struct.error`` or ``IndexError``, which ``entries.decode_entry``
+converts to ``EncodingError``. The ``peek_*`` functions let hot paths read a few fields without a full decode.
+"""
 
 import struct
 from collections.abc import Sequence
@@ -18,6 +29,7 @@ ENTRY_FORMAT = 1
 CLOUD_FORMAT = 2
 """The format of an ``mv`` entry whose version vector has a dot cloud."""
 
+# The bits of the flags byte.
 TOMBSTONE_FLAG = 1
 _EXPIRES = 2
 TOUCH_FLAG = 4
@@ -32,6 +44,7 @@ _INTERVAL = struct.Struct(">QQQ")
 _U64 = struct.Struct(">Q")
 _U32 = struct.Struct(">I")
 _ONE = _U32.pack(1)
+"""The encoded sibling count of an entry with a single sibling."""
 _NO_FLAGS_PREFIX = bytes([ENTRY_FORMAT, 0])
 
 
@@ -64,6 +77,7 @@ def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
 
 def decode_kv(data: bytes) -> LwwRegister:
     version, flags, stamp, replica, counter = _KV_HEADER.unpack_from(data)
+    # One inline test spares valid entries three calls. The calls only serve to raise the specific error.
     if version != ENTRY_FORMAT or not replica or not counter or stamp > STAMP_MAX:
         require_format(version, ENTRY_FORMAT, "entry")
         checked_dot(replica, counter)
@@ -195,7 +209,10 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
 
 
 def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, bytes]:
-    """Build and encode the tombstone for an element that ``peek_sibling`` accepts, without a full decode."""
+    """Build and encode the tombstone for an element that ``peek_sibling`` accepts, without a full decode.
+
+    ``dot`` and ``stamp`` belong to the delete, which replaces the only sibling in ``data``.
+    """
     vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
     vector[dot.writer] = dot.counter
     version_vector = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})

@@ -6,6 +6,10 @@ never. Its two high bits divide the index into three ranges, in this order:
 * Neither bit: the time at which the entry's first value expires.
 * ``SHARED_EXPIRY_BIT``: the expiry time of a set, a map, or a counter without a register value.
 * ``TOMBSTONE_BIT``: the time at which a tombstone was written.
+
+The ranges are scanned separately, because they become due at different times. A value expires by the clock. A
+*shared expiry*, which covers the writes of many nodes (``model/crdt/expiry.py``), and a tombstone must both
+wait for the GC horizon, the cluster's agreement on what every member has seen (``horizon.py``).
 """
 
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
@@ -29,6 +33,7 @@ def gc_deadline_of(entry: Entry) -> int:
         sibling = entry.siblings[0]
         return tombstone_deadline(sibling.stamp) if sibling.value is None else sibling.value.expires_ms
     if isinstance(entry, CollectionExpiry):
+        # Without an expiry time, the row acts as a tombstone, and is due just after it was written.
         return shared_expiry_deadline(entry.expiry.at_ms or stamp_ms(entry.stamp) + 1)
     if entry.is_tombstone:
         return tombstone_deadline(entry.last_stamp)
@@ -46,7 +51,11 @@ def shared_expiry_deadline(at_ms: int) -> int:
 
 
 def _shards_deadline(entry: CounterEntry) -> int:
-    """Return the deadline by which all increments of a counter have expired."""
+    """Return the deadline by which all increments of a counter have expired.
+
+    If all of them precede ``expiry.before``, they have already expired, and the counter is in effect a
+    tombstone. An increment made after ``expiry.at_ms`` has no TTL, so the counter then has no deadline.
+    """
     expiry = entry.expiry
     live_stamps = [shard.stamp for shard in entry.shards if not shard.is_reset]
     if expiry is None:

@@ -9,10 +9,11 @@ a timestamp up to ``until``.
 Horizons are numbered, and a later one replaces an earlier one entirely. If they were merged field by field,
 GC would stall forever after the loss of every disk that knew some dot in ``seen``.
 
-**Shared expiry times** (``model/crdt/expiry.py``). A member that has not received an expiry can still extend
-the TTL, so expired data is kept until that is no longer possible (``expired_ms``). An expired counter's row
-is then removed, and the elements of a set or map are deleted. The collection's expiry row must outlive its
-elements on every member, so it is removed only after all members have deleted them (``cleared_ms``).
+**Shared expiry times** (``model/crdt/expiry.py``). A counter, set or map has one expiry time for all its
+writes. A member that has not received that expiry can still extend the TTL, so expired data is kept until no
+member can. The expiry time is then *final* (``expired_ms``). An expired counter's row is then removed, and
+the elements of a set or map are deleted. The collection's expiry row must outlive its elements on every
+member, so it is removed only after all members have deleted them (``cleared_ms``).
 """
 
 import struct
@@ -47,12 +48,15 @@ class GcHorizon:
 
     number: int
     seen: NodeClock = field(default_factory=NodeClock)
+    """The dots of the writes that every member has applied."""
     until: Stamp = STAMP_ZERO
+    """Every future write has a higher timestamp, so it would have won over any tombstone up to this one."""
     expired_ms: int = 0
     """Expiry times up to this wall time are final. It is 0 if none is."""
     cleared_ms: int = 0
     """Every member has deleted the elements of the collections that had expired by this wall time."""
     id: int = field(init=False, compare=False)
+    """``number`` in the high 32 bits, then a hash that distinguishes horizons with the same number."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "id", self.number << 32 | xxh3_64_intdigest(self.encode()) >> 32)

@@ -1,15 +1,23 @@
 """Prevents a node that missed tombstone GC from resurrecting deleted data.
 
-A node that is behind the GC horizon may hold values whose tombstones all other nodes have collected. The
-receiver detects them with its node clock, which covers every write that it has applied. If the clock covers
-an incoming dot, and the local entry neither contains nor supersedes it, that write was deleted.
+The GC horizon (``horizon.py``) is the set of writes that all members have seen, whose tombstones may be
+collected. A node is *behind* the horizon if it lacks some of those writes, for example after a restore from
+an old backup. Such a node may hold values whose tombstones all other nodes have collected. The receiver
+detects these values with its node clock, which covers every write that it has applied. If the clock covers an
+incoming dot, and the local entry neither contains nor supersedes it, that write was deleted.
 
 The rule applies only to senders that are behind the horizon. Nodes at the same horizon have collected the
 same tombstones, so from them such a write repairs a row that the receiver has lost.
 
-The same test finds *outdated* expiry times of counters and collections: ones that were cleared, or that
-passed and were collected with their data. An outdated expiry must not remove data that has outlived it, but
-it still applies to what its sender wrote before it passed.
+The same test finds *outdated* expiry times of counters and collections: times that a later write canceled, or
+that passed and were collected with their data. Suppose that a set was due to expire at noon, its TTL was
+removed, and the record of that change was collected. A stale peer that still sends "expires at noon" must not
+empty the set, so its expiry is *revoked*: replaced with a "never expires" that wins the merge. If the set
+really did expire at noon, the expiry still applies to what that peer wrote before noon.
+
+A counter has one *shard* of increments per writer, which a delete *resets*
+(``model/crdt/counter_shards.py``). ``node/replication/stale_filter.py`` applies these rules to incoming
+entries.
 """
 
 from collections.abc import Callable, Collection
@@ -25,7 +33,10 @@ from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.gc.horizon import GcHorizon
 
 ROW_VALID = 0
-"""The sender may keep its entry. The ``ROW_*`` values are returned to it in ``Given.stale_decisions``."""
+"""The sender may keep its entry.
+
+Anti-entropy returns a ``ROW_*`` value per pushed entry, in ``Given.stale_decisions`` (``wire/messages.py``).
+"""
 ROW_DELETED = 1
 """The sender must drop its entry, and nothing replaces it."""
 ROW_REPLACED = 2
@@ -37,7 +48,8 @@ def find_deleted_dots(
 ) -> frozenset[Dot]:
     """Return the writes in ``remote`` that this node has already deleted and garbage collected.
 
-    A value is checked by the dot of its write, not of its touch. A counter's tombstone and reset shards are
+    ``has_seen`` tests a dot against the node clock. A value is checked by the dot of its write, not of a
+    later touch (a change of the TTL without rewriting the value). A counter's tombstone and reset shards are
     never reported, and its expiry is left to ``revoke_outdated_expiry``. With ``is_rumor``, the entry arrived
     by gossip, without any comparison of state. A shard whose first increments were collected here is then
     reported too, and anti-entropy delivers its remainder later.
@@ -103,14 +115,15 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
     """Revoke a remote counter's expiry if it is outdated and the counter was recreated here without one.
 
     Otherwise return ``remote`` itself. This applies to every peer, because even one at the current horizon
-    may not have removed its old row yet. Shards that only the peer has, and whose expiry is final, are reset
-    so that they stay deleted.
+    may not have removed its old row yet. Shards that only the peer has, and whose expiry is final (no member
+    can still extend it), are reset so that they stay deleted.
     """
     local_counter, expiry = _counter_or_empty(local), remote.expiry
     if expiry is None or not _is_outdated(local_counter.expiry, expiry, gc_horizon.seen.covers):
         return remote
     if local_counter.register is not None and expiry.dot in local_counter.register.dots():
         return remote  # an increment inherited this expiry from the local value
+    # Revoke only if the expiry would affect local data. At wall time 0, no value counts as expired.
     values = live_values(local_counter.register, 0) if local_counter.register else ()
     affects_value = expiry.at_ms > gc_horizon.expired_ms and any(not value.expires_ms for value in values)
     affects_shard = any(not s.is_reset and s.stamp < stamp_at(expiry.at_ms) for s in local_counter.shards)
@@ -125,7 +138,10 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
 
 
 def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool:
-    """Return True if the element has a live write in ``seen`` that ``expiry`` would have removed."""
+    """Return True if the element has a live write in ``seen`` that ``expiry`` would have removed.
+
+    If such a set member or map field still exists, the expiry was canceled rather than reached.
+    """
     counter, cutoff = _counter_or_empty(element), stamp_at(expiry.at_ms)
     writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
     if isinstance(counter.register, MvRegister):
@@ -134,12 +150,14 @@ def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool
 
 
 def _is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], bool]) -> bool:
+    """True if ``remote`` was applied here before and yet would win a merge, so GC must have removed it."""
     return bool(remote.at_ms) and (local is None or local.loses_to(remote)) and has_seen(remote.dot)
 
 
 def _deleted_lww_dots(
     local: Register | None, remote: LwwRegister, has_seen: Callable[[Dot], bool]
 ) -> frozenset[Dot]:
+    """Return the dot of ``remote`` if it was applied here, but ``local`` neither is nor beats that write."""
     is_known = isinstance(local, LwwRegister) and (local.dot == remote.dot or local.merge(remote) is local)
     return frozenset() if is_known or not has_seen(remote.dot) else frozenset((remote.dot,))
 

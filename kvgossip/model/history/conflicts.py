@@ -1,9 +1,16 @@
 """Finds the writes to a ``kv`` key that lost to a concurrent write, using only its history.
 
-The *winning lineage* is the newest record and its chain of parents. A write has lost if it is not the newest,
-no record lists it as a parent, and no *gap* follows it. A gap is a parent without a record, or a record whose
-parents are unknown. A write always has a later timestamp than its parent, so if a write after the last gap
-had been overwritten, its successor would be among the records.
+Each history record (``record.py``) names its *parent*, the version that the write replaced on its own node.
+If B and C both replace A on different nodes, and C has the later timestamp, B has *lost*: last-write-wins
+discarded it although no write knowingly replaced it. The *winning lineage* is the newest record and its chain
+of parents, here C and A.
+
+A history can have *gaps*: a parent without a record, or a record whose parents are unknown. A write before a
+gap may have been replaced normally by the missing write. A write is therefore reported only if it is not the
+newest, no record lists it as a parent, and no gap follows it. Every write is later than its parent, so if a
+write after the last gap had been overwritten, its successor would be among the records.
+
+*Snapshot* records, which capture a value after increments or changes of its TTL, do not count as writes.
 """
 
 from bisect import bisect_right
@@ -35,7 +42,9 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
 
 
 def _parent_of(record: Record) -> VersionId | None:
-    """Return the write that ``record`` replaced. It is the first parent, because a snapshot comes second.
+    """Return the write that ``record`` replaced.
+
+    That write is always ``parents[0]``. A second parent, if any, is a snapshot of the same value.
 
     The parent must be older than the record, so that a corrupt record cannot form a cycle.
     """
@@ -43,7 +52,12 @@ def _parent_of(record: Record) -> VersionId | None:
 
 
 def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
-    """Return the timestamp before which ``record`` may have replaced writes that are not its ancestors."""
+    """Return the timestamp at which the gap before ``record`` ends, or 0 if there is no gap.
+
+    A backfilled record (``Source.LATE``) has unknown parents, so it may have replaced any earlier write. A
+    write to a key without a row may have replaced garbage-collected versions up to the timestamp
+    ``record.floor``. A parent without a record may have replaced any write before that parent.
+    """
     parent = _parent_of(record)
     if record.source is Source.LATE:
         return record.id.stamp

@@ -1,4 +1,10 @@
-"""Derives history records from a CRDT entry, and determines whether a version is still current."""
+"""Derives history records from a CRDT entry, and determines whether a version is still current.
+
+A record (``record.py``) is normally committed together with its write. Two kinds are instead reconstructed
+from the stored entry. A *late* record backfills a write that has no record, for example because history was
+enabled afterwards. A *snapshot* captures the result of increments and *touches* (changes of the TTL without
+rewriting the value), which are not recorded individually.
+"""
 
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.counter import CounterEntry, visible_value
@@ -28,7 +34,10 @@ def writes_in(entry: Entry | None, retention: Retention) -> list[Record]:
 
 
 def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Record | None:
-    """Build a record of the visible value, if increments or touches have changed it since it was written."""
+    """Build a record of the visible value, if increments or touches have changed it since it was written.
+
+    The snapshot takes the ID of the latest such change, and its parent is the underlying PUT or DELETE.
+    """
     if not isinstance(entry, LwwRegister | CounterEntry):
         return None
     register = entry.register if isinstance(entry, CounterEntry) else entry

@@ -3,6 +3,11 @@
 The result is the merge of all writes with an HLC timestamp up to the given time, on whichever node they were
 made. If the records are inconclusive, the result is "unknown", so that a revert never deletes or overwrites
 data on a guess.
+
+Each record (``record.py``) lists its *parents*, the versions that its write replaced. A later record can thus
+prove which version was current, or reveal that the record of that version is missing. Increments and
+*touches* (changes of the TTL without rewriting the value) have no records. Their combined result is saved in
+a *snapshot* record when the next write replaces it.
 """
 
 from collections.abc import Mapping
@@ -16,7 +21,7 @@ class UnknownReason(Enum):
     """The reason why the records do not determine the value."""
 
     NOT_REACHED = "not-reached"
-    """The version of that time has no record, or its record is gone."""
+    """The history does not reach that time: its version was never recorded, or the record is gone."""
     INCREMENTED = "incremented"
     """The key was incremented after that time, and increments are not recorded."""
 
@@ -32,10 +37,12 @@ def versions_at(
     """Return the versions that were current at ``until``, including deletes. An empty list means absent.
 
     ``is_complete`` means that the time is within the retention period, so none of its records has expired.
-    ``is_trimmed`` means that the version limit may have removed older records.
+    ``is_trimmed`` means that the limit on versions per key may have removed older records.
     """
     earlier = {version: record for version, record in records.items() if version.stamp <= until}
     later = [records[version] for version in sorted(records) if version.stamp > until]
+    # Versions that existed at ``until`` and were replaced afterwards. ``missing`` will hold those that were
+    # current but have no record. A missing delete is harmless, since it only means that there was no value.
     replaced_later = [parent for record in later for parent in record.parents if parent.id.stamp <= until]
     if is_multi_value:
         replaced = {parent.id for record in earlier.values() for parent in record.parents}
@@ -49,6 +56,8 @@ def versions_at(
     is_truncated = is_trimmed and (min(records).stamp > until or (is_multi_value and bool(missing)))
     if is_truncated or any(parent.had_value for parent in missing):
         return UnknownReason.NOT_REACHED
+    # An answer needs evidence. Either a later write names the version that it replaced, or the history is
+    # complete and has a current version or shows that the key was first created after ``until``.
     was_created = bool(later) and not later[0].parents and later[0].source is Source.WRITE
     if not (replaced_later or (is_complete and (current or was_created))):
         return (
@@ -64,8 +73,8 @@ def versions_at(
 def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | UnknownReason:
     """Adjust ``current`` if the next record is a snapshot.
 
-    If the snapshot stems from a touch, it supplies the expiry time. If it stems from an increment, the value
-    is unknown.
+    A snapshot with an unchanged body stems from a touch, and supplies the expiry time. A different body stems
+    from increments. Any of them may have preceded the requested time, so the value is unknown.
     """
     if not later or later[0].source is not Source.SNAPSHOT:
         return current

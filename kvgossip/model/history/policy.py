@@ -1,5 +1,9 @@
 """History retention policies and purge markers. Both are replicated last-write-wins rows.
 
+A *policy* turns on version history for a key prefix, and limits how long (``keep_ms``) and how many
+(``versions_max``) old versions are kept. A *purge marker* erases the old values of one key from its history,
+for example after a secret has leaked. Their row keys and values are:
+
 policy        POLICY  kind  prefix  ->  keep_ms  versions_max  since_ms  extended_ms  previous_keep_ms
 purge marker  PURGE   key           ->  empty; it purges the versions older than its own timestamp
 """
@@ -17,15 +21,20 @@ from kvgossip.model.ids import Key, Kind
 VERSIONS_DEFAULT = 100
 VERSIONS_MAX = 10_000
 POLICIES_MAX = 1_000
-"""Every write is compared with each prefix. Nodes that set policies concurrently can exceed this."""
+"""Limits the number of policies, because every write is compared with each prefix.
+
+Nodes that set policies concurrently can exceed the limit.
+"""
 POLICY_ROWS = Key(bytes([Kind.POLICY])), Key(bytes([Kind.POLICY + 1]))
+"""The half-open key range that contains all policy rows."""
 _BODY = struct.Struct(">QIQQQ")
 
 
 class Policy(NamedTuple):
-    """History for the keys that start with ``prefix``, which includes the kind.
+    """The history settings for the keys under ``prefix``, whose first byte is the data type (``Kind``).
 
-    With a ``keep_ms`` of 0, it exempts these keys from the policy of a shorter prefix.
+    The longest matching prefix applies, and a ``retention.keep_ms`` of 0 turns history off. For example, with
+    one day for ``app/`` and 0 for ``app/cache/``, all keys under ``app/`` are recorded except the cache.
     """
 
     prefix: Key
@@ -43,6 +52,7 @@ class Policy(NamedTuple):
 
     def complete_since_ms(self, wall_ms: int) -> int:
         """Return the time since which the history is complete. Before it, history was off or has expired."""
+        # Versions that were replaced before the extension still expire after the old, shorter period.
         under_previous_ms = min(self.extended_ms, wall_ms - self.previous_keep_ms)
         return max(self.since_ms, wall_ms - self.retention.keep_ms, under_previous_ms)
 
@@ -59,7 +69,7 @@ class Policies:
         self._lengths = sorted({len(prefix) for prefix in self.by_prefix}, reverse=True)
 
     def find(self, key: Key) -> Policy | None:
-        """The policy under which writes of ``key`` are recorded, if they are."""
+        """The policy under which writes of ``key`` are recorded, or None if it has no history."""
         for length in self._lengths:
             policy = self.by_prefix.get(Key(key[:length]))
             if policy is not None:

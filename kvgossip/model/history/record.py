@@ -28,6 +28,7 @@ _SUFFIX = struct.Struct(">BQQQB")
 _HEADER = struct.Struct(">BI")
 _SEPARATOR = 0xFF
 _DEPTH_FIELD = 7
+"""The index of ``depth`` in the MessagePack header (see ``encode_record``)."""
 
 
 class Source(IntEnum):
@@ -36,9 +37,16 @@ class Source(IntEnum):
     WRITE = 0
     """Committed together with the write."""
     LATE = 1
-    """Created afterwards for a version that had no record. Its author and parents are unknown."""
+    """Created afterwards for a version that had no record. Its author and parents are unknown.
+
+    For example, a value from before history was enabled is backfilled when it is overwritten.
+    """
     SNAPSHOT = 2
-    """The value that increments or touches had produced at the moment a write replaced it."""
+    """The value that increments or touches had produced at the moment a write replaced it.
+
+    A touch changes the TTL without rewriting the value. Neither touches nor increments have their own
+    records.
+    """
 
 
 class VersionId(NamedTuple):
@@ -72,18 +80,27 @@ class Record(NamedTuple):
     retention: Retention
     node: str = ""
     account: str = ""
+    """With ``node``, the author: the client's account and the node that accepted the write."""
     parents: tuple[Parent, ...] = ()
     floor: Stamp = STAMP_ZERO
-    """The write may also have replaced versions up to this timestamp that its node no longer knew about."""
+    """The write may also have replaced versions up to this timestamp that its node no longer knew about.
+
+    It is set when a ``kv`` key had no row, since a tombstone may have been garbage-collected, and is
+    otherwise 0. ``conflicts.py`` does not report such versions as lost to a concurrent write.
+    """
     depth: int = 1
-    """The approximate number of records that the key has had, including this one."""
+    """The approximate number of records that the key has had, including this one.
+
+    It tells the writer when to trim old versions, without counting their rows.
+    """
     is_purged: bool = False
+    """True if a purge, an explicit request to erase a key's old values, has emptied the body of ``value``."""
 
     @property
     def value_stamp(self) -> Stamp:
         """The timestamp at which the value's bytes were written.
 
-        Purges compare against this timestamp, so that a later TTL change cannot keep a leaked secret in the
+        Purges compare against this timestamp, so that a later touch cannot keep a leaked secret in the
         history.
         """
         return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp

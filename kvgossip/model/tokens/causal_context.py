@@ -1,15 +1,17 @@
 """The causal context of ``mv`` clients: a signed version vector of what they have read of one key.
 
-Clients send it back, so it is untrusted input. A MAC, keyed from the cluster secret, binds it to its kind and
-key. Without the MAC, a forged context could hide all later writes to a key (Riak's doomstones), and the
-context of another key could delete values that no client has seen. A MAC made with any accepted secret is
-valid.
+Clients send it back, so it is untrusted input. A MAC, keyed from the cluster secret, binds the context to its
+data type and key. Without the MAC, a forged context could hide all later writes to a key (Riak's doomstones),
+and the context of another key could delete values that no client has seen. A MAC made with any accepted
+secret is valid.
 
     context = base64url(1 (replica counter)* mac16)                                 vector only
             | base64url(2 count (replica counter)* (replica first last)* mac16)     with a dot cloud
 
-Release 0.1.0 issues only plain vectors. Those in its write responses cover too much, but cannot be
-distinguished from other contexts.
+The *dot cloud* lists intervals of writes that were seen without their predecessors
+(``model/causality/version_vector.py``). Release 0.1.0 issues only plain vectors. The contexts in its write
+responses may therefore cover siblings that the client never read, but they cannot be distinguished from other
+contexts.
 """
 
 import struct

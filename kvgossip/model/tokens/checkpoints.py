@@ -1,8 +1,10 @@
 """An LRU cache of node clocks, to which watch tokens can refer by ID instead of listing them.
 
-A token lists every writer that has written since the GC horizon. The horizon cannot advance while a member is
-down, so the list grows with every node that joins and leaves. A token that would become too long refers to a
-checkpoint instead, and lists only the later writes.
+A watch token (``watch_token.py``) records which writes a client has received, as a node clock (a node-wide
+version vector). It lists every writer that has written since the GC horizon, the set of writes that all
+members have seen. The horizon cannot advance while a member is down, so the list grows with every node that
+joins and leaves. A token that would become too long refers to a *checkpoint* instead, which is a clock in
+this cache, and lists only the later writes.
 
 A checkpoint's ID is the hash of its clock. It can be resolved by the node that created it, and by any node
 with exactly the same clock. On every other node the watch restarts with a ``reset`` event.
@@ -50,4 +52,5 @@ class Checkpoints:
 
 
 def _id_of(clock: NodeClock) -> int:
+    """Hash ``clock`` to an ID below ``UNKNOWN_CHECKPOINT``. The shift keeps it within a signed 64 bits."""
     return UNKNOWN_CHECKPOINT - 1 - (xxh3_64_intdigest(encode_clock(clock)) >> 2)

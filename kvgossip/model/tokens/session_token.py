@@ -1,8 +1,9 @@
 """Session tokens, which provide read-your-writes and monotonic reads across nodes.
 
-A session lists the dots of the writes that its client has made or read. A node whose clock covers them all
-cannot return anything older. Writes within the GC horizon (``model/gc/horizon.py``) are omitted. Every member
-has applied them, so it is enough that the node is at that horizon or a later one.
+A session lists the dots of the writes that its client has made or read. A node whose node clock (the set of
+dots that it has applied) covers them all cannot return anything older. Writes within the GC horizon
+(``model/gc/horizon.py``) are omitted. Every member has applied them, so it is enough that the node is at that
+horizon or a later one.
 
 A client can also observe that a key is *absent*. Once the tombstone is collected, only the GC horizon records
 the delete. Every response therefore raises the session's required horizon to the responding node's. A node
@@ -15,6 +16,8 @@ horizon, or one has restarted more than ``INTERVALS_MAX`` times, the token drops
 recently observed writers.
 
     body = msgpack([format, horizon ID, [replica, last, length, …]…])
+
+Each interval of a writer's dot counters is stored as ``last`` and ``length``, which is ``last - first``.
 """
 
 from collections.abc import Iterable
@@ -60,6 +63,8 @@ class Session:
                 new.setdefault(dot.writer, []).append(dot.counter)
         if not new:
             return self.requiring_horizon(horizon_id)
+        # Popping and reinserting a writer moves it to the end. ``encode_session`` drops writers from the
+        # front.
         observed = dict(self.observed.ranges)
         for replica, counters in new.items():
             intervals = union(observed.pop(replica, ()), [(counter, counter) for counter in sorted(counters)])

@@ -3,15 +3,16 @@
 A token describes the delivered writes by their dots, so any node can tell whether the client has seen a given
 entry.
 
-Most writes are old and known to every member. A token therefore refers to the issuing node's GC horizon
-(``model/gc/horizon.py``) as its base, and lists only the later writes. If these exceed ``CLOCKS_BYTES_MAX``,
-it uses a checkpoint (``checkpoints.py``) as its base instead.
+Most writes are old and known to every member. A token therefore refers to the issuing node's GC horizon (the
+writes that all members have seen, ``model/gc/horizon.py``) as its *base*, and lists only the later writes. If
+these exceed ``CLOCKS_BYTES_MAX``, the base is instead a *checkpoint*: a more recent node clock that the
+issuing node keeps in memory (``checkpoints.py``).
 
     body = msgpack([format, scope, horizon or checkpoint ID, wall ms, expires ms, after, clock, required])
     clock = [[replica, first, last, …]…]
 
-During a scan of many keys, each event has its own token. It consists of the token for the start of the scan,
-a period, and the last delivered key in base64url.
+A new watch first *scans* the existing keys in order. During a scan of many keys, each event has its own
+token. It consists of the token for the start of the scan, a period, and the last delivered key in base64url.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -42,6 +43,7 @@ _LABEL = b"seen:"
 _WRITER_BYTES_MIN = 12
 """The minimum encoded size of one writer with a random ID."""
 _ClockDeltas = tuple[list[list[int]], list[list[int]] | None]
+"""A token's ``clock`` and ``required``, each without the intervals of the base."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,16 +51,24 @@ class WatchToken:
     """The position of a watch: the client has received the keys in ``scope`` as of ``clock`` or later."""
 
     scope: int
-    """Identifies the set of watched keys."""
+    """A hash of the watched key or prefixes, which detects a token from a different watch."""
     clock: NodeClock
+    """The dots of the writes whose effects the client is certain to have received."""
     wall_ms: int
     """Expirations up to this time have been delivered."""
     expires_ms: int = 0
-    """The latest expiry time among the delivered values, or 0 if none expires."""
+    """The latest expiry time among the delivered values, or 0 if none expires.
+
+    It tells the resuming node whether any value may have expired while the client was away.
+    """
     after: Key | None = None
-    """If set, only the keys below this one have been delivered."""
+    """The key at which an unfinished scan resumes, or None. Only the keys below it have been delivered."""
     required: NodeClock | None = None
-    """Further writes that may have been delivered. A node that lacks any of them might return older data."""
+    """The writes that a node must have before it resumes the watch, or None if ``clock`` suffices.
+
+    Events carry current values, which can be newer than ``clock``. A node that lacks any of these writes
+    might send older data than the client already has.
+    """
 
 
 def encode_token(
@@ -66,8 +76,8 @@ def encode_token(
 ) -> str:
     """Encode ``token`` relative to this node's GC horizon, or in full if it does not cover the horizon.
 
-    A token that would be too long uses the node's ``checkpoints``. Without them, resuming from it restarts
-    the watch.
+    A token that would be too long uses the node's ``checkpoints``. If none are passed, the checkpoint is not
+    retained, and a client that resumes from the token may have to restart its watch.
     """
     base, base_id = NodeClock(), NO_HORIZON
     if gc_horizon != INITIAL_HORIZON and token.clock.includes(gc_horizon.seen):
@@ -103,6 +113,7 @@ def decode_token(
         raise TokenError("the token has an unknown format version; start again without a token")
     scope, base_id, wall_ms, expires_ms, after, clock, required = fields
     if last_key and after is not None:
+        # Appending a zero byte gives the smallest key above the last delivered one.
         after = _decode_key(last_key) + b"\0"
     base = NodeClock() if base_id == NO_HORIZON else find_base(base_id)
     if base is None:
@@ -126,7 +137,11 @@ def _decode_key(text: str) -> bytes:
 
 
 def _relative_to_checkpoint(token: WatchToken, checkpoints: Checkpoints) -> tuple[int, _ClockDeltas]:
-    """Return a checkpoint ID and the deltas from it. Create a checkpoint if none is recent enough."""
+    """Return a checkpoint ID and the deltas from it. Create a checkpoint if none is recent enough.
+
+    If ``required`` is too far ahead of ``clock`` to fit even then, return ``UNKNOWN_CHECKPOINT``, which
+    restarts the watch on resumption. (A ``mark`` event is the heartbeat of a watch.)
+    """
     for base_id, base in checkpoints:
         if token.clock.includes(base) and (clocks := _clock_deltas(token, base)) is not None:
             checkpoints.mark_used(base_id)

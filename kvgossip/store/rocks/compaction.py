@@ -3,11 +3,14 @@
 RocksDB's automatic compaction ignores free space, and after an ENOSPC the database rejects all writes.
 Automatic compaction is therefore enabled only while the largest one that it might start would fit.
 
-Otherwise the store is in *low-space mode*. It then compacts manually, in sequential single-key steps
-(``compaction_planner.py``), and starts a step only if it fits in the free space above ``RESERVE_BYTES``.
+Otherwise the store is in *low-space mode*. It then compacts manually, one *step* at a time. A step compacts
+only the SST files that span one chosen key, and the files that they overlap (``compaction_planner.py``). It
+starts only if it fits in the free space above ``RESERVE_BYTES``, which is set aside for the WAL and memtable
+flushes.
 
-In that mode the writer thread also compacts the upper levels before each batch. Otherwise level 0 would grow,
-and its SST files can only be compacted together. Writes are thus slower, but never outpace compaction.
+In that mode the writer thread also compacts level 0 and the *base level* (the level into which level 0 is
+compacted) before each batch. Otherwise level 0 would grow, and its SST files can only be compacted together.
+Writes are thus slower, but never outpace compaction.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,6 +29,7 @@ COMPACTION_BYTES_MAX = 32 << 20
 AUTO_COMPACTION_BYTES_MAX = 512 << 20
 """The most space that an automatic compaction has been observed to need."""
 LEVEL_0_TABLES_MAX = 1
+"""In low-space mode, level 0 is compacted once it has more SST files than this."""
 BASE_BYTES_MAX = 16 << 20
 """The target size of the base level, all of which a compaction from level 0 may read."""
 STEPS_MAX = 32
@@ -138,6 +142,7 @@ class Compactor:
         return True
 
     def _tables(self, family: Family) -> CompactionPlanner:
+        """Return a planner over the current SST files of ``family``, which change with every step."""
         column_family = self._families[family]
         base_level = int(column_family.property_value("rocksdb.base-level") or 0)
         return CompactionPlanner.parse(

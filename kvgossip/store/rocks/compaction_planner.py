@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 _TABLE = re.compile(r"^ \d+:(\d+)\[[^]]*\]\['([^']*)' [^']*'([^']*)' ", re.MULTILINE)
+"""Matches a file in ``rocksdb.sstables``, and captures its size and its first and last key in hex."""
 _LEVEL = re.compile(r"^--- level (\d+) ", re.MULTILINE)
 
 
@@ -59,7 +60,10 @@ class CompactionPlanner:
         )
 
     def plan_step(self, key: bytes) -> CompactionStep:
-        """Estimate the compaction of ``key``, which must lie within a file or RocksDB does nothing."""
+        """Estimate the compaction of ``key``, which must lie within a file or RocksDB does nothing.
+
+        RocksDB compacts one level after another, so the space needed is that of the largest single merge.
+        """
         size = 0
         bottom = max(self._levels, default=0)
         for level in self._levels:

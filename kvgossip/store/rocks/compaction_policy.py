@@ -1,10 +1,10 @@
 """Estimates the reclaimable disk space, and decides when a manual compaction is worthwhile.
 
 RocksDB keeps a deleted or overwritten value until a compaction sees both it and its successor, which may
-never happen on an idle node. The store therefore sums the sizes of replaced values (the *garbage*). A client
-write has already read the old value. Other changes are sampled, because reading them all would delay the
-commit. The sum is only an estimate, because RocksDB compresses data and also compacts automatically under
-load.
+never happen on an idle node. The store therefore sums the sizes of replaced values (the *garbage*). For a
+client write that size is known, because the write has read the old value. Other changes are sampled, because
+reading all their old values would delay the commit. The sum is only an estimate, because RocksDB compresses
+data and also compacts automatically under load.
 
 A compaction rewrites the data next to the garbage, at worst the entire database, which wears out SSDs. Hence
 these rules:
@@ -38,6 +38,7 @@ QUIET_GROWTH_DIVISOR = 64
 URGENT_BYTES = 1 << 20
 """On a full disk, less garbage than this is not worth a compaction."""
 URGENT_PAUSE_S = 10.0
+"""When space is low, the minimum pause before garbage below the threshold is compacted."""
 PERSIST_STEP_BYTES = 1 << 20
 """The estimate is persisted with the next batch once it has changed by this much."""
 
@@ -87,12 +88,11 @@ class CompactionPolicy:
         """The share of ``replaced_bytes`` that compactions have reclaimed."""
         self._quiet_since_s = 0.0
         self._quiet_bytes = 0
+        """The amount of garbage at ``_quiet_since_s``, the start of the current quiet period."""
         self._next_s = 0.0
+        """When space is low, the earliest time to compact garbage that has reached the threshold."""
         self._next_urgent_s = 0.0
-        """When space is low, the earliest time to compact garbage below the threshold.
-
-        ``_next_s`` applies above it.
-        """
+        """When space is low, the earliest time to compact garbage below the threshold."""
 
     @property
     def garbage_bytes(self) -> int:
@@ -117,7 +117,11 @@ class CompactionPolicy:
     # -- polling thread
 
     def is_due(self, now_s: float, *, quiet_s: float, data_bytes: int, is_low_space: bool) -> bool:
-        """Return True if a compaction, which may rewrite up to ``data_bytes``, is worthwhile now."""
+        """Return True if a compaction, which may rewrite up to ``data_bytes``, is worthwhile now.
+
+        ``quiet_s`` is the required length of the quiet period. Call this regularly, because it also tracks
+        that period.
+        """
         garbage = self.garbage_bytes
         is_enough = garbage >= max(min(data_bytes // 10, GARBAGE_THRESHOLD_MAX), GARBAGE_THRESHOLD_MIN)
         if is_low_space:
@@ -136,5 +140,6 @@ class CompactionPolicy:
         """
         if covered_bytes is not None:
             self._reclaimed_bytes = covered_bytes
+        # Pause for as long as this compaction took.
         self._next_s = 2 * now_s - started_s
         self._next_urgent_s = now_s + max(URGENT_PAUSE_S, 10 * (now_s - started_s))

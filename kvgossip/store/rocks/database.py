@@ -6,8 +6,9 @@ The column families are flushed atomically, so they are consistent with each oth
 silently (``wal_tail.py``). Any other corruption means data loss: the database is opened in point-in-time
 mode, which drops everything after the corruption, possibly including acknowledged batches. Corruption that
 RocksDB would overlook is first repaired or made detectable (``record_headers.py``). ``data_loss_reason`` is
-then set, and the node must use a new writer ID. In case the node crashes again, the file ``LOST-LOG``
-preserves the reason until the first batch under the new ID is durable.
+then set, and the node must use a new writer ID, or it could reissue the dots (write identifiers) of the lost
+batches. In case the node crashes again, the file ``LOST-LOG`` preserves the reason until the first batch
+under the new ID is durable.
 
 **A full disk at startup.** RocksDB cannot open for writing without space, so it is opened read-only. The WAL
 is synced first, because reads could otherwise return rows that a power loss would still remove.
@@ -68,7 +69,10 @@ _TOLERANT = DBRecoveryMode.tolerate_corrupted_tail_records()
 
 
 class Database:
-    """An open RocksDB instance. Its reads also see batches that have not been published yet.
+    """An open RocksDB instance. Its reads also see batches that are not durable yet.
+
+    ``reads.PinnedView`` hides such a batch until the store publishes it. ``schema.py`` describes the column
+    families.
 
     To release it, call ``close`` and drop every iterator, snapshot and handle. RocksDB keeps the directory
     locked while any of them is referenced, even by a traceback.
@@ -116,7 +120,7 @@ class Database:
     def iterator(self, family: Family, end: bytes | None = None) -> RdictIter:
         """An iterator of the rows below ``end``.
 
-        It has no lower bound: rocksdict 0.3.29 would take that for an upper one.
+        It has no lower bound: rocksdict 0.3.29 would treat a lower bound as an upper bound.
         """
         options = ReadOptions()
         if end is not None:
@@ -275,6 +279,11 @@ def open_damaged(path: Path) -> Database:
 
 
 def _open(path: Path, cache_bytes: int) -> Database:
+    """Open the database with the least destructive recovery that works.
+
+    If a normal open reports corruption, truncate a torn last WAL record and retry once. If that does not
+    help, record the data loss before point-in-time recovery discards the evidence.
+    """
     marker = path / LOST_LOG
     data_loss_reason = (marker.read_text() or "unknown damage") if marker.exists() else None
     for log in log_files(path):

@@ -23,6 +23,7 @@ from kvgossip.store.rocks.schema import Family
 
 _OPTIONS = "OPTIONS-"
 _OUR_OPTION = "atomic_flush=true"
+"""kvgossip always sets this non-default option, so a database without it belongs to another program."""
 _PROBE = "PROBE.dbtmp"
 _FAMILIES = {"default", *(family.value for family in Family)}
 

@@ -28,7 +28,8 @@ RECHECK_S = 0.1
 REJECT_VALUES_S = 1.0
 """How long values are rejected after a batch did not fit.
 
-Otherwise every large batch would fail along with its deletes, although small ones would fit.
+The free space may still be above ``VALUES_BYTES_MIN``. Without this pause, new values would make the next
+batch too large as well, and the deletes in it would fail although they would fit on their own.
 """
 COMPACTION_WAIT_S_MAX = 1.0
 """How long a batch waits for a running compaction to free space."""
@@ -64,6 +65,7 @@ class DiskSpace:
 
         Raises ``StoreFullError`` if it does not fit, and ``CommitRefusedError`` if the free space is unknown.
         """
+        # A batch is written twice: to the WAL, and again when its memtable is flushed.
         free, needed = self._free_bytes(), RESERVE_BYTES + 2 * batch_bytes
         until_s = time.monotonic() + COMPACTION_WAIT_S_MAX
         while free < needed and database.is_compacting() and time.monotonic() < until_s:

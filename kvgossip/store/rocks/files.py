@@ -27,6 +27,7 @@ SECRET = "secret"
 JOINED = "joined.toml"
 INVITATIONS = "invitations"
 APPLICANT = "applicant"
+"""Holds the ID with which this node redeems an invitation, until it has finished joining."""
 _NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
 """The node's other files: the cluster secret, its join settings and its invitations."""
 

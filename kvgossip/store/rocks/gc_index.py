@@ -1,5 +1,7 @@
 """Lower bounds for scans of the GC deadline index, which let them skip deleted index records.
 
+The index sorts rows by *GC deadline*, the time at which the garbage collector must next examine them.
+
 A RocksDB iterator steps over every deleted record until a compaction removes it. The index is used like a
 queue: the earliest deadlines are deleted, and the next scan looks for the earliest remaining one. Without a
 lower bound, scans would slow down with every deletion, to 20 ms or more after 150,000.
@@ -21,13 +23,18 @@ class GcIndexBounds:
 
     def __init__(self) -> None:
         self._lower_bounds = [gc_index_key(1), gc_index_key(TOMBSTONE_BIT)]
+        """Indexed by ``deadline >= TOMBSTONE_BIT``: expiry times, then tombstones. Deadline 0 means never."""
 
     def seek_key(self, first: int) -> bytes:
         """Return the index key at which a scan for deadlines from ``first`` on can start."""
         return max(gc_index_key(first), self._lower_bounds[first >= TOMBSTONE_BIT])
 
     def record_scan(self, first: int, last: int, results: Sequence[tuple[int, Key]]) -> None:
-        """Raise the bound, given the earliest committed deadlines between ``first`` and ``last``."""
+        """Raise the bound, given the earliest committed deadlines between ``first`` and ``last``.
+
+        A scan proves that nothing precedes its first result only if it started at or below the bound and
+        stayed within one section. Other scans are ignored.
+        """
         section = first >= TOMBSTONE_BIT
         if section is (last >= TOMBSTONE_BIT) and gc_index_key(first) <= self._lower_bounds[section]:
             self._lower_bounds[section] = (

@@ -1,10 +1,12 @@
 """Point reads and scans over a consistent view of the committed rows.
 
-While no batch is in flight, the database itself is that view. Before a batch is written, the view is
-*pinned*: snapshots serve the rows that the batch changes, and iterators created before the write serve scans.
-(In rocksdict 0.3.29, a snapshot's iterators ignore the snapshot, but any iterator sees the state at its
-creation, wherever it seeks.) Unchanged rows are still read from the database, which supports multi-gets. A
-pinned view retains files that compaction has replaced, so it is dropped as soon as the batch is published.
+RocksDB exposes a batch as soon as it is written, but readers must not see it until the store has synced and
+*published* it. While no batch is between these points, the database itself is the committed view. Before a
+batch is written, the view is *pinned*: snapshots serve the rows that the batch changes, and iterators created
+before the write serve scans. (In rocksdict 0.3.29, a snapshot's iterators ignore the snapshot, but any
+iterator sees the state at its creation, wherever it seeks.) Unchanged rows are still read from the database,
+which supports multi-gets. A pinned view retains files that compaction has replaced, so it is dropped as soon
+as the batch is published.
 
 An iterator steps over all deleted but uncompacted rows until it finds a live one, so each scan sets an upper
 bound. (A pinned iterator has none, because it predates the scan.) No lower bound is available, and each
@@ -12,8 +14,11 @@ deleted row costs 1.2 µs in reverse, so a reverse scan first finds its last row
 
 A snapshot raises the same exception class for a missing key and a corrupt block, and only the message
 differs. An iterator simply ends at a corrupt block, so every scan checks its status. An exhausted iterator's
-key is None (``src/iter.rs`` of rocksdict). Iterators are dropped before any error is raised: see
-``Database``.
+key is None (``src/iter.rs`` of rocksdict). Iterators are dropped before any error is raised, and errors are
+raised outside ``except`` blocks, because a traceback that references an iterator would keep the directory
+locked.
+
+``store/interface.py`` documents the arguments of the scans, and ``schema.py`` the column families.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,7 +43,10 @@ from kvgossip.store.rocks.schema import (
 )
 
 Placed = TypeVar("Placed", HashRow, TreePosition)
+"""A result of a scan in hash order: a row's (key hash, key) position, with or without its summary."""
 _new = tuple.__new__
+"""Constructs a named tuple without its slower Python-level constructor, which matters once per scanned row.
+"""
 
 
 class Scannable(Protocol):
@@ -135,6 +143,7 @@ def get_summaries(view: ReadView, positions: Sequence[TreePosition]) -> list[Row
 def scan(
     view: Scannable, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool
 ) -> list[StoredRow]:
+    """Return the rows with ``start <= key < end``, up to the limits, in ascending or reverse order."""
     results: list[StoredRow] = []
     if reverse:
         with suppress(CorruptRowError):  # the reverse scan can still return the rows after it
@@ -223,6 +232,7 @@ def scan_ranges(view: ReadView, bounds: Sequence[tuple[int, int]], *, rows_max: 
             results.append([])
             cursor.seek(first.to_bytes(HASH_BYTES, "big"))
             _collect_hash_rows(cursor, last, rows_max, results[-1])
+            # Raise now if the range ended at a corrupt block, because the next seek resets the status.
             if not cursor.valid():
                 cursor.status()
 

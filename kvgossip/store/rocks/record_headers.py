@@ -13,8 +13,8 @@ covers the type and payload, so it can often recover the original header, and no
 header is given a type that RocksDB rejects, except at the end of a file, where truncation is normal.
 
 A power loss may leave zeros at the end of a file. In the WAL they may have replaced an acknowledged batch, so
-RocksDB must reject them, and ``wal_tail.py`` then decides. In the MANIFEST they are harmless, because RocksDB
-relies on no record there until it is synced.
+RocksDB must reject them, and ``wal_tail.py`` then decides whether data was lost. In the MANIFEST they are
+harmless, because RocksDB relies on no record there until it is synced.
 
 Both files are a sequence of blocks, each containing fragments. A fragment is a header (4-byte checksum,
 2-byte length and 1-byte type, little-endian) and a payload. A block's remainder is zero-filled if it is too
@@ -96,6 +96,7 @@ def _find_corrupt_headers(path: Path) -> Iterator[tuple[int, bytes]]:
         if kind not in _TYPES or begin + length > end:
             recovered = _match_checksum(data[begin:end], checksum)
             if recovered is None:
+                # Leave a torn last record (valid type) and trailing zeros in a MANIFEST as they are.
                 if kind not in _TYPES and (is_log or any(data[position:])):
                     yield position, _HEADER.pack(checksum, min(length, end - begin), _INVALID_TYPE)
                 return
@@ -106,10 +107,13 @@ def _find_corrupt_headers(path: Path) -> Iterator[tuple[int, bytes]]:
 
 def _match_checksum(rest: bytes, checksum: int) -> tuple[int, int] | None:
     """Search for the payload length and type for which a prefix of ``rest`` has this checksum."""
+    # RocksDB stores a masked CRC: rotated right by 15 bits, plus a constant. Undo the mask and the CRC's
+    # final inversion, so that the running CRC can be compared after every byte.
     rotated = (checksum - 0xA282_EAD8) & _ALL_BITS
     expected = (rotated >> 17 | rotated << 15) & _ALL_BITS ^ _ALL_BITS
     table = _crc_table()
     for kind in _TYPES:
+        # The CRC state after the type byte, which is checksummed before the payload.
         crc = _ALL_BITS >> 8 ^ table[0xFF ^ kind]
         for length, byte in enumerate(rest):
             if crc == expected:

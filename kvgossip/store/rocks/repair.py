@@ -5,8 +5,9 @@ writes. The rows are therefore copied, and the node clock is copied unchanged. T
 lacks the lost rows, and its first anti-entropy exchange restores them.
 
 Rows are read in key order. Each *gap*, an unreadable key range, is skipped by exponential and binary search.
-A key that is in the *hashes* family but not in the copy is retried with a point read, and is reported as lost
-if that fails too. An old version cannot resurface in place of a corrupt newer one, because RocksDB fails
+The *hashes* column family lists every key a second time (``schema.py``), and so reveals which keys a gap
+contained. A key that is listed there but is not in the copy is retried with a point read, and is reported as
+lost if that fails too. An old version cannot resurface in place of a corrupt newer one, because RocksDB fails
 every read that would need the corrupt block. Hashes, digests and the Merkle tree are rebuilt at the next
 start.
 
@@ -170,7 +171,11 @@ def _read_past_gaps(
 
 
 def _end_of_gap(database: Database, family: Family, start: bytes) -> bytes | None:
-    """Return the first key after ``start`` at which reading succeeds again, or None."""
+    """Return the first key after ``start`` at which reading succeeds again, or None.
+
+    The keys in the gap are unknown, so the search treats keys as big-endian integers, 8 bytes longer than
+    ``start``. It doubles the distance until a seek succeeds, and then bisects.
+    """
     width = len(start) + 8
     low = int.from_bytes(start.ljust(width, b"\0"), "big")
     end = 1 << 8 * width

@@ -39,6 +39,8 @@ def finish_swap(path: Path) -> None:
     """Replace the old files with the completed copy, if there is one."""
     copy, damaged = path / REPAIRED, path / DAMAGED
     if (copy / _COMPLETE).exists():
+        # RocksDB's CURRENT file moves first. While it is still in place, anything in DAMAGED is left over
+        # from an earlier repair and can be deleted.
         if not damaged.exists() or (path / "CURRENT").exists():
             shutil.rmtree(damaged, ignore_errors=True)
             damaged.mkdir(mode=0o700)

@@ -1,5 +1,7 @@
 """Creates a data directory from a backup. Derived data is rebuilt at the first start.
 
+The derived data consists of the key hashes, the Merkle tree and the GC index.
+
 A marker file flags the directory until all rows and metadata are written, so that no node starts from a
 partial restore. After a failure, all database files are removed.
 """

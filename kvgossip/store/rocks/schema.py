@@ -7,7 +7,9 @@
              "t" number (8)        -> Merkle tree record (``store/merkle_leaves.py``)
              "s" name              -> store metadata: format, garbage estimate, tombstone count
 
-Sizes are in bytes, and integers are big-endian.
+Sizes are in bytes, and integers are big-endian. *hashes* orders the rows by key hash, so that anti-entropy
+can compare their digests without reading the entries. A *GC deadline* is the time at which the garbage
+collector must next examine a row. The *garbage estimate* is the space that a compaction would free.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -22,13 +24,18 @@ from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePosition
 from kvgossip.store.merkle_leaves import HEADER_RECORD
 
 STORE_FORMAT = b"4"
+"""The base disk format. It is raised only when a newer feature is used, so a downgrade stays possible."""
 TYPES_FORMAT = b"5"
-"""The format once a database has held counters, touches, sets or maps. Release 0.2.0 cannot open it."""
+"""The format once a database has held counters, touches, sets or maps. Release 0.2.0 cannot open it.
+
+A touch is a change of the TTL without rewriting the value.
+"""
 TYPES_RECORD = "types"
 """The metadata record whose presence triggers ``TYPES_FORMAT``."""
 HISTORY_FORMAT = b"6"
 """The format once a database has held history. Release 0.3.0 cannot open it."""
 HISTORY_RECORD = "history"
+"""The metadata record whose presence triggers ``HISTORY_FORMAT``."""
 FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT)
 """The formats that this release opens.
 
@@ -46,6 +53,7 @@ SUMMARY = Struct(">16sQ")
 _SUMMARY_WITH_DEADLINE = Struct(">16sQQ")
 _COUNT = Struct(">Q")
 _new = tuple.__new__
+"""Constructs a named tuple without its slower Python-level constructor, for lookups of many summaries."""
 GC_INDEX_PREFIX = b"d"
 GC_INDEX_END = b"e"
 """The end of the GC index, which is derived data like the tree. All other records sort after it."""

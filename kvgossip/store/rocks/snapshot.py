@@ -35,7 +35,8 @@ class SnapshotIterators:
 class RocksSnapshot:
     """A ``Snapshot`` that shares the store's ``lock``, because another thread may close it during a read.
 
-    ``had_free_space`` is True if the disk was not full when the snapshot was taken.
+    ``had_free_space`` is True if the disk was not full when the snapshot was taken. The store closes such a
+    snapshot as soon as the disk fills up, because the files that it pins may be the cause.
     """
 
     def __init__(self, source: Scannable, lock: Lock, *, had_free_space: bool) -> None:

@@ -1,9 +1,11 @@
 """``RocksStore``: the durable store, in which each commit is one RocksDB write and one WAL sync.
 
-``write`` pins a view of the committed rows, passes the batch to RocksDB, and syncs the WAL. Reads use the
-pinned view until ``publish`` drops it, so no data is visible before it is durable. If the RocksDB write
-fails, nothing was stored. If the sync fails, or any call returns EIO, the outcome is unknown (``errors.py``).
-The view then stays pinned, and the store rejects all batches until the node restarts.
+``store/interface.py`` documents the methods and the phases of a commit. ``write`` *pins* a view of the
+committed rows (RocksDB snapshots and iterators that predate the batch), passes the batch to RocksDB, and
+syncs the WAL. Reads use the pinned view until ``publish`` drops it, so no data is visible before it is
+durable. If the RocksDB write fails, nothing was stored. If the sync fails, or any call returns EIO, the
+outcome is unknown (``errors.py``). The view then stays pinned, and the store rejects all batches until the
+node restarts.
 
 After any other file system error, or a start on a full disk, RocksDB must be reopened before it accepts
 writes. The next ``write`` does this if there is space and the directory is writable. Until then, readers use
@@ -16,8 +18,9 @@ behavior on a nearly full disk.
 Hash ranges that are empty according to the Merkle tree are not scanned, because the scan might have to step
 over many deleted rows (``reads.py``).
 
-Invariants: *hashes* has exactly one record for each row in *entries*. The persisted tree either matches the
-rows or has no header, in which case the next start rebuilds all derived data from *entries*.
+Invariants: the column family *hashes*, an index by key hash, has exactly one record for each row in
+*entries*. The persisted tree either matches the rows or has no header, in which case the next start rebuilds
+all derived data from *entries*.
 """
 
 import time
@@ -86,7 +89,10 @@ CLUSTERED_SPAN_MAX = HASH_MAX // 16
 A single scan can then show that none of the rows exists yet.
 """
 LOW_SPACE_DIVISOR = 4
-"""Space counts as low if the garbage exceeds the available space divided by this."""
+"""Space counts as low if the garbage exceeds the available space divided by this.
+
+Garbage is overwritten or deleted data that no compaction has reclaimed yet.
+"""
 
 
 class CompactionResult(NamedTuple):
@@ -124,9 +130,11 @@ class RocksStore:
         self.data_loss_reason = self._database.data_loss_reason
         """Why WAL records were dropped at startup, or None. If set, the node must use a new writer ID."""
         self._failure: str | None = None
+        """Why all batches are rejected until the node restarts, or None."""
         self._space = DiskSpace(path)
         self._pinned: PinnedView | None = None
         self._in_flight: Batch | None = None
+        """The batch that has been written but not yet published."""
         self._snapshots: list[RocksSnapshot] = []
         self._compaction_bytes_needed = 0
         """The space above the reserve that the last compaction would have needed to continue."""
@@ -437,6 +445,8 @@ class RocksStore:
         full_message = f"the disk of {path} is full; free some space, and writes will resume"
         try:
             check_writable(path)
+            # The old instance must release the directory lock first. A read-only instance needs no lock, and
+            # serves reads in the meantime.
             if not self._database.is_read_only:
                 self._switch_database(open_for_reading(path, self._cache_bytes))
             database = open_database(path, self._cache_bytes)

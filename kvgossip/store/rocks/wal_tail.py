@@ -23,11 +23,17 @@ from kvgossip.store.rocks.files import SYNCED, log_files
 from kvgossip.store.rocks.record_headers import find_last_record, is_valid_fragment
 
 _RECORD = Struct(">QQ")
+"""The contents of the ``SYNCED`` file: the number of a WAL file, and its synced length."""
 _FIRST_FRAGMENT = re.compile(rb"(?=[\1\2].{5}\0\0\0.{3}\0[\0-\x1f])", re.DOTALL)
-"""Matches the type byte of a first fragment and the start of a write batch: its sequence number (8 bytes,
-little-endian), its record count (4 bytes), and the type of its first record.
+"""Finds candidates for the start of a record where corrupt headers cannot be followed.
+
+RocksDB stores a record as one or more *fragments* (``record_headers.py``). This matches the type byte of a
+complete (1) or first (2) fragment, and then the start of a write batch: its sequence number (8 bytes), its
+record count (4 bytes), and the type of its first record. Both numbers are little-endian, and their high bytes
+are assumed to be zero.
 """
 _TYPE_OFFSET = 6
+"""The offset of the type byte in a fragment's header, after the checksum and the length."""
 
 
 class SyncMarker:
@@ -111,6 +117,7 @@ def _synced_bytes(log: Path) -> int:
         return 0
     if number == _log_number(log):
         return int(size)
+    # If the marker names a later WAL file, this one was synced in full.
     return log.stat().st_size if number > _log_number(log) else 0
 
 
