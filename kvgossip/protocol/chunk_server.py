@@ -1,4 +1,8 @@
-"""The sending side of a transfer: serves the chunks of large entries (``protocol/chunk_fetcher.py``)."""
+"""The sending side of a transfer: serves the chunks of large entries (``protocol/chunk_fetcher.py``).
+
+A large entry is only announced to a peer, by its key and its digest, a hash that identifies the version. The
+peer then requests each chunk by offset with a ``ChunkAsk``.
+"""
 
 from collections.abc import Callable
 

@@ -2,22 +2,24 @@
 
 Every node includes its uncorrected wall time in its pings and acks. With three or more clocks, including the
 local one, a **vote** takes their median as the agreed time, which one wrong clock barely moves. Two clocks
-cannot show which is wrong, so they do not vote. A clock within the drift limit of the agreed time is not
-corrected: HLC timestamps need no more accuracy, and the measured offsets include network delay.
+cannot show which is wrong, so they do not vote. A clock within the drift limit (``drift_ms_max``) of the
+agreed time is not corrected: HLC timestamps need no more accuracy, and the measured offsets include network
+delay.
 
 A correction stays in effect until a later vote changes it, even if the voters go down. The agreed time
-advances with the monotonic clock, so setting the wall clock does not affect it. A single peer that agrees
-with it is enough to keep it from drifting.
+advances with the monotonic clock, so setting the wall clock does not affect it. If only one peer is left and
+its clock is close to the agreed time, the agreed time follows that clock, so that it does not drift.
 
 A node whose wall clock was confirmed by a vote uses that clock. If it then **jumps** relative to the
 monotonic clock, the node immediately continues from the time before the jump. This correction is only a hint
-(see below) until the next vote: if an operator has reset all clocks in turn, they agree, and the jump is
-accepted. A node without live peers trusts its wall clock.
+(see below) until the next vote: if an operator has reset all clocks in turn, the clocks agree again, and the
+jump is accepted. A node without live peers trusts its wall clock.
 
 After a restart, the previous correction is a **hint**, because the clock may have been fixed. One peer is
-then enough to decide. If it agrees with the local clock, the hint is dropped. If it agrees with the hint, the
-correction is applied immediately. If it agrees with neither, a vote must decide. A node that restarts alone
-uses its own clock until it hears from a peer, because an operator can fix a wrong clock but not a wrong hint.
+then enough to decide. If the peer agrees with the local clock, the hint is dropped. If it agrees with the
+hint, the correction is applied immediately. If it agrees with neither, a vote must decide. A node that
+restarts alone uses its own clock until it hears from a peer, because an operator can fix a wrong clock but
+not a wrong hint.
 """
 
 from collections.abc import Collection
@@ -35,7 +37,9 @@ class ClockOffsets:
         """``hint_ms``: the correction before the last restart; 0 if there was none."""
         self._drift_ms_max = drift_ms_max
         self._hint_ms = hint_ms
+        """An unverified correction from before a restart or from a jump, or 0 if there is none."""
         self._offsets_ms: dict[ReplicaId, int] = {}
+        """Each peer's wall time minus the local wall time, both uncorrected."""
         self._is_confirmed = False
         """True if the last vote confirmed the local clock, and some peer is still live."""
         self._is_suspect = False
@@ -87,6 +91,7 @@ class ClockOffsets:
         wall_base_ms = self._observe_local_clocks(wall_ms, monotonic_ms)
         for replica in [replica for replica in self._offsets_ms if replica not in live]:
             del self._offsets_ms[replica]
+        # ``agreed_ms`` is an offset from the local wall clock. None means that this clock is used as it is.
         agreed_ms = None if self._agreed_base_ms is None else self._agreed_base_ms - wall_base_ms
         if self.voter_count >= VOTERS_MIN:
             median_ms, self._hint_ms = self._median(agreed_ms or 0), 0
@@ -129,7 +134,10 @@ class ClockOffsets:
         return min(middle, key=lambda offset_ms: abs(offset_ms - agreed_ms))
 
     def _consult_only_peer(self, agreed_ms: int | None) -> int | None:
-        """Use the only peer's clock to confirm or drop the hint, and to refresh the agreed time."""
+        """Use the only peer's clock to confirm or drop the hint, and to refresh the agreed time.
+
+        ``agreed_ms`` and the result are offsets from the local wall clock, or None for no correction.
+        """
         (other_ms,) = self._offsets_ms.values()
         if (self._hint_ms or self._is_suspect) and abs(other_ms) <= self._drift_ms_max:
             agreed_ms, self._hint_ms, self._is_suspect = None, 0, False

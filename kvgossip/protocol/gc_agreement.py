@@ -1,5 +1,9 @@
 """Two-phase agreement among all members on the next GC horizon (``model/gc/horizon.py``).
 
+A GC horizon is a set of writes that every member has seen, so their tombstones can be removed. It is
+expressed as a *node clock*: the version vector of all writes that a node has applied.
+``node/gc/coordinator.py`` decides when to start a round, and applies the result.
+
 Any member can lead a round. It sends two requests to every other member ("frontier" in the message names
 means GC horizon):
 
@@ -12,8 +16,9 @@ The horizon is agreed when every member has responded to both. Its safety depend
 on any timeout.
 
 Several members may start rounds concurrently. A member participates in the highest-numbered round that it was
-invited to, and ignores earlier ones from then on. When it responds in the first phase, its clock therefore
-covers every previously agreed horizon, so each horizon includes all earlier ones.
+invited to, and ignores earlier ones from then on. An earlier round can therefore succeed only if the member
+had already confirmed that its clock covers that round's proposal. The clock that it reports in the first
+phase thus covers every earlier horizon, so each horizon includes all earlier ones.
 
 Round numbers advance with wall time, so a freshly started member that knows of no round can still start one
 that the others accept.
@@ -54,6 +59,7 @@ class GcReport:
 
     clock: NodeClock
     until: Stamp
+    """All future writes of the node will have a later timestamp than this."""
     members: int
     """The fingerprint of the set of members whose agreement the node requires."""
     cleared_ms: int = 0
@@ -65,13 +71,20 @@ class AgreedHorizon(NamedTuple):
 
     number: int
     seen: NodeClock
+    """The union of the members' reported clocks. Every member has committed all of these writes."""
     until: Stamp
+    """The minimum of the members' ``GcReport.until``: no member will write at or before this timestamp."""
     cleared_ms: int
+    """The minimum of the members' ``GcReport.cleared_ms``."""
 
 
 @dataclass(slots=True)
 class _Round:
-    """A round that this node leads. ``awaited`` contains the members yet to respond in this phase."""
+    """A round that this node leads. ``awaited`` contains the members yet to respond in this phase.
+
+    ``report`` and ``clock_hash`` are the leader's own state at the start. ``seen``, ``until`` and
+    ``cleared_ms`` accumulate the responses, and become the ``AgreedHorizon``.
+    """
 
     number: int
     participants: Sequence[Address]
@@ -172,6 +185,7 @@ class GcAgreement:
         if response.members != round_.report.members:
             self._round = None
             return
+        # A member omits its clock if it equals the leader's, whose hash was in the request.
         clock = decode_clock(response.clock) if response.clock else round_.report.clock
         round_.seen = round_.seen.join(clock)
         round_.until = min(round_.until, Stamp(min(response.until, STAMP_MAX)))
@@ -183,6 +197,7 @@ class GcAgreement:
         self._advance()
 
     def handle_covered(self, sender: Address, covered: FrontierCovered) -> None:
+        """Record a second-phase response: ``sender`` has committed all of the proposed writes."""
         round_ = self._round
         if round_ is not None and round_.draft and covered.number == round_.number:
             round_.awaited.discard(sender)
@@ -191,6 +206,7 @@ class GcAgreement:
     # -- participant
 
     def handle_clock_request(self, sender: Address, request: ClockAsk) -> None:
+        """Report to the leader of the latest round. Joining a later round abandons this node's own."""
         if request.number > self._latest_round[0]:
             self._latest_round, self._draft, self._round = (request.number, sender), None, None
         elif (request.number, sender) != self._latest_round:

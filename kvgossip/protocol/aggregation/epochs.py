@@ -1,10 +1,15 @@
 """Schedules push-sum epochs and keeps the estimate that the last one produced.
 
-An epoch is a bounded number of rounds, and nothing is sent between epochs. The live member with the lowest
-replica ID starts one every ``aggregate_interval_ms`` by its own clock. If it fails to, the next member takes
-over a little later, and so on. A node that learns of a later epoch joins it with its own values. Mass lost in
-a crash therefore affects one epoch only, and the next epoch reflects membership changes (Jelasity, Montresor,
-Babaoglu, "Gossip-based Aggregation in Large Dynamic Networks", 2005).
+Push-sum (``push_sum.py``) estimates cluster-wide sums and averages of the load metrics. Each node holds a
+*mass*, which starts as its own metric values (``model/aggregate.py``), and in every round sends half of it, a
+*share*, to a random peer. The totals are conserved, so all nodes converge on the same estimate.
+
+An *epoch* is one run of push-sum. It has a bounded number of rounds, and nothing is sent between epochs. The
+live member with the lowest replica ID starts an epoch every ``aggregate_interval_ms`` by its own clock. If it
+fails to, the next member takes over a little later, and so on. A node that learns of a later epoch joins it
+with its own values. Mass lost in a crash therefore affects one epoch only, and the next epoch reflects
+membership changes (Jelasity, Montresor, Babaoglu, "Gossip-based Aggregation in Large Dynamic Networks",
+2005).
 
 A faulty member can do limited damage. Epoch numbers jump by at most ``EPOCH_JUMP_MAX``, and a node joins at
 most ``JOINS_MAX`` epochs per interval. While a member keeps restarting epochs, the last estimate is retained,
@@ -37,7 +42,7 @@ ROUNDS_PER_DOUBLING = 3
 START_DELAY_MS = 3_000
 """The delay before a node starts an epoch, after startup or after learning of a later epoch.
 
-It will probably be invited to one sooner.
+A peer's share will probably arrive sooner, and the node then joins that peer's epoch instead.
 """
 TAKEOVER_DELAY_MS = 3_000
 """The extra delay per live node with a lower ID. It lets that node's epoch reach all members."""
@@ -48,6 +53,7 @@ JOINS_MAX = 3
 
 _NO_REPLICA = ReplicaId(0)
 _NO_EPOCH = EpochId(0, _NO_REPLICA)
+"""The epoch ID of a node that has joined no epoch yet, or has discarded its ID."""
 
 
 class Aggregation:
@@ -91,9 +97,11 @@ class Aggregation:
         self._next_round_ms = now_ms
         self._next_epoch_ms = now_ms + START_DELAY_MS
         self._is_taking_over = False
+        """True if an epoch is due, and this node is giving the members with lower IDs time to start it."""
         self._is_contributing = False
         """True if this node's own values are in the epoch."""
         self._joined_ms: deque[int] = deque(maxlen=JOINS_MAX)
+        """When this node joined its most recent epochs, to enforce ``JOINS_MAX``."""
 
     # -- queries
 
@@ -104,6 +112,7 @@ class Aggregation:
     # -- inputs
 
     def receive(self, sender: Address, message: AggregatePush | AggregateAnswer, now_ms: int) -> None:
+        """Handle a peer's share (``AggregatePush``), or the response to a share of this node."""
         if isinstance(message, AggregatePush):
             self._handle_push(sender, message, now_ms)
         elif self._running is not None and self._running.handle_response(sender, message):
@@ -135,6 +144,7 @@ class Aggregation:
         """Start the next epoch, or first give the members with lower IDs time to do so."""
         local_id, live = self._read_local_id(), self._read_live()
         rank = sum(replica < local_id for replica in live)
+        # A node that is cut off from its cluster waits, because it would count only itself.
         if not live and self._count_members() > 1:
             self._next_epoch_ms = now_ms + START_DELAY_MS
         elif self._is_taking_over or not rank:
@@ -148,6 +158,10 @@ class Aggregation:
             self._next_epoch_ms = now_ms + rank * TAKEOVER_DELAY_MS
 
     def _handle_push(self, sender: Address, push: AggregatePush, now_ms: int) -> None:
+        """Join the share's epoch if allowed, add the share, and respond with this node's epoch.
+
+        A response with the same epoch acknowledges the share, so a rejected share gets no response.
+        """
         epoch = EpochId(push.epoch, push.starter)
         if push.remaining_ms and self._may_join(epoch, now_ms):
             # A node that joins late only relays mass. Its own values would not spread in time, and it has not
@@ -205,7 +219,7 @@ class Aggregation:
             member_count=self._count_members(),
             changed_count=len(self._live_at_start.symmetric_difference(self._read_live())),
         )
-        if not estimate.is_plausible:
+        if not estimate.is_plausible:  # it counted too few members; see the module docstring
             self._epoch = _NO_EPOCH
         elif self._is_contributing:
             self._estimate = estimate

@@ -1,5 +1,9 @@
 """One epoch of push-sum: in each round, a node sends half of its mass to a random peer.
 
+An *epoch* is one run of the algorithm (``epochs.py``). A node's *mass* is its portion of the cluster's metric
+sums, node count and weight, whose ratios give the estimates (``model/aggregate.py``). The half that it sends
+is a *share*. ``AggregatePush`` carries a share, and ``AggregateAnswer`` acknowledges it.
+
 This is Push-Sum with uniform gossip, from Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate
 Information" (2003). Unlike the paper, we do not assume a reliable network. A lost share would bias the
 result, especially early in the epoch, so the sender retransmits each share until it is acknowledged, and the
@@ -42,6 +46,7 @@ class EpochId(NamedTuple):
 
     number: int
     starter: ReplicaId
+    """The node that started the epoch."""
 
     def is_later(self, other: "EpochId") -> bool:
         """Compare epoch numbers. A tie goes to the lower starter ID, which normally starts the epochs."""
@@ -75,10 +80,12 @@ class PushSum:
         self.mass = mass
         self.ends_ms = ends_ms
         self.samples: deque[Mass] = deque(maxlen=SAMPLES_MAX)
+        """The latest local and received masses. Their spread indicates the error of the estimate."""
         self._sequences = sequences
         self._outbox = outbox
         self._unacked: dict[int, _Share] = {}
         self._accepted: set[tuple[Address, int]] = set()
+        """The sender and sequence number of each share that was added, to detect duplicates."""
 
     def handle_round(self, to: Address | None, now_ms: int) -> None:
         """Send half of the mass to ``to``, which is None if there is no live peer."""

@@ -6,7 +6,12 @@ least one value to attempt that commit.
 
 The report may be stale, in which case the peer rejects nothing and cannot detect that entries are missing.
 The sender is therefore responsible for marking the repair as incomplete: once it has withheld an entry, it
-does not share its node clock.
+does not share its node clock (the version vector of all writes that it has applied). The peer would otherwise
+adopt that clock at the end of the exchange, and claim to have writes that it never received.
+
+Entries travel in the responses ``Compared`` and ``Fetched``, and in the initiator's push, ``Give`` (see
+``initiator.py``). Each is sent inline or, if it is large, as an *offer*: an announcement that the receiver
+follows up by fetching the entry in chunks.
 """
 
 from collections.abc import Callable
@@ -37,7 +42,9 @@ class FullDiskFilter:
     def __init__(self, is_peer_full: Callable[[], bool]) -> None:
         self._is_peer_full = is_peer_full
         self._has_probed = False
+        """True once the one probe value of this session has been let through."""
         self.has_withheld = False
+        """True once a value was removed from a message. The caller must then not share its node clock."""
 
     def filter_response(self, response: A) -> A:
         if not self._is_peer_full():
@@ -46,7 +53,11 @@ class FullDiskFilter:
         return replace(response, entries=entries, offers=tuple(filter(self._allows, response.offers)))
 
     def filter_give(self, give: Give) -> Give:
-        """Filter a ``Give``. Even an empty result must be sent, because its response paces the session."""
+        """Filter a ``Give``. Even an empty result must be sent, because its response paces the session.
+
+        ``later_count`` says how many of the leading items are newer than the peer's versions, so it is
+        recounted over the items that remain.
+        """
         if not self._is_peer_full():
             return give
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)

@@ -1,9 +1,11 @@
 """Ranges of key hashes (Merkle tree nodes) and their encoding in anti-entropy messages.
 
-A range contains all hashes with a given bit prefix. A node describes it by the fingerprints of its children,
-or lists its rows if that is no larger or saves a round trip. Fingerprints and digests are salted per exchange
-and truncated to 32 bits. A false match hides a difference only until the next exchange, which uses another
-salt. Only equal 128-bit roots prove that two nodes are in sync.
+A range contains all hashes with a given bit prefix. A row's *digest* is a hash of its key and entry, and a
+range's *fingerprint* is the sum of its rows' digests. A replica describes a range to its peer by the
+fingerprints of the child ranges. It lists the rows instead if the listing is no larger or saves a round trip.
+Fingerprints and digests are salted per exchange and truncated to 32 bits. A false match hides a difference
+only until the next exchange, which uses another salt. Only equal 128-bit roots prove that two nodes are in
+sync.
 
 The tree levels are at 0, 8, 12, 16, … bits. A fan-out of 16 finds a difference in fewer messages than a
 fan-out of 4, for about the same number of bytes (``docs/adr/0005``, measured by ``python -m bench
@@ -27,10 +29,16 @@ _MS_BITS = 48
 _DIGEST_AND_MS_BYTES = (DIGEST_BITS + _MS_BITS) // 8
 
 BREAK_EVEN_ROW_COUNT = FINGERPRINT_BYTES * (1 << BITS_PER_LEVEL) // (_DIGEST_AND_MS_BYTES + 7)
-"""Listing up to this many rows takes no more bytes than the fingerprints of a range's children."""
+"""Listing up to this many rows takes no more bytes than the fingerprints of a range's children.
+
+The 7 is the most bytes that the key hash of a listed row takes below the root (see ``_row_bytes``).
+"""
 
 RowListing = dict[int, dict[int, int]]
-"""Maps key hash to salted digest to the row's HLC timestamp in milliseconds (0 if it has none)."""
+"""Maps key hash to salted digest to the row's HLC timestamp in milliseconds (0 if it has none).
+
+The inner dictionary has more than one item only if several keys share a hash.
+"""
 
 
 class HashRange(NamedTuple):
@@ -92,13 +100,18 @@ def unpack_hashes(packed: bytes) -> list[int]:
 
 def checked_range(prefix: int, bits: int) -> HashRange:
     """Validate a range received from a peer. Raises ``RemoteError`` if it is not a node of the tree."""
+    # The tree has no level at 4 bits, and the prefix must fit in ``bits`` bits.
     if bits > HASH_BITS or bits % BITS_PER_LEVEL or bits == BITS_PER_LEVEL or prefix >> bits:
         raise RemoteError(f"not a range of the tree: prefix {prefix} of {bits} bits")
     return HashRange(prefix, bits)
 
 
 def pack_rows(hash_range: HashRange, rows: Iterable[tuple[int, int, int]]) -> bytes:
-    """Encode the rows of a range, each given as (key hash, salted digest, timestamp in ms)."""
+    """Encode the rows of a range, each given as (key hash, salted digest, timestamp in ms).
+
+    Each row is one big-endian integer: the key hash's offset within the range, then 32 bits of digest, then
+    48 bits of timestamp.
+    """
     length, first = _row_bytes(hash_range), hash_range.first
     return b"".join(
         ((key_hash - first) << (DIGEST_BITS + _MS_BITS) | digest << _MS_BITS | ms).to_bytes(length, "big")
@@ -131,6 +144,8 @@ def is_newer(rows: dict[int, int], other_rows: dict[int, int]) -> bool:
 
     The newer row supersedes the other only if both have the same key. A listing contains no keys, so the node
     that receives the newer row must check for a hash collision.
+
+    A timestamp of 0 means that the merge needs both entries, as for a counter, so neither row is newer.
     """
     if len(rows) != 1 or len(other_rows) != 1:
         return False

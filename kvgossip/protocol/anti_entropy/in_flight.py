@@ -1,5 +1,9 @@
 """Tracks the outstanding requests of an anti-entropy session and retransmits lost ones.
 
+The initiator (``initiator.py``) opens a session with ``ExchangeOpen``, finds differences with ``Compare``,
+pulls entries with ``Fetch``, pushes them with ``Give``, and ends by swapping version vectors with
+``ClockShare``. A ``Give`` only *offers* a large entry, which the peer then fetches in chunks.
+
 A timeout cannot distinguish a lost response from one that is queued on a slow link, and a spurious
 retransmission slows that link further. After a timeout the session therefore sends a loss probe, as TCP does
 (RFC 8985): an empty ``Fetch`` or ``Give``, which every release supports. A connection delivers these requests
@@ -42,7 +46,10 @@ from kvgossip.wire.messages import (
 )
 
 KEEPALIVE_MS = 1_500
-"""The longest pause between sends. After twice this time, the peer would admit other sessions."""
+"""The longest pause between sends.
+
+After twice this time, the peer would consider the session idle and admit other sessions in its place.
+"""
 UNANSWERED_MS_MAX = 60_000
 """The session fails after this long without a response, even if other frames arrive."""
 OPENING_MS_MAX = 16_000
@@ -66,6 +73,7 @@ OFFER_TIMEOUTS = 3
 The ``Give`` is not considered lost until the peer has requested no chunk for this many timeouts.
 """
 PROBES_MAX = 128
+"""The most unanswered probes that are remembered. The oldest is forgotten first."""
 
 KeysByHash = Mapping[int, Key]
 """One local key for each hash at which a response may return entries. Used to detect collisions."""
@@ -81,7 +89,7 @@ class PendingRequest:
     sent_ms: int
     """When it was first sent."""
     reservation: WindowReservation | None
-    """None for ``ExchangeOpen`` and ``ClockShare``, which bypass the window."""
+    """Its share of the congestion window. None for ``ExchangeOpen`` and ``ClockShare``, which bypass it."""
     first_probe_sequence: int
     """Probes with this sequence number or a later one were sent after it."""
     send_count: int = 1
@@ -116,6 +124,7 @@ class InFlightRequests:
         """True from a failed send until the next response."""
         self.next_sequence = OPENING_SEQUENCE
         self.window = RequestWindow(tuning, UNLIMITED, round_trip_ms=0)
+        """The congestion window. ``handle_opened`` replaces it once the round-trip time is known."""
 
     @property
     def is_empty(self) -> bool:
@@ -123,6 +132,7 @@ class InFlightRequests:
 
     @property
     def is_full(self) -> bool:
+        """True if no request may be sent: the window is used up, or too many responses await their merge."""
         if len(self._requests) >= self.window.requests_max or not self.window.has_capacity:
             return True
         return sum(request.is_merging for request in self._requests.values()) >= self.window.lan_requests
@@ -152,6 +162,7 @@ class InFlightRequests:
         self.next_sequence += 1
         self._transmit(message, now_ms)
         if request.offered_keys:
+            # Under a bandwidth limit, allow for the time that the offered entries take at that rate.
             bandwidth = self.window.bandwidth
             self._expect_fetching(
                 now_ms if bandwidth is None else max(now_ms, bandwidth.sent.available_at_ms)
@@ -182,6 +193,7 @@ class InFlightRequests:
         self._record_response(now_ms)
         self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
         if request.reservation is not None:
+            # The delay is no RTT sample if the request was resent, or the peer first had to fetch chunks.
             is_sample = request.send_count == 1 and not request.offered_keys
             elapsed_ms = now_ms - request.sent_ms if is_sample else None
             self.window.release(
@@ -252,6 +264,7 @@ class InFlightRequests:
         self._has_send_failed = False
 
     def _expect_fetching(self, from_ms: int) -> None:
+        """Give the peer ``OFFER_TIMEOUTS`` timeouts from ``from_ms`` to request a chunk of an offer."""
         until_ms = from_ms + OFFER_TIMEOUTS * self._tuning.exchange_timeout_ms
         self._fetching_until_ms = max(self._fetching_until_ms, until_ms)
 
@@ -283,6 +296,7 @@ class InFlightRequests:
     def _resend_lost(self, response: ExchangeResponse, probed_ms: int, now_ms: int) -> None:
         """Retransmit the requests whose responses should have arrived before this probe response."""
         for request in self._unanswered():
+            # A probe proves the loss only of requests that preceded it in the same send queue.
             is_same_queue = isinstance(response, Given if isinstance(request.message, Give) else Fetched)
             if (
                 not is_same_queue

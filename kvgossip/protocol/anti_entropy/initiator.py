@@ -10,12 +10,15 @@ costs only that frame, and a session survives a reconnect.
     Fetch, Give    pull entries that differ or are missing here; push those that the peer lacks
     ClockShare     swap node clocks, once every difference is repaired
 
+A large entry is sent as an *offer*, an announcement that the receiver follows up by fetching the entry in
+chunks (``protocol/chunk_fetcher.py``).
+
 The peer's entry is merged first, and the result is pushed back only if it differs from the peer's version, so
 an entry crosses the wire once. A range that is empty on one side is streamed without descending.
 
-**Hash collisions.** A row listing contains hashes, not keys. If each side has one row at a hash, they are
-assumed to be versions of one key, and only one entry is sent: the newer one, or else the peer's. Its receiver
-compares the keys before the difference counts as repaired:
+**Hash collisions.** A small range is compared by listing its rows, and a listing has hashes, not keys. If
+each side has one row at a hash, they are assumed to be versions of one key, and only one entry is sent: the
+newer one, or else the peer's. Its receiver compares the keys before the difference counts as repaired:
 
 * If a response carries a different key than the local one, the initiator pushes all its rows at that hash.
 * If the initiator pushes an entry that it marks as newer, the peer reports whether it has other keys at
@@ -25,18 +28,21 @@ Both sides then have all the rows. The peer checks its committed rows after the 
 a rejected entry and a retransmitted push are all harmless. A side that lists fewer rows at a hash than the
 other always receives all of them.
 
-**Adopting the peer's node clock.** The nodes share the clocks that they had committed when the session
-*opened*. Every comparison used that state or a later one, so the repair covers it: at every hash, the rows
-were equal, were versions of one key that are now merged, or were all transferred. A clock read any later
-could cover entries that were never compared. The initiator adopts the peer's clock only if it durably merged
-everything that it fetched, and sends its own only if the peer durably merged everything that was pushed.
+**Adopting the peer's node clock.** A node clock is the version vector of all writes that a node has applied.
+After a full repair, each side has the other's writes, and *adopts* the other's clock by merging it into its
+own. The nodes share the clocks that they had committed when the session *opened*. Every comparison used that
+state or a later one, so the repair covers it: at every hash, the rows were equal, were versions of one key
+that are now merged, or were all transferred. A clock read any later could cover entries that were never
+compared. The initiator adopts the peer's clock only if it durably merged everything that it fetched, and
+sends its own only if the peer durably merged everything that was pushed.
 
-**GC horizons.** Both nodes must have collected the same tombstones, or a collected row would look like a
-missing one. An exchange therefore normally requires the same GC horizon on both sides
-(``model/gc/horizon.py``). A node that has missed a horizon, and has not seen enough writes to adopt it,
-initiates its exchanges itself. The peer checks each pushed entry, and the initiator drops those that turn out
-to be deleted. If each node has missed the other's horizon, the initiator also checks the entries that it
-fetches, and pushes tombstones for the deleted ones.
+**GC horizons.** A GC horizon is a set of writes that all members have seen, whose tombstones may be removed.
+Both nodes must have collected the same tombstones, or a collected row would look like a missing one. An
+exchange therefore normally requires the same GC horizon on both sides (``model/gc/horizon.py``). A node that
+has missed a horizon, and has not seen enough writes to adopt it, is *behind*: it may store values whose
+tombstones the others have already removed. Such a node initiates its exchanges itself. The peer checks each
+pushed entry, and the initiator drops those that turn out to be deleted. If each node has missed the other's
+horizon, the initiator also checks the entries that it fetches, and pushes tombstones for the deleted ones.
 
 **Full disks.** A peer that reports a full disk is sent only tombstones (``full_disk_filter.py``).
 
@@ -92,12 +98,15 @@ CLOCK_PARTS_MAX = 1_024
 
 
 class ExchangePhase(Enum):
+    """The state of a session: the three phases in order, and then the three ways to end."""
+
     OPENING = "opening"
     REPAIRING = "settling"
     SHARING_CLOCKS = "sharing"
     COMPLETE = "complete"
     FAILED = "broken"
     POSTPONED = "put off"
+    """One side is busy with another exchange. The scheduler retries soon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +115,7 @@ class ExchangeSnapshot:
 
     session: int
     salt: int
+    """Salts the truncated fingerprints, so that a false match does not recur in the next exchange."""
     root: int
     row_count: int
     clock: NodeClock
@@ -144,6 +154,7 @@ class Exchange:
         self.found_difference = False
         self.repaired_count = 0
         self.roots_differ_at_end = False
+        """True if the roots still differed at the clock swap, usually because of concurrent writes."""
         self.is_peer_behind = False
         """True if the peer lacks writes within this node's GC horizon, which indicates a long partition."""
         self._snapshot = snapshot
@@ -160,8 +171,11 @@ class Exchange:
         self._full_disk_filter = FullDiskFilter(is_peer_full)
         self._is_self_full = is_self_full
         self._may_adopt_clock = True
+        """False once the peer's clock may cover a write that this node has not applied."""
         self._may_send_clock = True
+        """False once this node's clock may cover a write that the peer has not applied."""
         self._clock_parts = [encode_clock(part) for part in snapshot.clock.split(CLOCK_PART_REPLICAS)]
+        """The local clock, split so that each part fits in a frame. One part is swapped per request."""
         self._clocks_differ = True
         self._part_index = 0
         self._resume_at_ms: int | None = None
@@ -350,6 +364,8 @@ class Exchange:
                 self._diff.handle_compared(response, request.local_keys)
             case Fetched():
                 assert isinstance(request.message, Fetch)
+                # If this node's disk is full, the peer withholds values. Without merging them, this node
+                # cannot tell whether the peer lacks its versions of those keys (``local_keys``).
                 is_filtered = bool(request.local_keys) and self._is_self_full()
                 self._may_send_clock &= not is_filtered
                 self._diff.handle_fetched(
@@ -382,7 +398,10 @@ class Exchange:
         self._may_adopt_clock &= not self._snapshot.is_behind
 
     def _drop_deleted(self, give: Give, decisions: bytes) -> None:
-        """Drop the entries that the peer reports as deleted, and fetch those that it has replaced."""
+        """Drop the entries that the peer reports as deleted, and fetch those that it has replaced.
+
+        ``decisions`` is empty or has one ``ROW_*`` byte per pushed item (``model/gc/resurrection.py``).
+        """
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
         for item, decision in zip(items, decisions, strict=False):
             if decision == ROW_DELETED or (decision == ROW_REPLACED and _is_lww_register(item)):
@@ -417,6 +436,7 @@ class Exchange:
         """End the session, and notify the peer, so that it is free for others."""
         was_open = self.phase is not ExchangePhase.OPENING or phase is ExchangePhase.POSTPONED
         self.phase = phase
+        # An exchange that completes with equal roots blocks nothing on the peer, so it needs no message.
         if was_open and (self.found_difference or phase is not ExchangePhase.COMPLETE):
             self._outbox.send(self.peer, ExchangeOver(self.session, is_busy=False))
 
@@ -466,6 +486,7 @@ class Exchange:
 
 def _is_lww_register(item: InlineEntry | Offer) -> bool:
     """Return True for an LWW register. An offered ``kv`` entry counts as one, since it has a large value."""
+    # ``peek_stamp`` returns 0 for every entry other than a ``kv`` LWW register.
     is_register = isinstance(item, Offer) or bool(peek_stamp(item.key, item.data))
     return kind_of(item.key) is Kind.KV and is_register
 

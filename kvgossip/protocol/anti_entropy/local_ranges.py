@@ -1,5 +1,10 @@
 """Describes ranges of the local Merkle tree to a peer, and compares them with the peer's.
 
+A *range* is a node of the tree: all key hashes with a given bit prefix (``hash_ranges.py``). It is described
+either by the *fingerprints* (summed row digests) of its children, or by a *listing* with the key hash, digest
+and timestamp of each row. Both sides of an anti-entropy exchange use this module. Fingerprints and digests
+are truncated to 32 bits, and salted so that a false match does not recur in the next exchange.
+
 All ranges of a message are read from the committed rows with one iterator. No entry needs to be loaded,
 because the hash-ordered index contains the timestamps.
 """
@@ -44,6 +49,7 @@ class RangeComparison(NamedTuple):
     local: RowListing
     unmatched_rows: list[HashRow]
     row_count: int
+    """The number of local rows that were read. Above the listing limit, the range may have more."""
 
 
 class RangeDescriptions(NamedTuple):
@@ -55,7 +61,10 @@ class RangeDescriptions(NamedTuple):
 
 
 def colliding_hashes(store: Store, positions: Sequence[TreePosition]) -> list[int]:
-    """Return the hashes in ``positions`` at which the store also has a different key."""
+    """Return the hashes in ``positions`` at which the store also has a different key.
+
+    A position is a (key hash, key) pair. Reading two rows per hash is enough to find another key.
+    """
     found = store.scan_ranges([(key_hash, key_hash) for key_hash, _ in positions], rows_max=2)
     return [
         key_hash
@@ -95,6 +104,8 @@ class RangeView:
         A listing resolves a range in this round trip. If any range is too large to list, another round trip
         is needed anyway, so the others are listed only if that takes no more bytes than their fingerprints.
         """
+        # The tree stores row counts down to its leaves (``is_summed``). A deeper range has to be read to be
+        # counted. A single hash cannot be split, so it is left out of ``row_counts`` and always listed.
         tree = self._store.tree
         rows_by_range = self._read(
             hash_range
@@ -177,6 +188,7 @@ class RangeView:
 
     def _read_remaining_listed(self, rows: list[HashRow], remote: RowListing) -> list[HashRow]:
         """Extend the first ``rows`` of a range with the rows at any later hashes that the peer listed."""
+        # The first read may have stopped among the rows that share its last hash, so that hash is reread.
         end = rows[-1].hash
         remaining = [(key_hash, key_hash) for key_hash in remote if key_hash >= end]
         rest = self._store.scan_ranges(remaining, rows_max=COLLIDING_ROWS_MAX)

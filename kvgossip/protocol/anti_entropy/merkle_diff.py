@@ -1,5 +1,14 @@
 """Finds the differences in a peer's anti-entropy responses and adds them to the repair queue.
 
+This is part of the initiator (``initiator.py``). ``Compared``, ``Fetched`` and ``Given`` are the responses to
+its requests to compare hash ranges, pull entries and push entries. The peer describes a range either by the
+fingerprints of its children or by listing its rows. Entries arrive inline or, if large, as *offers* that are
+fetched separately.
+
+A listing identifies rows by key hash only. ``local_keys`` therefore gives this node's key at each hash that
+the request covered, so that another key at the same hash is recognized as a collision. The queue takes
+inclusive hash bounds: ``push(h, h)`` pushes all rows at the hash ``h``.
+
 The comparison reflects the moment at which the peer responded. Later changes are spread by gossip or found by
 the next exchange. A response that violates the protocol raises ``RemoteError``.
 """
@@ -53,6 +62,7 @@ class MerkleDiff:
             self._descend(FULL_RANGE, opened.fingerprints)
 
     def handle_compared(self, response: Compared, local_keys: KeysByHash) -> None:
+        """Descend into the ranges that the peer has described, and push the rows that it asks for."""
         if len(response.children) + len(response.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges described in one response")
         for described in response.children:
@@ -63,7 +73,10 @@ class MerkleDiff:
                 self._descend(hash_range, described.fingerprints)
         for comparison in self._view.compare_listings(response.rows, read_all_listed=True):
             self._diff_rows(comparison)
+        # These ranges differ too, but their descriptions did not fit in the response.
         self._repair_queue.compare(unpack_ranges(response.undescribed))
+        # First come the hashes at which the peer lacks a row, then ``earlier_count`` at which its row is
+        # older.
         wanted = unpack_hashes(response.wanted)
         missing_count = max(len(wanted) - response.earlier_count, 0)
         for key_hash in wanted[:missing_count]:
@@ -84,7 +97,9 @@ class MerkleDiff:
     ) -> None:
         """Queue the remainder of a truncated fetch, and push the rows that the peer turns out to lack.
 
-        If ``is_filtered``, the peer may have withheld values, so an absent row may still exist there.
+        The response covers the first ``done_count`` ranges in full, and the next range up to the hash
+        ``next_hash`` and the key ``next_after``. ``is_filtered`` means that this node's disk is full. The
+        peer may then have withheld values, so an absent row may still exist there.
         """
         self._push_collisions(response, local_keys)
         if not is_filtered:
@@ -151,5 +166,7 @@ class MerkleDiff:
                 self._repair_queue.fetch(key_hash, key_hash, local_key=unmatched_keys.get(key_hash))
             if len(local_rows) > len(remote_rows):  # a hash collision, and the peer lacks a key
                 self._repair_queue.push(key_hash, key_hash)
+        # Push the rows at hashes that the peer did not list. Beyond ``rows_listed_max``, not all local rows
+        # were read, so there may be such rows even if ``local`` shows none.
         if comparison.row_count > self._tuning.rows_listed_max or not local.keys() <= remote.keys():
             self._repair_queue.push(hash_range.first, hash_range.last, excluded=set(remote))

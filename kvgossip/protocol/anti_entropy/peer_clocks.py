@@ -1,4 +1,8 @@
-"""The peers' node clocks as learned from anti-entropy: a lower bound on what each has committed."""
+"""The peers' node clocks as learned from anti-entropy: a lower bound on what each has committed.
+
+A node clock is the version vector of all writes that a node has applied. A leaving node uses these clocks to
+tell which of its writes are already safe on a peer (``node/lifecycle/graceful_leave.py``).
+"""
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address
@@ -12,6 +16,7 @@ class PeerClocks:
 
     def __init__(self) -> None:
         self._clocks: dict[Address, tuple[NodeClock, int]] = {}
+        """Each peer's clock and the time of its last update, least recently updated first."""
 
     def get(self, peer: Address) -> NodeClock:
         """The writes that ``peer`` is known to hold."""

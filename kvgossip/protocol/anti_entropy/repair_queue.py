@@ -3,6 +3,10 @@
 There are three kinds of work: ranges to compare (``Compare``), rows to pull (``Fetch``) and rows to push
 (``Give``). Ranges are compared depth first, and comparison pauses while there is a backlog of repairs, so the
 queue stays short even if everything differs. Pushes are deferred briefly so that they can share a message.
+
+``merkle_diff.py`` fills the queue, and ``initiator.py`` drains it. A range is given by inclusive bounds on
+the key hash, so ``first == last`` is a single hash. A large entry is pushed as an *offer*, an announcement
+that the peer follows up by fetching the entry in chunks.
 """
 
 from collections import deque
@@ -22,7 +26,10 @@ from kvgossip.wire.messages import Compare, Fetch, Give, InlineEntry, Offer
 COMPARED_RANGES_MAX = 128
 """A request compares no more ranges than this, to bound the time that either side spends on it."""
 FETCH_WEIGHT_MAX = 512
-"""The most ranges in one ``Fetch``. Comparison pauses while this many fetches or pushes are queued."""
+"""The budget of one ``Fetch``: it fits 512 single hashes, 16 wider ranges, or one streamed range.
+
+Comparison pauses while the queued fetches weigh this much, or this many pushes are queued.
+"""
 COMPARED_RANGE_BYTES = 256
 FETCHED_HASH_BYTES = 384
 """The estimated response bytes per range or hash.
@@ -82,8 +89,10 @@ class RepairQueue:
         """A stack, so ranges are compared depth first."""
         self._to_fetch: deque[_FetchRange] = deque()
         self._to_push: deque[_PushRange] = deque()
+        """Ranges that are expanded into ``_keys_to_push`` one scan at a time."""
         self._keys_to_push: deque[Key] = deque()
         self._newer_keys: deque[Key] = deque()
+        """The keys from ``push_newer``. They go first in a ``Give``, which marks them only by their count."""
 
     def __len__(self) -> int:
         """Return the number of queued ranges and keys."""
@@ -123,7 +132,10 @@ class RepairQueue:
         self._keys_to_push.extend(keys)
 
     def push_newer(self, key: Key) -> None:
-        """Queue a push of an entry whose timestamp is later than the peer's at the same hash."""
+        """Queue a push of an entry whose timestamp is later than the peer's at the same hash.
+
+        The two rows were compared by hash alone, so the peer checks that its row has the same key.
+        """
         self._newer_keys.append(key)
 
     # -- requests
@@ -132,6 +144,8 @@ class RepairQueue:
         self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_push: bool, may_pull: bool
     ) -> tuple[Compare | Fetch | Give, KeysByHash] | None:
         """Return the next request, or None if nothing can be sent now.
+
+        The request comes with the local keys at its hashes, to detect hash collisions in the response.
 
         ``is_comparing`` means that an outstanding response may reveal more rows to push. ``may_push`` and
         ``may_pull`` say which directions the bandwidth limit allows. Raises ``CorruptRowError``.
@@ -161,12 +175,16 @@ class RepairQueue:
         return len(self._newer_keys) + len(self._keys_to_push) + len(self._to_push)
 
     def _should_defer_push(self, is_comparing: bool) -> bool:
-        """Return True while comparisons may still add to a small push. A second one costs two messages."""
+        """Return True while comparisons may still add rows to a small push.
+
+        Pushing those rows separately would cost another request and response.
+        """
         if self._push_count >= DEFERRED_PUSHES_MAX:
             return False
         return is_comparing or bool(self._to_compare)
 
     def _build_give(self, sequence: int, bytes_max: int) -> Give | None:
+        """Fill a push up to the batch limits or its first offer. Return None if no queued row exists."""
         entries: list[InlineEntry] = []
         offers: list[Offer] = []
         size = newer_count = 0
@@ -219,6 +237,7 @@ class RepairQueue:
         head = self._to_fetch.popleft()
         batch = [head]
         weight = head.weight
+        # Only the first range of a ``Fetch`` can resume after a key, so a resumed range ends the batch.
         while self._to_fetch and not self._to_fetch[0].after:
             weight += self._to_fetch[0].weight
             if weight > weight_max:

@@ -1,5 +1,9 @@
 """Congestion control for an anti-entropy session: the number, size and timing of its requests.
 
+The requests compare hash ranges (``Compare``), pull entries (``Fetch``) or push them (``Give``). A *batch* is
+the entries in one request or response. ``in_flight.py`` calls ``reserve`` when it sends a request, and
+``release`` when the response arrives.
+
 The window counts the bytes of requests and of their expected responses. It is delay-based, as in TCP Vegas
 (Brakmo, Peterson 1995). The bytes delivered while a request was outstanding give an estimate of how many the
 link carries in two round trips plus ``QUEUE_DELAY_MS``, and the window moves toward that amount. It grows on
@@ -45,7 +49,7 @@ A large transfer keeps this many full batches in flight (``protocol/flow_control
 ROUND_TRIP_MS_PER_REQUEST = 4
 """A high-latency link is allowed one concurrent request per this much round-trip time."""
 FULL_BATCH_REQUESTS = 12
-"""The limit for a peer that always responds with full batches."""
+"""The most concurrent requests to an older peer, which cannot be asked for less than a full batch."""
 _ITEM_OVERHEAD_BYTES = 6
 
 
@@ -80,7 +84,8 @@ class RequestWindow:
     def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, missing_count: int = 0) -> None:
         """``round_trip_ms`` was measured on ``ExchangeOpen``.
 
-        One side lacks at least ``missing_count`` entries.
+        ``missing_count`` is the difference between the two nodes' row counts. If it indicates a large
+        transfer, more requests are allowed, to make up for each batch being split into several messages.
         """
         is_large = link.supports_size_limit and missing_count > LAN_REQUESTS * tuning.batch_rows_max
         self.lan_requests = LAN_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
@@ -89,10 +94,12 @@ class RequestWindow:
         self._supports_size_limit = link.supports_size_limit
         self.bandwidth = link.bandwidth
         self._size = min(max(round_trip_ms * INITIAL_BYTES_PER_RTT_MS, INITIAL_BYTES_MIN), INITIAL_BYTES_MAX)
+        """The window, in bytes."""
         self._reserved_bytes = 0
         self._reserved_count = 0
         self._delivered_bytes = 0
         self._round_trip_ms = round_trip_ms
+        """The shortest response time so far, which is taken as the RTT of the idle link."""
         self._fastest_push_ms: int | None = None
         """The shortest time that a ``Give`` took. It includes a commit, which a slow disk makes long."""
         self._fill_ratios: dict[type, float] = {Compare: 0.25, Fetch: 1.0, Give: 0.0}
@@ -138,7 +145,7 @@ class RequestWindow:
         self._reserved_bytes += request_bytes + response_bytes
         self._reserved_count += 1
         if self.bandwidth is not None:
-            offers = request.offers if isinstance(request, Give) else ()  # the peer will fetch these
+            offers = request.offers if isinstance(request, Give) else ()  # large entries, fetched later
             self.bandwidth.sent.charge(request_bytes + sum(offer.size for offer in offers), now_ms)
             self.bandwidth.received.charge(response_bytes, now_ms)
         return WindowReservation(request_bytes, response_bytes, batch_bytes, self._delivered_bytes)
@@ -171,11 +178,13 @@ class RequestWindow:
         self._delivered_bytes += delivered
         if elapsed_ms is None:
             return
+        # The acceptable response time: the delay without queuing, one more RTT, and the allowed queue.
         target_ms = (
             self._update_base_delay_ms(elapsed_ms, is_push=kind is Give)
             + self._round_trip_ms
             + QUEUE_DELAY_MS
         )
+        # The delivery rate while this request was outstanding, multiplied by that time.
         target_size = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(elapsed_ms, 1)
         if elapsed_ms <= target_ms:
             self._size = max(self._size, min(target_size, self._size + 2 * delivered, WINDOW_BYTES_MAX))

@@ -1,5 +1,14 @@
 """The responder of an anti-entropy exchange: serves each request from the current committed rows.
 
+After ``ExchangeOpen``, the initiator compares hash ranges (``Compare``), pulls entries (``Fetch``), pushes
+entries (``Give``), and finally swaps *node clocks* (``ClockShare``), the version vectors of all writes that
+each side has applied. A large entry is sent as an *offer*, which the receiver then fetches in chunks. As a
+rule, only one exchange at a time may deliver entries to a node, so that several peers do not send it the same
+data.
+
+An initiator is *behind* the GC horizon (``model/gc/horizon.py``) if it has missed a round of tombstone GC. It
+may then push values that the other nodes have deleted, and for which no tombstone remains.
+
 The only protocol state of a session is the Merkle root and node clock that this node had committed before the
 first comparison. A duplicate ``ExchangeOpen`` gets the original response, because a fresh clock could be
 newer than the fingerprints already compared. See ``initiator.py`` for the protocol and why it is correct.
@@ -76,18 +85,21 @@ class _Session:
     """The state of an exchange that a peer initiated."""
 
     opened: ExchangeOpened
+    """The response to ``ExchangeOpen``, which is repeated if the request is."""
     view: RangeView
     clock: NodeClock
     expires_at_ms: int
     may_push: bool
     """True while the initiator may push entries to this node."""
     active_ms: int
+    """When the last request arrived. It is backdated by ``ACTIVE_MS`` to make the session inactive at once.
+    """
     opened_ms: int
     is_behind: bool
     """True if the initiator is behind the GC horizon, so its entries may have been deleted since."""
     full_disk_filter: FullDiskFilter
     is_limited: bool
-    """True if a bandwidth limit applies, so that it may take very long."""
+    """True if a bandwidth limit applies, so the session may take very long."""
     repaired_count: int = 0
 
 
@@ -169,7 +181,10 @@ class ExchangeResponder:
     # -- inputs
 
     def is_receiving(self, now_ms: int, *, include_limited: bool = True) -> bool:
-        """Return True while an active session may push entries. Only one may do so at a time."""
+        """Return True while an active session may push entries. Only one may do so at a time.
+
+        Without ``include_limited``, sessions under a bandwidth limit are ignored.
+        """
         return any(
             s.may_push and now_ms < s.active_ms + ACTIVE_MS and (include_limited or not s.is_limited)
             for s in self._sessions.values()
@@ -204,6 +219,7 @@ class ExchangeResponder:
         opened = ExchangeOpened(
             message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
         )
+        # If both the data and the clocks are equal, no request follows, so no session is stored.
         if not is_equal or clock_hash != message.clock_hash:
             may_push = not is_equal and (message.row_count > 0 or uses_own_limit)
             self._supersede_sessions_of(sender)
@@ -254,6 +270,7 @@ class ExchangeResponder:
                 self._outbox.send(sender, session.full_disk_filter.filter_response(self._fetch(request)))
             case Give():
                 return request
+            # Values were withheld because the initiator's disk is full, so it must not adopt this clock.
             case ClockShare() if session.full_disk_filter.has_withheld:
                 session.may_push = False
                 self._outbox.send(sender, ExchangeOver(request.session, is_busy=False))
@@ -421,6 +438,10 @@ class ExchangeResponder:
         missing += sorted(h for h, remote_rows in remote.items() if len(local.get(h, {})) < len(remote_rows))
 
     def _fetch(self, request: Fetch) -> Fetched:
+        """Return one batch of the requested ranges, and the position at which the initiator resumes.
+
+        A position is a hash and the last key sent at that hash (``after``), since keys may share a hash.
+        """
         batch = self._new_batch(request, rows_max=exchange_parts(self._tuning).rows_max)
         after: Key | None = Key(request.after) if request.after else None
         ranges = unpack_bounds(request.ranges)

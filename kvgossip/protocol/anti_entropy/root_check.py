@@ -1,4 +1,8 @@
-"""Convergence check: requests every member's Merkle root and collects the responses."""
+"""Convergence check: requests every member's Merkle root and collects the responses.
+
+``RootAsk`` is the request and ``RootAnswer`` its response. Nothing is retransmitted or repaired.
+``node/replication/convergence_check.py`` starts the checks and compares the roots.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,9 +1,11 @@
 """Schedules anti-entropy exchanges, one at a time, so that bulk data is pulled from only one peer.
 
+An *exchange* is one session of Merkle tree repair with one peer (``initiator.py``).
+
 A periodic, jittered timer starts an exchange with a random live peer. An immediate exchange is requested at
 startup, after a join, when a partition heals, and when a rumor was dropped. An exchange that ends with
-different roots, because of concurrent writes, is repeated at most once. One that was postponed because either
-side was busy is retried soon.
+different roots, because of concurrent writes, is repeated at most once. An exchange that was postponed
+because either side was busy is retried soon.
 
 After a failed exchange, another peer is tried immediately. The failed peer is retried with exponential
 backoff, alternating with requested exchanges, and is not chosen at random while other peers are available. It
@@ -25,6 +27,7 @@ from kvgossip.protocol.anti_entropy.peer_clocks import PeerClocks
 from kvgossip.protocol.peer_selection import choose_by_zone
 
 SMALL_CLUSTER_PEERS = 2
+"""With up to this many live peers, ``request_each`` syncs with all of them."""
 BUSY_RETRY_MS = 100
 """The retry delay for a busy peer. Jitter can double it."""
 FAILURE_RETRY_MS = 500
@@ -83,17 +86,21 @@ class ExchangeScheduler:
         self._is_receiving = is_receiving
         self._on_synced = on_synced
         self._recheck_at_ms: int | None = None
+        """When to try again to start an exchange that is waiting for a peer to finish pushing here."""
         self._targets: Sequence[Address] = ()
         self._same_zone: Sequence[Address] = ()
         self._other_zone: Sequence[Address] = ()
         self._requested: dict[Address, bool] = {}
         """Peers with a requested exchange, oldest first. True marks a repeat, which is not repeated again."""
         self._postponed: dict[Address, int] = {}
-        """The retry time of each peer whose exchange was postponed."""
+        """When to request each delayed exchange: after "busy", ``request_soon`` or ``request_at``."""
         self._backoffs: dict[Address, _Backoff] = {}
         self._is_repeat = False
+        """True if the current exchange repeats an exchange that ended with different roots."""
         self._was_retry = False
+        """True if the latest exchange was a retry after a failure, so a requested exchange goes next."""
         self._next_at_ms = self._next_round_ms(now_ms)
+        """When the next periodic exchange is due."""
         self.current: Exchange | None = None
         self._started_ms = now_ms
         self.synced_ms: int | None = None
@@ -132,7 +139,10 @@ class ExchangeScheduler:
         self.handle_progress(now_ms)
 
     def request_urgently(self, peer: Address, now_ms: int) -> None:
-        """Abort the current exchange and start one with ``peer`` ahead of all others."""
+        """Abort the current exchange and start one with ``peer`` ahead of all others.
+
+        A leaving node uses this to hand over its writes.
+        """
         if self.current is not None:
             self.current.abort()
             self._record_outcome(self.current, now_ms)
@@ -232,6 +242,7 @@ class ExchangeScheduler:
         for backoff in self._backoffs.values():
             if backoff.retry_at_ms is not None and backoff.retry_at_ms <= now_ms:
                 backoff.retry_at_ms = None
+        # Do not keep other peers waiting for a peer that has not even responded to the opening request.
         current = self.current
         if (
             current is not None

@@ -1,8 +1,11 @@
 """Delegates anti-entropy with another zone to the gateway of the local zone.
 
-The node first syncs with the gateway, so that the gateway has all of its data. It then sends a ``GatewayAsk``
-every ``POLL_MS`` until the gateway reports the outcome. So that a partial partition cannot prevent
-convergence, the node may *bypass* the gateway and exchange with the other zone directly in two cases:
+The *gateway* is the one member of a zone that runs anti-entropy exchanges with other zones, so that data
+crosses between zones only once (``zone_map.py``). ``router.py`` uses this module on all other members.
+
+The node first syncs with the gateway, so that the gateway has all of its data. It then sends a sync request
+(``GatewayAsk``) every ``POLL_MS`` until the gateway reports the outcome. So that a partial partition cannot
+prevent convergence, the node may *bypass* the gateway and exchange with the other zone directly in two cases:
 
 * The gateway does not respond.
 * The gateway cannot reach the other zone, although this node has heard from it. If neither can reach
@@ -32,9 +35,12 @@ HandleOutcome = Callable[[str, bool, int], None]
 
 @dataclass(slots=True)
 class _Request:
+    """A request that the gateway sync with one zone."""
+
     since_ms: int
+    """When the request was made."""
     poll_ms: int | None
-    """None while the request waits for a frame from the zone."""
+    """When to contact the gateway next. None while the request waits for a frame from the zone."""
     is_synced: bool = False
     """True once the gateway has all that this node had at ``since_ms``."""
     first_sent_ms: int | None = None
@@ -100,6 +106,7 @@ class Delegation:
             self._finish(zone, now_ms, is_synced=False)
 
     def handle_response(self, sender: Address, response: GatewayAnswer, now_ms: int) -> None:
+        """Finish the request if the gateway has synced. If it has failed, decide whether to bypass it."""
         request = self._requests.get(response.zone)
         if sender != self._gateway or request is None or request.first_sent_ms is None:
             return
@@ -109,8 +116,11 @@ class Delegation:
         if response.outcome is GatewayOutcome.SYNCED:
             self._finish(response.zone, now_ms, is_synced=True)
         elif request.contact_ms is None:
+            # The gateway failed, and this node has not heard from the zone either. Wait for a frame.
             request.poll_ms = request.first_sent_ms = None
         elif request.contact_ms <= max(request.first_sent_ms, now_ms - 2 * self._timeout_ms):
+            # The zone was heard from before the request, or two timeouts ago, and the gateway still failed.
+            # The fault is therefore in the gateway's link, so bypass the gateway.
             self._finish(response.zone, now_ms, is_synced=False)
         else:
             request.first_sent_ms = None  # the zone may have come back after the gateway's last attempt
@@ -129,6 +139,7 @@ class Delegation:
             if now_ms >= request.last_response_ms + SILENT_TIMEOUTS * self._timeout_ms:
                 self._finish(zone, now_ms, is_synced=False)
             else:
+                # The request's age tells the gateway which of its syncs are recent enough to count.
                 waited_ms = min(now_ms - request.first_sent_ms, GATEWAY_WAIT_MS_MAX)
                 self._outbox.send(self._gateway, GatewayAsk(zone, waited_ms))
 

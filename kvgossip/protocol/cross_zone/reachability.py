@@ -1,7 +1,8 @@
 """Tracks which peers this node has recently reached or failed to reach.
 
 Membership cannot provide this: in a partial partition, indirect probes keep a member alive although this node
-cannot reach it. There is at most one record of each kind per live peer.
+cannot reach it. ``router.py`` uses these observations to pick another peer when an anti-entropy exchange
+fails. For each live peer, only the times of the last failure and the last frame are kept.
 """
 
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ class Reachability:
         self._heard_ms = {address: at_ms for address, at_ms in self._heard_ms.items() if address in live}
 
     def record_heard(self, peer: Address, now_ms: int) -> None:
+        """Record a frame from ``peer``. This clears no failure, because the link may work one way only."""
         if peer in self._live:
             self._heard_ms[peer] = now_ms
 
@@ -36,6 +38,7 @@ class Reachability:
             self._failed_ms[peer] = now_ms
 
     def record_reached(self, peer: Address) -> None:
+        """Clear the failure of ``peer``, because it has completed an exchange or responded "busy"."""
         self._failed_ms.pop(peer, None)
 
     def has_failed(self, peer: Address, now_ms: int) -> bool:

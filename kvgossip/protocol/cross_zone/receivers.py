@@ -1,10 +1,11 @@
 """Selects the node of another zone that receives this node's writes, and fails over if necessary.
 
-The receiver is normally the zone's gateway. If it fails to acknowledge a push, this node probes it and a few
-other nodes of the zone with empty pushes, and sends no data until one responds. If only the others respond,
-the failed node is avoided for ``AVOID_MS``. If none does, the zone is *unreachable* until a frame arrives
-from it. Probing first avoids sending data into a partition, where it would be delivered after the heal and
-duplicate the work of anti-entropy.
+The receiver is normally the zone's gateway, its first live member in an order that all nodes share
+(``zone_map.py``). ``sender.py`` pushes the writes to it. If the receiver fails to acknowledge a push, this
+node probes it and a few other nodes of the zone with empty pushes, and sends no data until one responds. If
+only the others respond, the failed node is avoided for ``AVOID_MS``. If none does, the zone is *unreachable*
+until a frame arrives from it. Probing first avoids sending data into a partition, where it would be delivered
+after the heal and duplicate the work of anti-entropy.
 """
 
 from collections.abc import Sequence
@@ -23,6 +24,7 @@ PROBE = RumorPush(ZONE_SEQUENCE_BASE, (), ())
 BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, (), ())
 """Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
 PROBED_MAX = 4
+"""The most nodes of a zone that are probed at once."""
 PROBE_ROUNDS = 2
 """How often the probes are sent, one ``rumor_timeout_ms`` apart."""
 AVOID_MS = 30_000
@@ -32,12 +34,15 @@ class ProbeResult(Enum):
     RECOVERED = "recovered"
     """The failed node has responded, so the network was at fault."""
     REPLACED = "replaced"
+    """Only other nodes have responded, and one of them becomes the receiver."""
     UNREACHABLE = "unreachable"
+    """No probed node of the zone has responded."""
 
 
 @dataclass(slots=True)
 class _ProbeState:
     failed: Address
+    """The receiver whose missing acknowledgment started the probing."""
     deadline_ms: int
     round_count: int = 0
     probed: list[Address] = field(default_factory=list)
@@ -77,6 +82,7 @@ class ZoneReceivers:
             self._probing = _ProbeState(address, now_ms + self._tuning.rumor_interval_ms)
 
     def handle_probe_response(self, sender: Address, now_ms: int) -> None:
+        """End the probing early: now if the failed node has responded, or else after a short wait for it."""
         probing = self._probing
         if probing is not None and sender in probing.probed and sender not in probing.responders:
             probing.responders.append(sender)
@@ -84,7 +90,7 @@ class ZoneReceivers:
             probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
 
     def stop_probing(self) -> None:
-        """Cancel probing, because a relay has taken over."""
+        """Cancel probing, because a third zone now relays the writes (``route.py``)."""
         self._probing = None
 
     def handle_peer_activity(self) -> bool:
@@ -106,6 +112,8 @@ class ZoneReceivers:
             return ProbeResult.UNREACHABLE
         if probing.failed in probing.responders:
             return ProbeResult.RECOVERED
+        # Avoid every member that ranks ahead of the best responder, so that ``choose`` returns that
+        # responder.
         for address in self.members:
             if address in probing.responders:
                 self._avoided_until_ms.pop(address, None)

@@ -1,12 +1,13 @@
 """Tracks running transfers with other zones, so that no other exchange duplicates them.
 
-An anti-entropy exchange with another zone *reserves* that zone for its peer. Exchanges with the zone's other
-nodes wait until shortly after it has finished, so that those nodes get the data from that peer instead.
-Exchanges also wait while a zone is pushing a backlog of writes, which they would otherwise fetch a second
-time.
+An anti-entropy exchange with another zone *reserves* that zone for its peer. For example, while this node
+repairs B1 in zone B, and for a short time afterward, an exchange with B2 has to wait. B2 then gets the data
+from B1, and the data crosses between the zones only once. Exchanges also wait while a zone is pushing a
+backlog of writes, which they would otherwise fetch a second time.
 
 Every wait is bounded: a reservation expires when its peer falls silent, and a backlog delays anti-entropy by
-at most ``BACKLOG_MS_MAX``. There is at most one record of each kind per zone.
+at most ``BACKLOG_MS_MAX``. Each zone has at most one reservation and one backlog. ``router.py`` reports the
+events, and checks ``is_blocked`` before it opens or accepts an exchange.
 """
 
 from dataclasses import dataclass
@@ -18,24 +19,33 @@ from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 OPENED_TIMEOUTS = 2
 """How long a reservation lasts after an exchange opens, in multiples of ``exchange_timeout_ms``."""
 IDLE_TIMEOUTS = 8
-"""The timeouts for which a reservation lasts after each later message, or an announced push is awaited."""
+"""In the same unit, how long a reservation lasts after each further message of its exchange.
+
+It is also how long exchanges wait for a large push that was announced.
+"""
 ENDED_TIMEOUTS = 2
-"""The timeouts for which a reservation lasts after the end of an exchange that transferred entries."""
+"""In the same unit, how long a reservation outlasts an exchange that transferred entries."""
 BACKLOG_MS_MAX = 60_000
 
 
 @dataclass(slots=True)
 class _Reservation:
+    """Until ``until_ms``, ``peer`` is the only node of its zone with which this node runs exchanges."""
+
     peer: Address
     until_ms: int
     is_running: bool = True
+    """False once the exchange has ended, when only the wait after it remains."""
     keep_until_ms: int = 0
     """When the wait after the last exchange that transferred entries ends."""
     has_transferred: bool = False
+    """True if the running exchange has transferred entries, and not only compared them."""
 
 
 @dataclass(slots=True)
 class _Backlog:
+    """A run of large pushes from a zone, which began at ``since_ms``. ``writer`` announced the latest."""
+
     writer: Address
     since_ms: int
     until_ms: int

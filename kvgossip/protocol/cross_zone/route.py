@@ -1,11 +1,13 @@
 """Decides whether writes go to another zone directly or through a *relay*, a third zone.
 
-When a zone stays silent after a push, the writer probes it and sends a ``RouteAsk`` to a few other zones.
-Each of them probes it too, and responds once its probe is acknowledged. If such a response arrives while the
-zone is still silent, the link is at fault rather than the receiver, and the responder's zone becomes the
-relay. A receiver that is merely slow is just as slow for the others, so it is not sent a second copy.
+Suppose that this node pushes writes to zone B, which stays silent. The node probes B, and asks a few other
+zones whether they can reach B (``RouteAsk``). Each of them probes B too, and responds once its probe is
+acknowledged. If zone C responds while B is still silent, the link is at fault rather than the receiving node
+in B, and C becomes the relay. A receiver that is merely slow is just as slow for the others, so it is not
+sent a second copy.
 
-Any frame from the zone restores the direct route.
+Any frame from B restores the direct route. This module holds only the state and the timer of a route.
+``sender.py`` sends the messages.
 """
 
 from collections.abc import Sequence
@@ -28,6 +30,7 @@ class ZoneRoute:
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
         self.relay: str | None = None
+        """The name of the zone that forwards the writes, or None if they are sent directly."""
         self.heard_ms: int | None = None
         """When the last frame from the zone arrived; None if none has since its link last failed."""
         self.deadline_ms: int | None = None
@@ -40,7 +43,11 @@ class ZoneRoute:
         return self._attempt_count > 0
 
     def expect_response(self, now_ms: int, *, transit_ms: int = 0) -> None:
-        """Start the silence timer, unless it is running. ``transit_ms`` allows for a large push."""
+        """Start the silence timer, unless it is running. ``transit_ms`` allows for a large push.
+
+        The search for a relay begins when the timer expires. A link that is not known to work (``heard_ms``
+        is None) gets no allowance for round trips or transit.
+        """
         if self.deadline_ms is None:
             self.deadline_ms = now_ms + SILENT_INTERVALS * self._tuning.rumor_interval_ms
             if self.heard_ms is not None:

@@ -1,17 +1,24 @@
 """Routes anti-entropy between zones through their gateways, so that an entry enters each zone once.
 
-A node receives entries from one exchange at a time. If only gateways exchange with other zones, the same is
-true of a zone. So whenever a node needs an exchange with a peer in another zone:
+A zone's *gateway* is its first live member in an order that all nodes share (``zone_map.py``). An *exchange*
+is one anti-entropy session, and a node's *neighbors* are the other members of its zone.
+
+A node receives entries from one exchange at a time, so no two peers send it the same entry. If only gateways
+exchange with other zones, no two peers send a zone the same entry either. So whenever a node needs an
+exchange with a peer in another zone:
 
 * a gateway runs it with the gateway of that zone, or with another of its nodes if that fails;
-* any other node delegates it to its own gateway (``delegation.py``), and does so before accepting one too;
+* any other node asks its own gateway to run the exchange (``delegation.py``), and also has the gateway sync
+  first when the other zone opens an exchange;
 * a node that is bootstrapping tries better sources first (``choose_source``).
 
-A node that receives many entries from another zone then syncs with each peer in its own zone.
+A node that receives many entries from another zone then syncs with each peer in its own zone. A gateway also
+passes repaired entries on to the remaining zones. An exchange that triggers further exchanges in this way is
+a *cascade*.
 
 A bootstrapping node prefers a complete copy in its own zone. Without one, all new nodes try the gateways of
 the other zones in the same order. They therefore meet at one gateway, which serves them one at a time
-(``reservations.py``), and those that waited find a complete copy in their own zone.
+(``reservations.py``), and the nodes that had to wait can then copy from the neighbor that was served first.
 
 The router only delays and redirects exchanges, and replaces a route that fails. In a cluster with one zone it
 allows everything, sends nothing and draws no random numbers.
@@ -42,10 +49,14 @@ peer would be eligible again by the time the second one has failed, and the thir
 REQUEST_JITTER_MS = 50
 """How much the delays of two ``GatewayAsk`` messages may differ."""
 CASCADES_MAX = 4
-"""How many exchanges may each trigger others after a membership change. Otherwise one per periodic round may.
-Under load every exchange finds something, so without a limit they would trigger each other forever."""
+"""The budget of cascades after a membership change. Once it is spent, each periodic round allows one.
+
+Under load every exchange finds a difference, so without a limit exchanges would trigger each other forever.
+"""
 CASCADE_FANOUT = 2
+"""The number of neighbors to which a node other than the gateway passes on a bulk repair."""
 ZONES_AT_ONCE_MAX = 8
+"""The most zones with which one event schedules exchanges."""
 
 ScheduleExchange = Callable[[Address, int], None]
 """Schedules an exchange with a peer for a certain time, without starting it."""
@@ -87,7 +98,9 @@ class ZoneRouter:
         self._swapped: set[Address] = set()
         """Peers with which this node takes over the initiator role, in order to apply its bandwidth limit."""
         self._opened_ms = 0
+        """When this node last opened an exchange with another zone."""
         self._rejoin_until_ms = 0
+        """Until then other zones must wait, so that a returning node catches up from a neighbor first."""
         self._cascades_left = 0
         self._last_cascade: tuple[Address, int] | None = None
         """The peer and session of the last exchange that was allowed to trigger others."""
@@ -112,6 +125,8 @@ class ZoneRouter:
         self._leaving &= {peer.address for peers in zone_map.other_zones.values() for peer in peers}
         self._swapped &= {peer.address for peers in zone_map.other_zones.values() for peer in peers}
         self._cascades_left = CASCADES_MAX
+        # This node may be returning from an outage. If its first neighbor has just become live, leave time to
+        # sync with that neighbor. If only other zones have, wait briefly for a neighbor to appear.
         if zone_map.same_zone and not previous.same_zone:
             self._rejoin_until_ms = now_ms + REJOIN_TIMEOUTS * self._timeout_ms
         elif (
@@ -130,7 +145,10 @@ class ZoneRouter:
             self._leaving.add(peer)
 
     def handle_swap(self, peer: Address) -> None:
-        """Allow the next exchange with ``peer``: it was already accepted, but this node will initiate it."""
+        """Allow the next exchange with ``peer``, in which the two nodes swap roles.
+
+        The peer's exchange was already approved, but this node will initiate it to apply its bandwidth limit.
+        """
         if self._map.find_in_other_zone(peer) is not None:
             self._swapped.add(peer)
 
@@ -273,6 +291,7 @@ class ZoneRouter:
             return
         source = self._map.find_in_other_zone(sender)
         neighbors = [peer.address for peer in self._map.same_zone if peer.address != sender]
+        # Gossip will not spread these entries: they are too many, or direct mail forwards nothing.
         if source is not None and (is_bulk or self._tuning.rumor_targets is RumorTargets.MAIL):
             for address in neighbors:
                 self._schedule_exchange(address, now_ms)
@@ -306,12 +325,18 @@ class ZoneRouter:
     # -- as the gateway
 
     def _serve(self, request: messages.GatewayAsk, now_ms: int) -> messages.GatewayOutcome:
+        """Respond to a neighbor's request to sync with a zone, and schedule the exchange if needed.
+
+        The neighbor repeats the request while the outcome is PENDING. Only a success or failure since its
+        first request, ``waited_ms`` ago, counts. After FAILED, the neighbor may contact the zone itself.
+        """
         gateway = self._map.gateway_of(request.zone)
         requested_ms = now_ms - request.waited_ms - REQUEST_JITTER_MS
         if gateway is None or self._find_delegate(now_ms) is not None:  # the membership tables differ
             is_early = request.waited_ms < UNKNOWN_ZONE_TIMEOUTS * self._timeout_ms
             return messages.GatewayOutcome.PENDING if is_early else messages.GatewayOutcome.FAILED
         if not gateway.is_bootstrapped:
+            # No node there has a complete copy to sync with. Wait only while one is copying from this node.
             is_serving = self._reservations.is_reserved(request.zone, now_ms)
             return messages.GatewayOutcome.PENDING if is_serving else messages.GatewayOutcome.SYNCED
         if self._synced_ms.get(request.zone, requested_ms - 1) >= requested_ms:
@@ -346,7 +371,8 @@ class ZoneRouter:
     def _find_delegate(self, now_ms: int) -> Address | None:
         """The gateway that exchanges on this node's behalf; None if this node does so itself.
 
-        If no node of a zone is healthy, its gateway may be unable to store or request anything.
+        An unhealthy gateway, which a zone has if it has no better node, is not used: it may be unable to
+        store or request anything. As a side effect, requests to a previous gateway are rescheduled.
         """
         gateway = self._map.own_gateway(self._read_local_member())
         delegate = gateway.address if gateway and gateway.supports_gateways and gateway.is_healthy else None
@@ -362,6 +388,7 @@ class ZoneRouter:
                 self._outbox.send(member.address, PROBE)
 
     def _handle_outcome(self, zone: str, is_synced: bool, now_ms: int) -> None:
+        """Finish a delegation: pull what the gateway has received, or bypass the gateway if it failed."""
         self._accepts_until_ms[zone] = now_ms + self._tuning.exchange_interval_ms
         gateway = self._map.own_gateway(self._read_local_member())
         if not is_synced:
@@ -387,6 +414,8 @@ class ZoneRouter:
             self._schedule_exchange(address, now_ms)
 
     def _may_bootstrap_from(self, address: Address, now_ms: int) -> bool:
+        """Return True if no better source is left to try. Otherwise schedule that source first."""
+
         def is_untried(source: Address) -> bool:
             return source not in self._bootstrap_sources and not self._reachability.has_failed(source, now_ms)
 

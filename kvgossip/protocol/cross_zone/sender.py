@@ -1,11 +1,18 @@
 """Sends new writes to one node in each other zone, which then gossips them within its zone.
 
-The receiver is the zone's gateway, or another node if that fails (``receivers.py``). Anti-entropy takes over
-a backlog that is too long, or for a zone that is unreachable. It also takes over a large one after a network
-failure, because it sends only what has not arrived.
+The receiver is the zone's gateway (its first member by the ranking in ``zone_map.py``), or another node if
+the gateway fails (``receivers.py``). A *push* is one batch of writes. It carries small entries inline, and
+large entries as *offers*: announcements that the receiver follows up by fetching the entry in chunks. Each
+entry is sent with its *superseded dots*, the IDs of the undelivered writes that it overwrote, so that the
+receiver's version vector has no gaps (``model/superseded_dots.py``).
 
-A zone that only a third zone can reach gets its writes through that relay (``route.py``). The relay is sent
-every write anyway, so the push merely names the zones to forward it to, and crosses each link once.
+Queued writes are discarded and left to anti-entropy if the queue overflows or the zone is unreachable. The
+same happens to a long queue after a network failure. Many of those writes may have arrived unacknowledged:
+this module would resend them all, whereas anti-entropy sends only the missing ones.
+
+If this node cannot reach zone B but zone C can, C becomes the *relay* that forwards the writes to B
+(``route.py``). C is sent every write anyway, so the push to C merely names B in ``relay_to``, and each write
+crosses each link once.
 
 A premature timeout would send data twice over a link that is already congested. The timeout therefore grows
 with the size of a push, and restarts when the receiver shows signs of life. An offer is acknowledged only
@@ -51,7 +58,7 @@ class _Update:
     relay_to: frozenset[str] = frozenset()
     """The zones to which the receiver should forward it."""
     is_repeat: bool = False
-    """The zone was already sent the entry, so an offer is enough to have it forwarded."""
+    """True if the relay was already sent this entry, so an offer is enough to have it forwarded."""
 
 
 @dataclass(slots=True)
@@ -62,12 +69,15 @@ class _Push:
     started_ms: int
     """When it was sent, or when the receiver last made progress on it or on an earlier push."""
     heard_ms: int
+    """Like ``started_ms``, but any frame from the receiver also advances it, unless the push is lost."""
     is_lost: bool = False
     """A later push was acknowledged, so this one is lost rather than queued."""
 
 
 @dataclass(slots=True)
 class _Window:
+    """A queue of unsent updates, and the unacknowledged pushes that were made from it."""
+
     queue: OrderedDict[Key, _Update] = field(default_factory=OrderedDict)
     pushes: dict[int, _Push] = field(default_factory=dict)
     """By sequence number, oldest first."""
@@ -81,8 +91,11 @@ class _Zone:
     route_requesters: list[Address] = field(default_factory=list)
     """The live peers that wait to learn whether this node reaches the zone."""
     updates: OrderedDict[Key, _Update] = field(default_factory=OrderedDict)
+    """The latest update of every unacknowledged key, whether queued or in flight, oldest first."""
     entries: _Window = field(default_factory=_Window)
+    """The window for entries of up to one chunk. Every update starts here, before its size is known."""
     offers: _Window = field(default_factory=_Window)
+    """The window for entries of more than one chunk."""
     repair_ms: int | None = None
     """When to ask anti-entropy to deliver the writes that were made while the zone was unreachable."""
 
@@ -121,6 +134,7 @@ class ZoneSender:
         """The gateways of zones to which anti-entropy has to deliver writes that were discarded here."""
         self.sent_count = 0
         self.useful_count = 0
+        """How many of the sent entries were new to their receiver."""
 
     @property
     def backlog_count(self) -> int:
@@ -184,6 +198,7 @@ class ZoneSender:
                 self._reroute(zone, key, superseded_dots, now_ms)
 
     def handle_route_request(self, sender: Address, request: RouteAsk, now_ms: int) -> None:
+        """Probe a zone for a peer that needs a relay. ``handle_ack`` responds if the probe succeeds."""
         zone = self._zones.get(request.zone)
         if zone is not None and sender in self._zone_by_address:
             if sender not in zone.route_requesters:
@@ -191,6 +206,7 @@ class ZoneSender:
             self._probe(zone, now_ms)
 
     def handle_route_response(self, sender: Address, response: RouteAnswer, now_ms: int) -> None:
+        """Start or stop using the sender's zone as a relay, depending on whether it reaches the target."""
         zone, relay = self._zones.get(response.zone), self._zone_by_address.get(sender)
         if zone is None or relay is None or zone is relay:
             return
@@ -237,6 +253,8 @@ class ZoneSender:
         for update in push.updates:
             if zone.updates.get(update.key) is update:
                 del zone.updates[update.key]
+        # Later pushes were queued behind this push, so their timeouts start now. Small entries are
+        # acknowledged in order, so an earlier push of them that is still outstanding was lost.
         for sequence, other in window.pushes.items():
             if other.to == sender and sequence > ack.sequence:
                 other.started_ms = other.heard_ms = now_ms
@@ -321,6 +339,7 @@ class ZoneSender:
     # -- sending
 
     def _enqueue(self, zone: _Zone, update: _Update, now_ms: int) -> None:
+        """Queue an update. It replaces any earlier update of the key, and inherits its superseded dots."""
         if not zone.is_direct:  # the gateway of this node's zone may still reach it
             zone.repair_ms = zone.repair_ms or now_ms + self._tuning.rumor_timeout_ms
             return
@@ -411,7 +430,7 @@ class ZoneSender:
     # -- relays
 
     def _start_silence_timer(self, zone: _Zone, now_ms: int) -> None:
-        """Search for a relay if ``zone`` does not respond soon. That takes a third zone."""
+        """Search for a relay if ``zone`` does not respond soon. Does nothing without a third zone."""
         if len(self._zones) > 1 and (zone.updates or zone.receivers.is_unreachable):
             oldest = next(iter(zone.entries.pushes.values()), None)
             size = CHUNK_BYTES if zone.offers.pushes else 0
@@ -419,6 +438,7 @@ class ZoneSender:
             zone.route.expect_response(now_ms, transit_ms=size // SLOW_BYTES_PER_MS)
 
     def _review_route(self, zone: _Zone, now_ms: int) -> None:
+        """Handle the route's timer: retest the direct link of a relayed zone, or search for a relay."""
         if zone.route.relay is not None:
             zone.route.use_relay(zone.route.relay, now_ms)
             self._probe(zone, now_ms)
@@ -453,7 +473,10 @@ class ZoneSender:
             self._reroute(zone, update.key, update.superseded_dots, now_ms)
 
     def _reroute(self, zone: _Zone, key: Key, superseded_dots: SupersededDots, now_ms: int) -> None:
-        """Queue a key for ``zone`` alone. Its relay, if it has one, gets the entry by another push."""
+        """Queue a key for ``zone`` alone, directly or through its relay.
+
+        A relay gets the entry itself by another push, so this update only asks it to forward the entry.
+        """
         if zone.route.relay is None:
             self._enqueue(zone, _Update(key, superseded_dots), now_ms)
         else:

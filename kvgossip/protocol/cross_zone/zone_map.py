@@ -1,5 +1,8 @@
 """Groups the members by zone and determines each zone's gateway.
 
+The *gateway* receives the writes of other zones and runs anti-entropy with them on behalf of its zone, so
+that data crosses between two zones only once.
+
 There is no election. Every node ranks the live members of a zone by the same rule, and the first is the
 gateway. While two nodes have different membership tables they may disagree, which can cost a second copy of
 some data but never loses any. The nodes without a zone form one zone, whose name is empty.
@@ -19,12 +22,13 @@ class ZoneMember:
     zone: str
     is_live: bool = True
     is_bootstrapped: bool = True
+    """True once it has a complete copy of the cluster's data."""
     is_healthy: bool = True
     """It announces no health problem, such as a full disk or a shutdown."""
     supports_gateways: bool = True
-    """False for release 0.3.0 and earlier."""
+    """True if it routes cross-zone traffic through gateways. False for release 0.3.0 and earlier."""
     can_relay: bool = True
-    """False for release 0.4.0 and earlier."""
+    """True if it can forward writes to a zone that their writer cannot reach. False up to release 0.4.0."""
 
     @property
     def rank(self) -> tuple[bool, bool, bool, Address]:

@@ -1,8 +1,9 @@
 """Limits the entries per message when a node repairs or bootstraps a peer.
 
 A node serves no clients while it reads or merges a message, and a repair can keep it busy for seconds or
-minutes. Each batch is therefore split into several messages. A large transfer keeps proportionally more
-messages in flight, so a round trip and a commit carry as many entries as they would with unsplit batches.
+minutes. Each batch (``batch_rows_max`` entries) is therefore split into several messages, called *parts*,
+between which clients are served. A large transfer keeps proportionally more messages in flight, so a round
+trip and a commit carry as many entries as they would with unsplit batches.
 """
 
 from typing import NamedTuple
@@ -10,9 +11,10 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 
 BACKLOG_PARTS_MAX = 4
-"""The most messages per batch of a log replay.
+"""The most messages per batch of a backlog: the missed writes that are replayed to a returning peer.
 
-They are small because, after a partition, all nodes merge the backlogs of several peers at once.
+These messages are kept small because, after a partition, all nodes merge the backlogs of several peers at
+once. See ``protocol/gossip/log_replay.py``.
 """
 EXCHANGE_PARTS_MAX = 2
 """The most messages per anti-entropy batch. With four, a bootstrap costs noticeably more CPU per entry."""

@@ -2,8 +2,9 @@
 
 The sans-I/O core cannot see a link's queues. ``LinkBacklog`` estimates how long the large frames of both
 directions would occupy a link of only 256 kbit/s. On an idle link, a timeout means that the message is lost.
-On a busy one, ``PushTimer`` lets the sender wait longer. That rarely delays recovery, because the runtime
-immediately reports the usual cause of loss, a broken connection.
+On a busy link, ``PushTimer`` lets the sender of a *push* (a batch of gossiped writes) wait longer for the
+acknowledgment. That rarely delays recovery, because the runtime immediately reports the usual cause of loss,
+a broken connection.
 """
 
 from kvgossip.model.ids import Address
@@ -27,6 +28,7 @@ class LinkBacklog:
         if size < LARGE_BYTES:
             return
         if peer not in self._busy_until_ms:
+            # Drop long-idle peers whenever a peer is added, which bounds the table without a timer.
             recent_ms = now_ms - STALL_MS_MAX
             self._busy_until_ms = {
                 address: ms for address, ms in self._busy_until_ms.items() if ms > recent_ms
@@ -55,7 +57,10 @@ class PushTimer:
         self.deadline_ms = now_ms + self._timeout_ms
 
     def extend(self, now_ms: int) -> bool:
-        """Extend an expired deadline if the pushes may still be queued. Return False if they are lost."""
+        """Extend an expired deadline if the pushes may still be queued. Return False if they are lost.
+
+        They may be queued if the link was busy at any time during the timeout that has just expired.
+        """
         is_stalled = now_ms - self._started_ms >= STALL_MS_MAX
         if is_stalled or not self._backlog.is_busy(self._peer, self.deadline_ms - self._timeout_ms):
             return False

@@ -8,7 +8,11 @@ debt is repaid. A throttled request has not been sent yet, so it cannot time out
 BURST_MS = 250
 """The bucket's capacity, as time at the configured rate."""
 REVERSE_DEBT_MS = 1_000
-"""The debt tolerated in the reverse direction, in which every transfer also causes some traffic."""
+"""The debt tolerated in the reverse direction, in which every transfer also causes some traffic.
+
+For example, pulling data also sends requests. Pulls continue while the ``sent`` bucket is in debt, unless
+that debt takes longer than this to repay.
+"""
 
 
 class TokenBucket:
@@ -24,7 +28,8 @@ class TokenBucket:
         return -(-self._available_at_us // 1_000)
 
     def charge(self, size: int, now_ms: int) -> None:
-        """A negative ``size`` refunds an estimate that was too high."""
+        """Take ``size`` bytes from the bucket. A negative ``size`` refunds an estimate that was too high."""
+        # A time in the past stands for unused tokens, of which at most ``BURST_MS`` worth accumulate.
         from_us = max(self._available_at_us, (now_ms - BURST_MS) * 1_000)
         self._available_at_us = from_us + size * 1_000_000 // self._bytes_per_s
 

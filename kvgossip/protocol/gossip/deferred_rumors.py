@@ -1,9 +1,11 @@
 """Defers gossip about updates that their writer is already sending to every peer.
 
-The writer's later pushes carry a ``DeliveryConfirmation``: the log positions that all of its live
-peers have acknowledged (``replication_log.py``). It is valid only if both nodes have the same set of live
-members. Confirmed updates need no gossip and are dropped. So that no write depends on its writer alone, an
-unconfirmed update becomes a rumor:
+In a small cluster, the *writer* (the node that accepted a write) pushes it to all peers from an ordered log,
+so gossip by the receivers is normally redundant. The writer's later pushes carry a ``DeliveryConfirmation``:
+the log positions that all of its live peers have acknowledged (``replication_log.py``). A confirmation is
+valid only if the writer and this node have the same set of live members. Confirmed updates need no gossip and
+are dropped. So that no write depends on its writer alone, an unconfirmed update becomes a rumor, which this
+node gossips:
 
 * after ``rumor_interval_ms`` without a push, or longer if the last push requested it, because the
   writer may have crashed;
@@ -57,7 +59,11 @@ class DeferredRumors(Generic[T]):
         """The number of updates that were never gossiped, because their delivery was confirmed."""
 
     def matches_membership(self, confirmation: DeliveryConfirmation) -> bool:
-        """Return True if the sender of ``confirmation`` reaches exactly the members that are live here."""
+        """Return True if the sender of ``confirmation`` reaches exactly the members that are live here.
+
+        A writer with an unresponsive peer sends ``NOT_ALL_REACHABLE`` instead of a fingerprint. That value
+        never matches, although it is also the initial value of ``members_fingerprint``.
+        """
         return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE
 
     def defer(

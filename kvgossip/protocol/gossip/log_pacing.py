@@ -1,5 +1,8 @@
 """Paces the replication log: when peers respond slowly, a busy node sends fewer, larger pushes.
 
+The log (``replication_log.py``) sends this node's writes directly to every peer. A *push* is one batch for
+one peer, and a *round* pushes the pending writes to all peers.
+
 A frame and its acknowledgment cost both nodes about as much as ten entries. Slow acknowledgments mean that
 the peers are short of CPU, are waiting for their disks, or are far away. The node then pauses between rounds
 of pushes, which delays its writes by up to that pause. It never pauses at a low write rate, or while a client
@@ -16,8 +19,13 @@ BUSY_WRITES = 8
 SLOW_MS = 20
 """A cluster is slow if more than half of the peers take this long to acknowledge."""
 PAUSE_ROUND_TRIPS = 2
+"""The length of a pause, in multiples of the peers' median round-trip time."""
 PAUSE_PERCENT_MAX = 80
-"""The longest pause, as a percentage of ``rumor_interval_ms``, for which peers defer gossip."""
+"""The longest pause, as a percentage of ``rumor_interval_ms``.
+
+After a whole interval without a push, the peers would assume that this node may have crashed, and gossip its
+writes themselves (``deferred_rumors.py``).
+"""
 
 
 class LogPacer:
@@ -27,11 +35,13 @@ class LogPacer:
         self._tuning = tuning
         self._window_ends_ms = 0
         self._window_count = 0
+        """The writes in the current counting window, which is ``rumor_interval_ms`` long."""
         self._busy_until_ms = 0
         self._suspended_until_ms = 0
         self._waiting_count = 0
         """Writes since the last round."""
         self.pause_ends_ms = 0
+        """The earliest time for the next round. A time in the past, such as 0, means no pause."""
 
     def record_writes(self, count: int, now_ms: int) -> None:
         """Count writes that are queued for the next round. A full batch ends the pause."""
@@ -48,6 +58,7 @@ class LogPacer:
     def record_round(self, round_trips_ms: Collection[int], now_ms: int) -> None:
         """Set the pause that follows a round of pushes, given the peers' round-trip times."""
         self._waiting_count = 0
+        # Pause only while the node is busy and pacing is not suspended.
         if not round_trips_ms or not self._suspended_until_ms <= now_ms < self._busy_until_ms:
             return
         round_trip_ms = median_low(round_trips_ms)

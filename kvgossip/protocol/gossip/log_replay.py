@@ -1,8 +1,10 @@
 """Replays the local writes that a returning peer has missed (see ``replication_log.py``).
 
-The peer receives the latest version of each key. It gossips a small backlog onward like any other rumor. A
-large backlog is not forwarded, because each node replays its own writes. Both sides then postpone
-anti-entropy, which would send the same entries again, until the last push has arrived.
+This resembles hinted handoff. The *backlog* is the latest version of each key that the peer has missed, and
+is sent in batches called *pushes*. The peer gossips a small backlog onward like any other rumor. A large
+backlog (over ``hot_after_exchange_max`` entries) is not forwarded, because each node replays its own writes.
+Both sides then postpone anti-entropy, which would send the same entries again, until the last push has
+arrived.
 
 A congestion window (``protocol/flow_control/congestion_window.py``) limits the number and size of the pushes.
 After a timeout on a busy link, an empty push is sent as a probe. The peer acknowledges in order, so the
@@ -33,6 +35,7 @@ LOG_BYTES_MAX = 32 << 20
 REPLAY_SEQUENCE_BASE = 1 << 63
 """The first sequence number of replay pushes."""
 PUSHES_MAX = 4
+"""The most unacknowledged pushes on a low-latency link. Splitting the batches multiplies the limit."""
 HIGH_LATENCY_PUSHES_MAX = 16
 """The most unacknowledged pushes on a high-latency link, if the window allows them."""
 WINDOW_BYTES_MAX = 2 << 20
@@ -52,7 +55,9 @@ class _Push(NamedTuple):
 class LogReplay:
     """Replays missed writes to one peer.
 
-    ``supports_wait_hint`` is False for release 0.3.0, which would gossip a push that announces further ones.
+    The pushes of a large backlog carry ``REPLAY_MARKER``, which tells the peer not to gossip them. A *wait
+    hint* in the marker (``wait_ms``) announces another push within that time, so that the peer postpones
+    anti-entropy. ``supports_wait_hint`` is False for release 0.3.0, which would gossip a push with a hint.
     """
 
     def __init__(
@@ -75,11 +80,13 @@ class LogReplay:
         self._pushes: dict[int, _Push] = {}
         """The unacknowledged pushes, by sequence number."""
         self._last_probe = 0
+        """The sequence number of the latest probe."""
         self._split = backlog_parts(tuning)
         self._part_count = 1
         """The number of pushes into which each batch of this backlog is split."""
         self._is_large = False
         self._postpones_exchanges = False
+        """True if anti-entropy exchanges should wait for this replay."""
         self._tries_left = 0
         self._has_acked = True
         """False from the peer's return until its first acknowledgment.
@@ -104,6 +111,7 @@ class LogReplay:
         Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy, which transfers
         from one peer at a time. Replay would have all peers send their writes at once.
         """
+        # Reset the attempts, unless an earlier replay is still waiting for its first acknowledgment.
         if self._has_acked or not len(self):  # otherwise a slow link would get endless retransmissions
             self._tries_left = TRIES_MAX
         self._requeue_unacked()
@@ -121,6 +129,7 @@ class LogReplay:
         self._send(now_ms)
 
     def handle_peer_activity(self, now_ms: int) -> None:
+        """Resend lost pushes, because a frame from the peer shows that it is connected."""
         if self._unsent and not self._pushes:
             self._send(now_ms)
 
@@ -128,6 +137,7 @@ class LogReplay:
         """Process an acknowledgment. Return False if it matches no outstanding push."""
         push = self._pushes.pop(ack.sequence, None)
         if push is None:
+            # ``was_new`` has one byte per pushed entry, so it is empty in the acknowledgment of a probe.
             is_probe = not ack.was_new and ack.sequence <= self._last_probe
             if is_probe and any(sequence < ack.sequence for sequence in self._pushes):
                 self.handle_lost()
@@ -216,4 +226,5 @@ class LogReplay:
 
 
 def bytes_of(entries: Iterable[InlineEntry]) -> int:
+    """Return the total size of the keys and the data. Each entry is a ``(key, data)`` tuple."""
     return sum(map(len, chain.from_iterable(entries)))

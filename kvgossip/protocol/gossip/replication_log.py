@@ -2,7 +2,9 @@
 
 Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
 acknowledgments advance, so the bookkeeping per write does not grow with the number of peers. Only the number
-of frames does.
+of frames does. A *push* is one batch of entries for one peer. It also carries their *superseded dots*, the
+IDs of the writes that they overwrote before those were sent, so that the peer's version vector has no gaps
+(``model/superseded_dots.py``).
 
 **Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live
 peers have acknowledged, and a fingerprint of those peers. A receiver with the same live members need not
@@ -101,19 +103,23 @@ class _PeerCursor:
     replay: LogReplay
     timer: PushTimer
     start: int
+    """The position at which the peer joined, returned or skipped ahead. It may lack earlier entries."""
     acked: int
+    """The position after the last entry that the peer has acknowledged without a gap."""
     sent: int
+    """The position of the next entry to send."""
     confirmed: int = 0
     """The end position of the last delivery confirmation sent to this peer."""
     pushes: deque[_Push] = field(default_factory=deque)
     window: CongestionWindow = field(default_factory=lambda: CongestionWindow(WINDOW_BYTES_MAX))
     probed: int = 0
-    """The position at which the last probe was sent, if the pushes before it were not repeated since."""
+    """The position at which the last probe was sent, or 0 if the cursor has been rewound since."""
     round_trip_ms: int = 0
     """The smoothed acknowledgment delay. It rises immediately and decays gradually."""
     timeouts: int = 0
+    """How many times in a row the pushes to this peer were given up as lost."""
     behind_since_ms: int | None = None
-    """When it fell behind by more than a batch; None once it has nearly caught up."""
+    """Since when more than a batch has been unacknowledged. None once the peer has nearly caught up."""
     retry_at_ms: int = 0
     """No push is sent before this time."""
 
@@ -151,6 +157,8 @@ class ReplicationLog:
         self._entries: list[InlineEntry] = []
         self._superseded: dict[int, tuple[Dot, ...]] = {}
         """The superseded dots, by position, of the few entries that overwrote others within one commit."""
+        # The log holds the positions [_first, _end). ``start_number`` is a random 64-bit ID of this process.
+        # Cutting it to 61 bits keeps the positions well below ``REPLAY_SEQUENCE_BASE``.
         self._first = self._end = LOG_SEQUENCE_BASE + (start_number >> 3)
         self._bytes_count = 0
         self._replay_sequences = count(REPLAY_SEQUENCE_BASE + (start_number >> 3))
@@ -166,6 +174,7 @@ class ReplicationLog:
         self.peers_to_sync: list[Address] = []
         """Live peers that have skipped entries and need anti-entropy. Drained by ``take_peers_to_sync``."""
         self.added_count = self.useful_count = 0
+        """Statistics: the entries appended, and the deliveries that were new to the receiving peer."""
         self._sent_count = 0
 
     @property
@@ -180,7 +189,11 @@ class ReplicationLog:
 
     @property
     def unreplicated_count(self) -> int:
-        """The number of entries missing on the most up-to-date live peer that has skipped none of them."""
+        """The number of entries that even the most up-to-date live peer still lacks.
+
+        A peer that has skipped ahead counts only while its missed entries are being replayed, because its
+        position alone would overstate what it has.
+        """
         cursors = [
             cursor
             for cursor in self._cursors.values()
@@ -199,7 +212,8 @@ class ReplicationLog:
     def is_delivering(self, address: Address, missing_count: int, now_ms: int) -> bool:
         """True while a burst of writes is on its way to a slow peer, which anti-entropy would send again.
 
-        False if the peer lacks more entries than that, as one does that has just joined.
+        ``missing_count`` is the number of entries that the peer lacks. If the log has fewer left to deliver,
+        for example because the peer has just joined, anti-entropy is needed and the result is False.
         """
         cursor = self._cursors.get(address)
         if cursor is None or cursor.behind_since_ms is None or cursor.timeouts or not cursor.pushes:
@@ -285,9 +299,11 @@ class ReplicationLog:
             if cursor.replay.handle_ack(ack, now_ms):
                 self.useful_count += ack.was_new.count(1)
             return
+        # ``was_new`` has one byte per pushed entry, which is 1 if the entry was new to the peer.
         pushes, expected = cursor.pushes, (ack.sequence, len(ack.was_new), False)
         push = next((push for push in pushes if (push.sequence, push.count, push.is_acked) == expected), None)
         if push is None:
+            # A probe was acknowledged ahead of the pushes before it, so those pushes were lost.
             if not ack.was_new and cursor.acked < ack.sequence <= cursor.probed:
                 self._rewind(cursor, now_ms)
             return
@@ -417,6 +433,7 @@ class ReplicationLog:
         return tuple(entries), superseded
 
     def _time_out(self, cursor: _PeerCursor, now_ms: int) -> None:
+        """Send a probe if the pushes may still be queued on a busy link, and otherwise retransmit them."""
         if cursor.timer.extend(now_ms):
             cursor.probed = cursor.sent
             self._outbox.send(cursor.peer.address, RumorPush(cursor.sent, (), ()))
@@ -451,7 +468,7 @@ class ReplicationLog:
 
     def _send_confirmations(self) -> None:
         """Send an empty push to each peer that has not received the latest delivery confirmation."""
-        if len(self._cursors) < 2:
+        if len(self._cursors) < 2:  # a single peer has no other node to gossip to
             return
         confirmation = self._build_confirmation()
         for address, cursor in self._cursors.items():

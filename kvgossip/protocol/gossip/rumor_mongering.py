@@ -4,11 +4,15 @@ Source: Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terr
 Replicated Database Maintenance" (1987), section 1.4. An update is *hot* while this node is spreading it. A
 contact is *useful* if the update was new to the peer.
 
-The default variant is push with feedback and a counter. The counter of useless contacts is kept per *version*
-and is reset by a useful contact; otherwise the residue (the fraction of nodes that a rumor misses) would be
-50% higher. A timeout counts as neither useful nor useless, so that a partition does not end hot rumors. The
-paper's other variants are configurable: pull and push-pull (which side initiates), blind (every contact
-counts as useless), coin (interest is lost with probability 1/k) and uniform targets.
+A *push* is one batch of rumors for one peer. It carries small entries inline, and large entries as *offers*:
+announcements that the peer follows up by fetching the entry in chunks (``protocol/chunk_fetcher.py``).
+
+The default variant is push with feedback and a counter: a node stops spreading an update after ``rumor_k``
+useless contacts. The counter of useless contacts is kept per *version* and is reset by a useful contact;
+otherwise the residue (the fraction of nodes that a rumor misses) would be 50% higher. A timeout counts as
+neither useful nor useless, so that a partition does not end hot rumors. The paper's other variants are
+configurable: pull and push-pull (which side initiates), blind (every contact counts as useless), coin
+(interest is lost with probability 1/k) and uniform targets.
 
 We depart from the paper in three ways:
 
@@ -74,14 +78,21 @@ class Rumor:
 
     key: Key
     version: int
+    """The digest of the entry. It identifies the version, but does not order versions."""
     known_by: set[Address]
+    """The peers that have sent or acknowledged this version."""
     useless_count: int = 0
     pending_peers: set[Address] = field(default_factory=set)
     """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
+    """True while the rumor is waiting for its next round."""
     is_unsent_local_write: bool = False
     """True if this version did not come from a peer in this zone, and has not been sent to any peer yet."""
     superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
+    """The IDs of undelivered writes that this version overwrote (``model/superseded_dots.py``).
+
+    They are sent with the entry, so that the peer's version vector has no gaps.
+    """
 
 
 @dataclass(slots=True)
@@ -94,6 +105,7 @@ class _Push:
     offered: dict[Key, Rumor]
     """The rumors that were sent as offers, which the peer has to fetch."""
     is_large: bool
+    """True if it offers entries of a chunk or more, and so counts toward ``LARGE_PUSHES_MAX``."""
     is_being_fetched: bool = False
 
 
@@ -106,7 +118,9 @@ class _PeerState:
     pushes: int = 0
     large_pushes: int = 0
     last_probe: int = 0
+    """The sequence number of the latest probe."""
     timeouts: int = 0
+    """The pushes that have failed since the last frame from this peer."""
 
 
 class RumorMonger:
@@ -124,6 +138,10 @@ class RumorMonger:
         """The send times of all other rumors, in ascending order."""
         self._peers: dict[Address, _PeerState] = {}
         self._pushes: dict[int, _Push] = {}
+        """The unacknowledged pushes by sequence number, in the order of their deadlines.
+
+        To keep that order, a push is popped and reinserted whenever its timer restarts.
+        """
         self._next_sequence = 1
         self._skips_informed_peers = tuning.rumor_targets is not RumorTargets.UNIFORM
         self._uses_direct_mail = tuning.rumor_targets is RumorTargets.MAIL
@@ -131,8 +149,10 @@ class RumorMonger:
         self._next_pull_ms = 0
         self._targets: Sequence[Address] = ()
         self.serial_peers: Collection[Address] = ()
-        """Peers that are offered one large entry at a time: up to release 0.3.0, a node that fetches several
-        over a slow link lets them time out behind each other."""
+        """Peers that are offered one large entry at a time, because they run release 0.3.0 or earlier.
+
+        If such a peer fetches several entries over a slow link, the later transfers time out while queued.
+        """
         self.was_dropped = False
         """True if a rumor was evicted by ``rumors_hot_max`` since the last ``take_dropped``."""
         self.sent_count = 0
@@ -192,7 +212,8 @@ class RumorMonger:
         """Start spreading a version that is new to this node.
 
         ``source`` is the peer that sent it, or None for a client or another zone. ``was_deferred`` means that
-        it has already waited for a round, so a later version may have arrived in the meantime.
+        the version was held back while its writer sent it to all peers (``deferred_rumors.py``). If a later
+        version has become hot in the meantime, the deferred version is ignored.
         """
         old = self._hot.get(key)
         if (
@@ -248,6 +269,7 @@ class RumorMonger:
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
         """Apply a peer's feedback on a push, unless it is late, duplicated or of the wrong length."""
         push = self._pushes.get(ack.sequence)
+        # ``was_new`` has one byte per pushed rumor, so it is empty in the acknowledgment of a probe.
         if push is None and not ack.was_new:
             self._handle_probe_ack(sender, ack.sequence, now_ms)
         if push is None or push.to != sender or len(push.rumors) != len(ack.was_new):
@@ -305,6 +327,7 @@ class RumorMonger:
     def handle_timer(self, now_ms: int) -> None:
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.timer.deadline_ms <= now_ms]:
             self._time_out(sequence, push, now_ms)
+        # Once the oldest new rumor is due, all new rumors are sent with it, so that they share pushes.
         if self._first_rounds and self._first_rounds[0][0] <= now_ms:
             for _ in range(len(self._first_rounds)):
                 self._run_next_round(self._first_rounds, now_ms)
@@ -576,7 +599,10 @@ class RumorMonger:
             self._skip(rumor, push.to, now_ms)
 
     def _forget_peer(self, address: Address) -> None:
-        """Cancel all queued and outstanding pushes to a peer that is no longer live."""
+        """Cancel all queued and outstanding pushes to a peer that is no longer live.
+
+        The current time is not known here. Passing 0 reschedules the affected rumors as already due.
+        """
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == address]:
             self._fail_push(sequence, push, 0)
         self._skip_queued(self._peers.pop(address), address, 0)

@@ -5,8 +5,10 @@ sender's identity (replica ID, generation and a start number that identifies the
 the receiver: what it knew about that replica beforehand. Nothing else is accepted from an address before its
 ``Hello``. An earlier frame gets a ``Hello`` in response, so a lost ``Hello`` costs one frame.
 
-This node runs on a clone of a data directory if a peer knows its replica ID with a higher generation, or with
-the same generation and a different start number.
+The *generation* is stored in the data directory and increases with every start, and the *start number* is
+random. A clone, such as a copied disk or a restored snapshot, would reuse the write IDs (*dots*) of the
+original. This node runs on a clone of a data directory if a peer knows its replica ID with a higher
+generation, or with the same generation and a different start number.
 """
 
 from collections.abc import Callable
@@ -37,14 +39,19 @@ class _Handshake:
 
 
 class AddressBook:
-    """The handshake state of every address that this process has communicated with."""
+    """The handshake state of every address that this process has communicated with.
+
+    In all methods, ``local`` is this node's own identity.
+    """
 
     def __init__(self, outbox: Outbox, read_max_counter: ReadMaxCounter) -> None:
         self._outbox = outbox
         self._read_max_counter = read_max_counter
         self._handshakes: dict[Address, _Handshake] = {}
         self._latest: dict[ReplicaId, ReplicaInfo] = {}
+        """The identity of the most recent process of each replica."""
         self._prior_views: dict[ReplicaId, ReplicaInfo] = {}
+        """What was known about each replica before the process in ``_latest`` made contact."""
 
     def replica_at(self, address: Address) -> ReplicaId | None:
         """Return the ID of the replica that last sent a ``Hello`` from ``address``, if any."""
@@ -83,6 +90,7 @@ class AddressBook:
     def reject(self, sender: Address, hello: Hello, local: ReplicaInfo) -> None:
         """Reject a peer that does not appear to belong to the cluster, and send it our identity once."""
         self.forget(sender)
+        # A peer that names our start number has our identity already. Responding again could loop.
         if hello.receiver_start != local.start_number:
             self._outbox.send(sender, Hello(local, None, False, hello.sender.start_number))
 
@@ -95,7 +103,11 @@ class AddressBook:
         self._outbox.send(to, self.hello_for(to, local))
 
     def hello_for(self, to: Address, local: ReplicaInfo) -> Hello:
-        """Build a ``Hello`` that includes this node's view of the replica at ``to``."""
+        """Build a ``Hello`` that includes this node's view of the replica at ``to``.
+
+        Its fields are this node's identity, that view, whether the peer's view has arrived, and the start
+        number of the process that is addressed (``NO_START`` if unknown).
+        """
         handshake = self._handshakes.setdefault(to, _Handshake())
         identity = handshake.identity
         if identity is None:
@@ -119,6 +131,7 @@ class AddressBook:
         if is_for_this_process and hello.receiver is not None and hello.receiver.replica == local.replica:
             handshake.has_peer_view = True
         peer_view = self._prior_view(hello.sender)
+        # Respond unless the peer confirms (``has_receiver_report``) that it has our view of it.
         if not (is_for_this_process and hello.has_receiver_report):
             self._outbox.send(
                 sender, Hello(local, peer_view, handshake.has_peer_view, hello.sender.start_number)

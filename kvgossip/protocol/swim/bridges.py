@@ -1,8 +1,9 @@
 """Finds helpers for indirect probes in a network without a full mesh, such as a hub-and-spoke topology.
 
-SWIM picks helpers at random, which assumes a full mesh. From a spoke, most of them are unreachable, or cannot
-reach the target either. A probe that is about to fail therefore gets a second round of helpers. Those that
-reach the target are *bridges*, and take part in all later probes.
+A *helper* is a member that pings a probe's target on this node's behalf (``failure_detector.py``). SWIM picks
+helpers at random, which assumes a full mesh. From a spoke, most of them are unreachable, or cannot reach the
+target either. A probe that is about to fail therefore gets a second round of helpers. Those that reach the
+target are *bridges*, and take part in all later probes.
 
 Just after links have failed, a node cannot know which member is the hub, so the second round is a *sweep* of
 all members, up to ``SWEPT_MAX``. Sweeps are rate-limited. Between sweeps, the second round goes to the few
@@ -35,7 +36,7 @@ class Bridges:
         """The helpers of the latest second round, which belongs to the probe ``_sequence``."""
 
     def known(self, excluded: Collection[Address]) -> list[Address]:
-        """The bridges that are live."""
+        """Return the addresses of the live bridges, except those in ``excluded``."""
         live = (peer.member.peer for peer in self._table.live()) if self._known else ()
         return [address for address in live if address in self._known and address not in excluded]
 
@@ -53,7 +54,8 @@ class Bridges:
         peers = [p for p in self._table.live() if p.suspicion is None and p.member.peer not in excluded]
         if only_heard:
             peers = [peer for peer in peers if peer.heard_ms is not None]
-        # Neighbors usually have the same links to other zones as this node, so they come last.
+        # The most recently heard members come first. If the target is in another zone, members of this
+        # node's zone come last, because they usually have the same links to other zones as this node.
         peers.sort(key=lambda peer: (peer.member.zone == zone != target.member.zone, -(peer.heard_ms or 0)))
         count = self._tuning.probe_helpers
         if 0 < count < len(peers) and now_ms >= self._next_sweep_ms:
@@ -62,6 +64,9 @@ class Bridges:
         return self._candidates
 
     def handle_ack(self, sender: Address, sequence: int) -> None:
-        """An ack counts even if its probe has ended, so that a slow or a second bridge is found too."""
+        """Remember ``sender`` as a bridge if it reached the target in the latest second round.
+
+        An ack counts even if its probe has ended, so that a slow or a second bridge is found too.
+        """
         if sequence == self._sequence and sender in self._candidates and sender not in self._known:
             self._known.append(sender)

@@ -1,5 +1,9 @@
 """SWIM dissemination: gossips membership updates, piggybacked on other messages and in rounds.
 
+An update is either a *claim*, which states that a member is alive, suspect, down, left or forgotten, or a
+*record*, which adds the member's metadata (``model/member.py``). "News" in the names of the message and the
+settings means these updates.
+
 Each update is transmitted ``news_mult`` times log10 of the cluster size. The least transmitted ones go first,
 and claims go before records (Das, Gupta, Motivala 2002, section 4.1). A later update about a member replaces
 an earlier one. If an update is lost anyway, ``state_sync.py`` repairs the difference.
@@ -128,6 +132,10 @@ def item_bytes(item: Record | Claim) -> int:
 
 
 def record_bytes(member: Member) -> int:
+    """Return an upper bound on the encoded size of a record, allowing 3 bytes of header per string.
+
+    ``peer`` and ``api`` are the member's addresses, and ``troubles`` are its health problems.
+    """
     texts = (member.name, member.peer, member.api, member.software, member.zone, *member.troubles)
     tags = [text for tag in member.tags for text in tag]
     return RECORD_FIXED_BYTES + sum(len(text.encode()) + 3 for text in (*texts, *tags))

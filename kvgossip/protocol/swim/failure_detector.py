@@ -17,7 +17,8 @@ nack, which lets the prober distinguish a dead target from a problem of its own 
 failed probe raises no suspicion if the member's heartbeat history is reliable and its phi is below the
 threshold.
 
-Random helpers are of little use without a full mesh, so a second round follows (``bridges.py``).
+Without a full mesh, random helpers may be unable to reach the target, so a second round of helpers is asked
+before the probe fails. Those that succeed are remembered as *bridges* for later probes (``bridges.py``).
 
 A node that joins a large cluster has to open dozens of connections at once, and responds slowly. A suspicion
 would be gossiped to all members and cause even more connections. In a large cluster, a member from which this
@@ -67,6 +68,7 @@ class Probe:
     """When to start the indirect probe."""
     deadline_ms: int
     helpers: tuple[Address, ...] = ()
+    """Empty until the indirect probe starts. If no helper is available, it holds the target's address."""
     nack_count: int = 0
     second_round_ms: int | None = None
     """When to ask further helpers; None if there are none, or they have been asked."""
@@ -78,12 +80,18 @@ class _RelayedPing:
 
     requester: Address
     sequence: int
+    """The requester's sequence number, under which the ack or nack is returned."""
     target: ReplicaId
     nack_ms: int
+    """When to send a nack if the target has not responded."""
 
 
 class FailureDetector:
-    """Probes one member at a time, and acts as a helper for other nodes' probes."""
+    """Probes one member at a time, and acts as a helper for other nodes' probes.
+
+    A member is *present* if it is alive or suspect (``member_table.py``), and ``member.peer`` is its address.
+    Acks carry a fingerprint of the member table, so that the prober notices when the tables differ.
+    """
 
     def __init__(
         self,
@@ -110,6 +118,7 @@ class FailureDetector:
         self._cross_zone_credit = rng.random()
         """Grows by ``cross_zone_share`` per probe. When it reaches 1, another zone is probed."""
         self._urgent: dict[ReplicaId, None] = {}
+        """An ordered set of the members to probe out of turn."""
         self._ignored_failures_ms: deque[int] = deque(maxlen=NEWCOMER_PROBES - 1)
         """The most recent times at which a newcomer's failed probe was ignored."""
         self._probe: Probe | None = None
@@ -242,6 +251,7 @@ class FailureDetector:
         self._outbox.send(target.member.peer, Ping(sequence, target.member.replica))
 
     def _next_target(self, now_ms: int) -> TrackedMember | None:
+        """Choose an urgent member, else an overdue one, else the successor or the next in a shuffled list."""
         while self._urgent:
             replica = next(iter(self._urgent))
             del self._urgent[replica]
@@ -285,6 +295,7 @@ class FailureDetector:
 
     def _next_round_robin(self, *, is_other_zone: bool) -> TrackedMember | None:
         order = self._other_zone_order if is_other_zone else self._same_zone_order
+        # If the list runs out, refill and reshuffle it, and try once more.
         for _ in range(2):
             while order:
                 peer = self._table.peers.get(order.pop())
@@ -311,6 +322,8 @@ class FailureDetector:
     def _start_indirect_probe(self, probe: Probe, now_ms: int) -> None:
         helpers = [p.member.peer for p in self._choose_helpers(self._tuning.probe_helpers, probe.target)]
         helpers += self._bridges.known([probe.address, *helpers])
+        # Plan a second round if members other than this node, the target and the helpers remain. It starts an
+        # eighth of a timeout after the helpers' nacks are due.
         if helpers and len(helpers) < self._table.present_count - 2:
             nacked_ms = now_ms + self._tuning.probe_timeout_ms * 9 // 8
             probe.second_round_ms = min(nacked_ms, probe.deadline_ms)
@@ -342,6 +355,7 @@ class FailureDetector:
             probe.deadline_ms = max(probe.deadline_ms, now_ms + self._timeout_ms(target))
 
     def _handle_probe_failure(self, probe: Probe, now_ms: int) -> ReplicaId | None:
+        """Return the member to suspect, or None if it is gone, gets another probe, or has a low phi."""
         self.failed_count += 1
         # Every helper must send an ack or a nack. If none did, this node itself may be unhealthy.
         if probe.helpers != (probe.address,) and not probe.nack_count:

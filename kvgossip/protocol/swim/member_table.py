@@ -1,9 +1,10 @@
 """The member table: merges member records and claims from any sender, and reports the changes.
 
 A *record* is the metadata that a member publishes about itself. A *claim* is its SWIM state (alive, suspect,
-down, left or forgotten) with a generation and an incarnation number. A member is *present* if it is alive or
-suspect. It is *live* if it is also confirmed: this process has evidence of it, rather than just a row loaded
-from disk.
+down, left or forgotten) with a generation, which increases at every start, and an incarnation number, which
+the member raises to refute a claim. *Forgotten* means removed from the cluster: the row remains for a while
+as a tombstone. A member is *present* if it is alive or suspect, and otherwise *absent*. A present member is
+*live* if it is also confirmed: this process has evidence of it, rather than just a row loaded from disk.
 
 Invariants:
 
@@ -15,9 +16,9 @@ Invariants:
   that agree about every member.
 
 The table holds at most ``MEMBERS_MAX`` peers. When it is full, a new member that is present evicts an absent
-member known only second-hand, or else one that has left or is forgotten. If there is none, the new member is
-rejected and counted. A faulty node that invents members therefore cannot evict any member that this node has
-contacted and expects to return.
+member known only *second-hand* (from other nodes' gossip), or else a member that has left or is forgotten. If
+there is none, the new member is rejected and counted. A faulty node that invents members therefore cannot
+evict any member that this node has contacted and expects to return.
 """
 
 import struct
@@ -38,6 +39,7 @@ from kvgossip.wire.messages import Claim, Record
 MEMBERS_MAX = 4_096
 """The most peers in the table, including absent ones. Each takes about 1 KiB."""
 NO_REPLICA = ReplicaId(0)
+"""Stands in for the accuser in a claim that is not a suspicion, or whose accuser is unknown."""
 _ROW = struct.Struct(">QIQIB")
 _ID = struct.Struct(">Q")
 _U64_MASK = (1 << 64) - 1
@@ -48,6 +50,7 @@ class TrackedMember:
     """A member other than this node."""
 
     member: Member
+    """Its record, in which ``peer`` is its address and ``troubles`` are its health problems."""
     claim: MemberClaim
     is_confirmed: bool
     change_sequence: int
@@ -56,6 +59,7 @@ class TrackedMember:
     is_second_hand: bool = False
     """True if this process learned of the member from other nodes, and has received no frame from it."""
     heard_ms: int | None = None
+    """When the last frame arrived directly from the member, or None if none has since this node started."""
     joined_ms: int | None = None
     """When this node learned of the member, or None if that was before the last restart."""
     redirects_to: Address | None = None
@@ -107,6 +111,7 @@ class MemberTable:
     ) -> None:
         self.local_member = local_member
         self.claim = MemberClaim(local_member.generation)
+        """This node's claim about itself."""
         self.peers: dict[ReplicaId, TrackedMember] = {}
         self.fingerprint = _hash(local_member, self.claim)
         self.present_count = 1
@@ -277,6 +282,7 @@ class MemberTable:
         if peer is None or message.claim.generation != peer.member.generation:
             return
         claim = message.claim
+        # Another node's verdict only starts a short suspicion, since this node may still reach the member.
         if claim.state is MemberState.DOWN and peer.claim.is_present:
             if claim.incarnation < peer.claim.incarnation:
                 return
@@ -302,6 +308,7 @@ class MemberTable:
             return
         if claim.outranks(self.claim):
             self._refute(claim)
+        # A record that differs from the local one and would win the merge was not published by this node.
         is_forged = (
             member is not None and member.merge(self.local_member) is member and member != self.local_member
         )
@@ -368,6 +375,7 @@ class MemberTable:
     # -- internals
 
     def _refute(self, claimed: MemberClaim) -> None:
+        """Override a claim about this node by announcing the next incarnation."""
         try:
             refuted = claimed.refuted()
         except EncodingError:  # a bogus incarnation, since only this node raises it
@@ -431,6 +439,7 @@ class MemberTable:
     def _merge_suspicion(
         self, peer: TrackedMember, claim: MemberClaim, accuser: ReplicaId, now_ms: int
     ) -> None:
+        """Start a suspicion, or count ``accuser`` as confirming the current one. Gossip only what is new."""
         if claim.outranks(peer.claim):
             peer.suspicion = self.suspects[peer.member.replica] = self._new_suspicion(accuser, now_ms)
             self._replace_row(peer, peer.member, claim)
@@ -483,6 +492,7 @@ class MemberTable:
     def _reindex(self, peer: TrackedMember) -> None:
         """Update the secondary indexes to match the current state of ``peer``."""
         replica = peer.member.replica
+        # The member belongs in the first pool, but may still be in the second if its zone has changed.
         pools = (
             (self.same_zone, self.other_zone)
             if peer.member.zone == self.local_member.zone
@@ -507,6 +517,7 @@ class MemberTable:
             self._departed.pop(replica, None)
 
     def _touch(self, peer: TrackedMember) -> None:
+        """Mark the row as the most recently changed, so that state sync sends it first."""
         self._change_count += 1
         peer.change_sequence = self._change_count
 

@@ -5,6 +5,11 @@ accrual (Hayashibara et al. 2004). A member becomes a suspect when a direct and 
 unless phi accrual shows that it is not overdue yet. It is declared down if it neither refutes the suspicion
 in time nor sends any frame.
 
+The table (``member_table.py``) holds each member's *record*, its metadata, in which ``member.peer`` is its
+address, and a *claim* about its state. A member is *present* if it is alive or suspect. It is *absent* if it
+is down, has left, or is *forgotten* (removed from the cluster). A present member is *live* once this process
+has evidence of it, beyond a row loaded from disk.
+
     frames, acks       -> PhiHistory, FailureDetector
     failed probes      -> MemberTable.suspect
     expired suspicions -> MemberTable.declare
@@ -100,7 +105,10 @@ class Membership:
         return addresses(self.table.live())
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
-        """Map each replaced member to the live member that has replaced it."""
+        """Map each replaced member to the live member that has replaced it.
+
+        A host that restarts without its data returns under a new replica ID (``replaced_members.py``).
+        """
         return self._replaced.successors()
 
     def phi(self, replica: ReplicaId, now_ms: int) -> float:
@@ -144,7 +152,10 @@ class Membership:
             self.state_sync.begin(address)
 
     def handle_advertised(self, dialed: Address, advertised: Address) -> None:
-        """Record that the node reached at ``dialed`` advertises another address."""
+        """Record that the node reached at ``dialed`` advertises another address.
+
+        This is evidence that the member known at ``dialed`` has been replaced by that node.
+        """
         for peer in self.table.peers.values():
             if peer.member.peer == dialed:
                 peer.redirects_to = advertised
@@ -201,6 +212,7 @@ class Membership:
 
     def handle_local_stall(self, stall_ms: int) -> None:
         """Discount a local stall of ``stall_ms`` from every suspicion and heartbeat history."""
+        # A stall raises Lifeguard's local health multiplier twice as much as a failed probe does.
         self.health.record_failure(2)
         self.failure_detector.handle_local_stall()
         for suspicion in self.table.suspects.values():
@@ -260,7 +272,12 @@ class Membership:
                 self.table.declare(replica, MemberState.DOWN)
 
     def _suspicion_due_ms(self, suspicion: Suspicion) -> int:
-        """Return when to ping the suspect next, or to declare it down once the last ping has timed out."""
+        """Return when to ping the suspect next, or to declare it down once the last ping has timed out.
+
+        The final pings are half a probe timeout apart, and placed so that the last
+        ``FINAL_PINGS_AFTER_DEADLINE`` start at the suspicion's deadline. Confirmations can move that deadline
+        into the past, so a minimum pause keeps the overdue pings from being sent all at once.
+        """
         timeout_ms = self._tuning.probe_timeout_ms
         offset_ms = (suspicion.final_ping_count - FINAL_PINGS + FINAL_PINGS_AFTER_DEADLINE) * timeout_ms // 2
         pause_ms = timeout_ms // 6 if suspicion.final_ping_count < FINAL_PINGS else timeout_ms
@@ -281,6 +298,7 @@ class Membership:
         if is_seed_due or not live:
             self._next_seed_ms = now_ms + self._tuning.seed_interval_ms
             unreached_seeds = set(self._seeds) - live
+            # A connected node gives this turn to the seeds. An isolated node tries seeds and members alike.
             candidates = unreached_seeds if live and unreached_seeds else candidates | unreached_seeds
         targets = sorted(candidates - live - {self.table.local_member.peer})
         for address in self._rng.sample(targets, min(len(targets), 1 if live else RECONNECT_FANOUT)):

@@ -30,10 +30,14 @@ class PeerSampler:
         return self._choose(count, (p for p in live if p.suspicion is None and p.member.replica != target))
 
     def addresses(self, count: int) -> Sequence[Address]:
+        """Like ``choose``, but return the members' addresses."""
         return [peer.member.peer for peer in self.choose(count)]
 
     def sample(self) -> TrackedMember | None:
-        """Return a live, healthy member, chosen uniformly across zones and independently of earlier calls."""
+        """Return a live, healthy member, chosen uniformly across zones and independently of earlier calls.
+
+        Healthy (``is_fit``) means that the member reports no health problem, such as a full disk.
+        """
         healthy = [peer for peer in self._table.live() if peer.member.is_fit]
         return self._rng.choice(healthy) if healthy else None
 

@@ -38,6 +38,7 @@ class PhiHistory:
         self._variance = 0.0
 
     def record_frame(self, now_ms: int, tuning: Tuning) -> None:
+        """Count any frame from the peer as a heartbeat. There are no dedicated heartbeat messages."""
         self._last_frame_ms = now_ms
         if self._last_heartbeat_ms is None:
             self._last_heartbeat_ms = now_ms
@@ -59,10 +60,12 @@ class PhiHistory:
         """Return the suspicion level at ``now_ms``, or 0 before the first heartbeat."""
         if self._last_frame_ms is None:
             return 0.0
+        # The prior has a mean of one probe interval and a standard deviation of half an interval.
         prior_ms = float(tuning.probe_interval_ms)
         weight = PRIOR_COUNT / (PRIOR_COUNT + self._count)
         mean_ms = weight * prior_ms + (1 - weight) * self._mean_ms
         variance = weight * (prior_ms / 2) ** 2 + (1 - weight) * self._variance
+        # Without a minimum deviation, a very regular peer would be suspected after the slightest delay.
         deviation_ms = max(sqrt(variance), prior_ms / 10)
         tail_probability = erfc((now_ms - self._last_frame_ms - mean_ms) / (deviation_ms * sqrt(2))) / 2
         return min(-log10(tail_probability), PHI_MAX) if tail_probability > 0 else PHI_MAX

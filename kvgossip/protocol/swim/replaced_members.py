@@ -1,18 +1,18 @@
 """Finds members that can never return, because a new replica with the same name has replaced them.
 
 A container without a volume, or a reinstalled host, starts as a new replica. Its *predecessor* would stay
-down until ``forget_after_ms``, and block tombstone GC. A live member is the successor of an absent one if
-both have the same name, and either
+down until ``forget_after_ms``, and block tombstone GC. A member is *absent* if it is down or has left. A live
+member is the *successor* of an absent member if both have the same name, and either
 
 * it responds at the absent member's address, whether or not it advertises that address; or
 * it is the only live member with that name and port, and it joined after the absent member's last frame.
   Names need not be unique, so two members that were seen running at the same time are different hosts.
 
 A predecessor is forgotten (removed from the cluster) once its successor has been continuously live for
-``FORGET_AFTER_PROBES`` probe intervals. Only a node that knew it first-hand applies the second rule, because
-no other knows the time of its last frame. The names must match because two nodes may have swapped addresses,
-in which case both will return. A member that returns anyway refutes the claim, like any other forgotten
-member.
+``FORGET_AFTER_PROBES`` probe intervals. A node that knows the predecessor only from gossip (*second-hand*)
+does not forget it under the second rule, because that node does not know the time of the predecessor's last
+frame. The names must match because two nodes may have swapped addresses, in which case both will return. A
+member that returns anyway announces that it is alive and rejoins, like any other forgotten member.
 """
 
 from collections.abc import Iterator
@@ -54,6 +54,7 @@ class ReplacedMembers:
 
     def _replacements(self) -> Iterator[_Replacement]:
         table = self._table
+        # ``present_count`` includes this node, so this means that no peer is absent.
         if table.present_count > len(table.peers):
             return
         live = {table.local_member.name: [table.local_member]}
@@ -66,6 +67,11 @@ class ReplacedMembers:
                     yield found
 
     def _replacement_of(self, absent: TrackedMember, same_name: list[Member]) -> _Replacement | None:
+        """Apply the module's two rules to the live members that have the same name as ``absent``.
+
+        ``peer`` is a member's advertised address. ``redirects_to`` is the address advertised by the node that
+        now responds at the absent member's address.
+        """
         predecessor = absent.member
         for member in same_name:
             if member.peer in (predecessor.peer, absent.redirects_to):
@@ -80,6 +86,7 @@ class ReplacedMembers:
     def _joined_after(self, member: Member, absent: TrackedMember) -> bool:
         """Return True if ``member`` joined after both this process's start and ``absent``'s last frame."""
         if member is self._table.local_member:
+            # This node counts as the later one if it knows the absent member only from gossip.
             return absent.is_second_hand
         joined_ms = self._table.peers[member.replica].joined_ms
         return joined_ms is not None and (absent.heard_ms is None or absent.heard_ms < joined_ms)

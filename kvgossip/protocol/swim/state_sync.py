@@ -1,9 +1,14 @@
 """Anti-entropy for the member table: a three-way digest exchange (SYN, ACK, ACK2).
 
+Each row of the table (``member_table.py``) has a *record*, the member's metadata, ordered by (generation,
+version), and a *claim*, its state: alive, suspect, down, left or forgotten (removed from the cluster). A
+*digest* is not a hash here: it contains the member's ID, the version of its record, and the whole claim.
+
 Source: van Renesse, Dumitriu, Gough, Thomas, "Efficient Reconciliation and Flow Control for Anti-Entropy
 Protocols" (2008). SYN carries the initiator's digests. ACK returns the rows for which the initiator is out of
 date, and requests those for which it is ahead. ACK2 carries the requested rows. If the digests in an ACK
-reveal unknown members, the initiator requests them with an ACK without digests, and starts over.
+reveal unknown members, the initiator has to request their records, which an ACK2 cannot do. It sends an ACK
+of its own instead, without digests, and then starts over with a new SYN.
 
 A sync runs on first contact, and when the table fingerprint in a probe's ack differs from the local one. It
 also runs with seeds and down members, so that the sides of a healed partition find each other.
@@ -56,6 +61,11 @@ class MemberStateSync:
             self.begin(address)
 
     def handle_syn(self, sender: Address, syn: MemberSyn, now_ms: int) -> None:
+        """Respond with an ACK.
+
+        A complete SYN shows which members the initiator lacks, so their records are sent. A partial SYN does
+        not, so the ACK carries this node's digests for the initiator to compare.
+        """
         records, claims, requested = self._compare(syn.digests, now_ms)
         digests: tuple[MemberDigest, ...] = ()
         if syn.is_complete:
@@ -89,6 +99,7 @@ class MemberStateSync:
             self._outbox.send(sender, MemberAck((), *payload, tuple(requested[:REQUESTED_MAX]), False))
         elif records or claims:
             self._outbox.send(sender, MemberAck2(*payload))
+        # After a truncated ACK, sync again only if this round changed the table, so that the loop ends.
         if requested or (ack.has_more and self._table.fingerprint != old_fingerprint):
             self.begin(sender)
 
@@ -146,6 +157,8 @@ class MemberStateSync:
                 newer_on_peer.append(replica)
             elif remote_version < local_version and not peer.is_forgotten:
                 records.append(Record(peer.member, peer.claim))
+            # A record includes its claim, so a newer claim is sent alone only if the peer's record is
+            # current.
             if peer.claim.outranks(remote_claim) and remote_version >= local_version:
                 claims.append(claim_about(peer))
             elif remote_claim.generation == peer.member.generation:

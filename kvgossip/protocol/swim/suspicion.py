@@ -32,6 +32,7 @@ class Suspicion:
     def __init__(self, accuser: ReplicaId, *, member_count: int, tuning: Tuning, now_ms: int) -> None:
         """``member_count``: how many members are present, including this node and the suspect."""
         self.accusers = {accuser}
+        """The first node that suspected the member, and the nodes that have confirmed the suspicion."""
         self.started_ms = now_ms
         self.final_ping_count = 0
         """The number of direct pings sent to the suspect as its timeout runs out."""
@@ -40,6 +41,7 @@ class Suspicion:
         self._min_ms = round(tuning.suspicion_mult * tuning.probe_interval_ms * scale)
         self._max_ms = tuning.suspicion_max_mult * self._min_ms
         self._expected_confirmations = max(min(tuning.probe_helpers, member_count - 2), 0)
+        """The number of confirmations that reduces the timeout to ``min``."""
 
     def confirm(self, accuser: ReplicaId) -> bool:
         """Add a confirmation by ``accuser`` (0 if unknown).
