@@ -4,7 +4,8 @@
 * ``RemoteError``: a peer. It is counted and logged, and nothing has changed.
 * ``StoreError``: the disk. It is reported prominently, and writes are no longer acknowledged.
 
-The functions at the end turn network errors into actionable messages for operators.
+The constants after the classes are message texts that a node produces and other code, such as the CLI,
+recognizes. The functions at the end turn network errors into actionable messages for operators.
 """
 
 import errno

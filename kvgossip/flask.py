@@ -2,14 +2,18 @@
 
     app.session_interface = Sessions(Client("http://n1:7700,http://n2:7700"))
 
-``kvgossip.client.web_session`` describes the cookie and what makes a logout final. Cookies and ``Vary``
-follow Flask's ``SecureCookieSessionInterface``, with three additions:
+The cookie is ``ID.TOKEN``: a random session ID, and a token that gives the browser read-your-writes
+consistency on any node. A logout *revokes* the ID: besides deleting the session, it writes a marker that
+keeps the session from loading even if a concurrent save on another node wins over the delete.
+``kvgossip.client.web_session`` has the details.
+
+Cookies and ``Vary`` follow Flask's ``SecureCookieSessionInterface``, with three additions:
 
 * A session is loaded on first use, so a request that does not use it needs no node.
 * ``session.clear()`` revokes the ID. What the request stores afterwards, such as a flashed message, goes
   into a new session.
 * A request saves only the items that it changed (a three-way merge), so a slow request does not restore a
-  user that another one has removed with ``session.pop``.
+  login that another request has removed with ``session.pop``.
 """
 
 import secrets
@@ -42,6 +46,7 @@ class Session(SecureCookieSession):
         super().__init__(initial)
         self._id = ""
         self._visitor: WebSession | None = None
+        """The handle that reads and writes the stored session, or None if none is loaded or stored yet."""
         self._entry: Entry | None = None
         """The stored version that the items are based on."""
         self._is_cleared = False
@@ -156,12 +161,16 @@ class Sessions(SessionInterface):
         if session._loader is None:
             return  # a thread with a copy of the request context was faster
         if entry is not None:  # an unknown ID is dropped, which prevents session fixation
+            # Calling ``dict`` directly neither triggers another load nor marks the session as modified.
             dict.update(session, self._decode(entry))
             session._id, session._visitor, session._entry = id_, web_session, entry
         session._loader = None
 
     def _store(self, app: Flask, session: Session) -> WebSession | None:
-        """Write or renew a non-empty session. Return its ``WebSession`` if the cookie should be set."""
+        """Write or touch a non-empty session. Return its ``WebSession`` if the cookie should be set.
+
+        A touch (``renew``) changes the TTL without rewriting the value.
+        """
         web_session, ttl = session._visitor, self._ttl_s(app)
         if self.should_set_cookie(app, session):
             if web_session is None:
@@ -176,6 +185,8 @@ class Sessions(SessionInterface):
         if needs_renewal and app.config["SESSION_REFRESH_EACH_REQUEST"]:
             with suppress(NotReached, Unavailable):  # the next request tries again
                 web_session.renew(ttl)
+        # A stalled read probably waited for a write that was lost with its node. A cookie with a current
+        # token spares the next request that wait.
         return web_session if web_session.has_stalled else None
 
     def _create(self, session: Session, ttl: float) -> WebSession:
@@ -198,7 +209,10 @@ class Sessions(SessionInterface):
         return False
 
     def _rebase(self, session: Session, newer: Entry | None) -> None:
-        """Apply this request's changes to a newer version of the session, or to none."""
+        """Reapply this request's changes on top of ``newer``, the version that is stored now.
+
+        If ``newer`` is None, the session has ended, and only this request's changes remain.
+        """
         base, merged, dumps = self._decode(session._entry), self._decode(newer), self.serializer.dumps
         for name in base.keys() - session.keys():
             merged.pop(name, None)

@@ -4,12 +4,13 @@
     api.get_client().get_boolean_value("new-ui", False)
 
 A flag is a key such as ``flags/new-ui`` with JSON: ``true``, ``0.5``, ``"blue"``, ``{"limit": 3}``. The
-provider follows them all, so a flag costs no request, and keeps its value during an outage. There is no
-targeting: the evaluation context is ignored.
+provider *follows* these keys: a background thread watches them and keeps a local copy current. Evaluating a
+flag therefore costs no request, and a flag keeps its value during an outage. There is no targeting: the
+evaluation context is ignored.
 
-The provider is READY while a node reports changes, and STALE while none does. It is in ERROR without any
-flags, after ``STALE_S`` without a node, or while the nodes reject its account. It recovers from each by
-itself, so it never reports PROVIDER_FATAL.
+The provider is READY while its watch is connected to a node, and STALE while it is not. It is in ERROR if it
+could not load the flags, after ``STALE_S`` without a node, or while the nodes reject its account. It recovers
+from each by itself, so it never reports PROVIDER_FATAL.
 
 Source: OpenFeature specification, sections 2 (providers) and 5 (events).
 """
@@ -38,7 +39,10 @@ STALE_S = 60.0
 SDK_EVENT_DELAY_S = 0.25
 """The SDK emits READY or ERROR itself just after ``initialize``. This delay orders our events after it."""
 VARIANT_BYTES_MAX = 64
-"""A short value is its own variant. A longer one is identified by its ETag."""
+"""OpenFeature's *variant* names the value that a flag resolved to.
+
+A value up to this size serves as its own name. A longer value is identified by its ETag.
+"""
 
 
 class Flags(AbstractProvider):
@@ -116,6 +120,7 @@ class Flags(AbstractProvider):
     def _resolve(self, key: str, *types: type) -> FlagResolutionDetails[Any]:
         """Evaluate a flag. If this raises an OpenFeature error, the SDK returns the default value."""
         flags = self._flags
+        # ``age`` is the time since a node last confirmed the copy, and is infinite before the first load.
         if flags is None or flags.age == inf:
             raise ProviderNotReadyError("the provider has not received the flags yet")
         flag = flags.get(key)

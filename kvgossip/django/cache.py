@@ -7,6 +7,10 @@
 
 Integers are stored as counters, so concurrent increments at different nodes all count. Other values are
 pickled, as in Django's other back ends: anyone who can write these keys can run code in the application.
+
+``repeat=True`` lets the client resend a write whose outcome is unknown because a node failed. That is not
+enough for a conditional write, whose retry may find the result of the first attempt, so those use the
+functions of ``client/retry.py``.
 """
 
 import logging
@@ -55,7 +59,11 @@ _logged_outages: set[str | None] = set()
 
 
 class Cache(BaseCache):
-    """A Django cache back end that stores its entries in kvgossip, shared by all processes and hosts."""
+    """A Django cache back end that stores its entries in kvgossip, shared by all processes and hosts.
+
+    With ``IGNORE_EXCEPTIONS``, an outage skips the rest of a ``with self._connected()`` block. The statement
+    after the block then supplies the result of a cache miss.
+    """
 
     def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
@@ -280,6 +288,7 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
             except Refused as error:
                 if error.problem == "precondition-failed":
                     return None
+                # Fall back if the value is pickled, the sum is too large, or a member predates counters.
                 if error.problem not in ("not-a-number", "out-of-range", *OLD_NODE_PROBLEMS):
                     raise
                 is_pickled = error.problem == "not-a-number"
@@ -289,8 +298,9 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
         value = _decode(entry.value)
         with suppress(Conflict):  # another process has written meanwhile: start again
             if is_pickled and _fits_counter(value) and not writes_legacy_format():
-                # Convert first and add afterwards: two nodes that convert at once write the same number, and
-                # both increments count on top of it.
+                # Convert the pickled integer to a plain number, and increment it in the next iteration.
+                # Writing the sum instead could lose an increment. This way, two nodes that convert at once
+                # write the same number, and both increments count on top of it.
                 if not _INTEGER.fullmatch(entry.body):  # else another process has just converted it
                     _replace(kv, entry, value, repeat=True)
                 continue
@@ -307,6 +317,10 @@ def _replace(kv: Client, entry: Entry, value: object, *, repeat: bool) -> None:
 
 
 def _rewrite_with_ttl(kv: Client, name: str, ttl: float | None) -> bool:
+    """Change a TTL by storing the value again. Return False if the key has no value.
+
+    This is the fallback while a member is too old for a touch, which changes the TTL without a rewrite.
+    """
     while (entry := kv.get_entry(name)) is not None:
         with suppress(Conflict):
             kv.set(name, entry.body, type=entry.type, ttl=ttl, if_match=version_of(entry), repeat=True)

@@ -1,10 +1,14 @@
 """Django's session back end: ``SESSION_ENGINE = "kvgossip.django.sessions"``.
 
-``kvgossip.client.web_session`` describes the cookie and what makes a logout final.
+The cookie is ``ID.TOKEN``: a random session ID, and a token that gives the browser read-your-writes
+consistency on any node. A logout *revokes* the session: besides deleting it, it writes a marker that keeps
+the session from loading even if a concurrent save on another node wins over the delete.
+``kvgossip.client.web_session`` has the details.
 
 A session is stored as ``django-sessions/sha256.HASH``. Release 0.3.0 used ``django-sessions/ID``, and such a
 session stays there, so that old and new workers share it. An ID ends at the cookie's first dot, in both
-releases. Therefore no cookie can name a hashed key directly, not even at a worker that still runs 0.3.0.
+releases. Hashed keys contain a dot, so someone who can list the keys cannot use ``sha256.HASH`` as a cookie,
+not even at a worker that still runs 0.3.0.
 """
 
 import re
@@ -36,6 +40,7 @@ class SessionStore(SessionBase):
     _session_key: str | None
     # These defaults belong to the class, because a session that 0.3.0 pickled lacks the attributes.
     _opened: tuple[str, WebSession] | None = None
+    """The session ID and the handle that ``_web_session`` has cached for it."""
     _stored: bytes | None = None
     """The serialized data that this object last read or wrote."""
     _may_recreate = False
@@ -53,7 +58,9 @@ class SessionStore(SessionBase):
         data: dict[str, Any] = self.decode(entry.body.decode(errors="replace"))
         self._stored = self.serializer().dumps(data)
         if self._web_session().has_stalled:
-            self.modified = True  # the middleware then sets a cookie with a current token
+            # The read was slow, probably because the cookie's token covers a write that was lost with its
+            # node. This makes the middleware set a cookie with a current token.
+            self.modified = True
         return data
 
     def create(self) -> None:
@@ -132,6 +139,7 @@ class SessionStore(SessionBase):
         return moved
 
     def _insert(self, data: dict[str, Any]) -> None:
+        """Store a new session, unless it has already expired. Raises ``CreateError`` if its ID is in use."""
         web_session, age_s = self._web_session(), self.get_expiry_age()
         legacy_key = _legacy_key(self._id())
         if legacy_key is not None and web_session.client.get_entry(legacy_key) is not None:
@@ -143,11 +151,15 @@ class SessionStore(SessionBase):
         elif web_session.load() is not None:
             raise CreateError
         if web_session.is_revoked():  # the application deliberately reuses a key
+            # Remove the revocation marker, which is the multi-value (``mv``) key of the same name.
             web_session.client.mv.delete(web_session.key)
         self._may_recreate = True
 
     def _update(self, data: dict[str, Any], *, is_changed: bool) -> bool:
-        """Rewrite, renew or expire the stored session. Return False if it does not exist."""
+        """Rewrite, touch or expire the stored session. Return False if it does not exist.
+
+        A touch (``renew``) changes only the TTL, so it cannot overwrite a concurrent request's changes.
+        """
         web_session, age_s = self._web_session(), self.get_expiry_age()
         if age_s <= 0:
             entry = web_session.load()
@@ -155,6 +167,7 @@ class SessionStore(SessionBase):
                 web_session.client.delete(entry.key, repeat=True)
                 self._may_recreate = True
             return entry is not None
+        # After a slow read, ``load`` sets ``modified`` only to refresh the cookie, which needs no rewrite.
         if is_changed or (self.modified and not web_session.has_stalled):
             return web_session.update(self.encode(data).encode(), TEXT, clamp_ttl(age_s))
         return web_session.renew(clamp_ttl(age_s))

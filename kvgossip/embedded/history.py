@@ -1,4 +1,10 @@
-"""Executes the client's history operations directly on the service layer of an embedded node."""
+"""Executes the client's history operations directly on the service layer of an embedded node.
+
+A history *policy* makes nodes keep the past versions of the keys under a prefix. The operations manage
+policies, list and read versions, *revert* keys to an earlier version or time, and *purge* the recorded values
+of a key. ``operation.parameters`` holds the query parameters that the client would have sent over HTTP, and
+the results are converted to the types of ``client/history/results.py``.
+"""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -22,7 +28,7 @@ from kvgossip.service.history.parsing import format_time
 
 
 async def run(caller: Caller, operation: ClientOperation) -> Any:
-    """Execute a history operation for a caller that has been admitted. Raises ``KvGossipError``."""
+    """Execute a history operation, once the node is ready to serve ``caller``. Raises ``KvGossipError``."""
     if operation.action == "policies":
         return [_convert_policy(policy) for policy in policies.list_policies(caller)]
     kind, name = Kind[operation.kind.upper()], str(operation.key).encode()
@@ -50,8 +56,10 @@ async def _run_on_key(caller: Caller, operation: ClientOperation, key: Key) -> A
     if operation.action == "versions":
         return _build_page(caller, key, [(key, item) for item in selection.apply(history)], selection, None)
     try:
+        # The remaining action reads the value of one version.
         value = versions.value_of(caller, key, versions.find_version(history, parameters["version"]))
     except OperationError as error:
+        # With ``is_optional``, a version without a value yields the reason as a string, not an error.
         if operation.is_optional and error.reason.value in NO_VALUE_PROBLEMS:
             return error.reason.value
         raise

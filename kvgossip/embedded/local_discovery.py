@@ -21,6 +21,7 @@ def expand_seeds(seeds: Iterable[str]) -> Iterator[str]:
     """
     for seed in seeds:
         endpoint = Endpoint.parse_seed(seed)
+        # Parsing adds the default port, so the text differs if the seed had no port.
         if endpoint.is_loopback and str(endpoint) != seed.strip():
             yield from (str(Endpoint(endpoint.host, port)) for port in DISCOVERY_PORTS)
         else:

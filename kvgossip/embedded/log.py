@@ -21,7 +21,8 @@ class EmbeddedLog(Log):
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
         if self._scans_ports and name == "peer-unreachable" and is_discovery_address(str(fields["peer"])):
             return Level.INFO
-        if self._scans_ports and name == "node-left" and "seeds" in fields:  # this was the only worker
+        # The field ``seeds`` means that no seed was reachable, so this was the only worker on the host.
+        if self._scans_ports and name == "node-left" and "seeds" in fields:
             return Level.INFO
         return super()._level(name, fields)
 

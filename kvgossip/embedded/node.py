@@ -2,6 +2,10 @@
 
 An embedded node holds a full replica, uses the memory and CPU time of its process, and stops with it. That
 suits a few long-lived processes that share little data. Otherwise, run ``kvgossip serve`` and use a client.
+
+``Node`` inherits the methods of ``AsyncClient``, and overrides ``_execute`` to call the service layer instead
+of sending HTTP requests (``operations.py``). A ``Caller`` is the service layer's request context. It tracks
+the *session*: the writes that this client has made or seen, which later reads must reflect.
 """
 
 from collections.abc import Iterable
@@ -127,6 +131,7 @@ class Node(AsyncClient):
             ports.bind_redis(settings.redis_listen)
             peer_socket = None
             if settings.peer_listen is None:
+                # Keep the host of the default listen address (``peer_place``), but find a free port.
                 host = Endpoint.parse(settings.peer_place).host
                 peer_socket = cleanup.enter_context(bind_free_port(host))
                 settings = replace(
@@ -134,6 +139,8 @@ class Node(AsyncClient):
                 )
             node = runtime.Node(settings, log=log, api_bound=ports.http_bound)
             await node.start(peer_socket)
+            # Shutdown runs in reverse: drain the node, close the client ports, stop the node. The earlier
+            # ``ports.close`` covers a failed start.
             cleanup.push_async_callback(node.stop)
             await ports.serve(node)
             cleanup.push_async_callback(ports.close)
@@ -178,6 +185,7 @@ class Node(AsyncClient):
     @property
     def session(self) -> str:
         """The session token, which covers all that was read and written through this object."""
+        # ``hasattr`` would not work: ``__getattr__`` raises ``RuntimeError`` while the node is stopped.
         is_tracked = "_caller" in vars(self) and self._caller.has_session
         return self._caller.token() if is_tracked else super().session
 
@@ -187,6 +195,8 @@ class Node(AsyncClient):
 
     async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         caller = self._caller
+        # A plain read that need not wait goes straight to the store. All others take the general path, which
+        # also validates the key.
         if max_staleness is not None or type(key) is not str or not key or not caller.can_serve_now():
             return await super().get_entry(key, max_staleness=max_staleness)
         try:
@@ -206,7 +216,11 @@ class Node(AsyncClient):
         return cast(T, result) if call.finish is None else call.finish(result)
 
     async def _admit(self, operation: ClientOperation) -> Caller:
-        """Wait until the node can serve. Like a client, abandon a session whose writes do not arrive."""
+        """Wait until the node is ready and has all writes of the session, and return the caller to use.
+
+        If those writes do not arrive in time (``Reason.BEHIND``), start a new session, as a remote client
+        does.
+        """
         caller, staleness = self._caller, operation.duration if operation.action == "get" else None
         await wait_until_ready(caller.node, TIMEOUT_S)
         staleness_s = (

@@ -1,4 +1,13 @@
-"""Executes the client's operations directly on the service layer of an embedded node."""
+"""Executes the client's operations directly on the service layer of an embedded node.
+
+Each client method describes its request as a ``ClientOperation``, some of whose fields depend on the action.
+``token`` is the causal context of a put or delete, the idempotency key of an ``add`` (a counter increment),
+or the cursor of a listing. ``number`` is the amount of an increment or the length of a page, and ``duration``
+is the TTL of a write. A ``touch`` changes the TTL without rewriting the value.
+
+A ``batch`` mixes reads and writes, and returns each error in place of that part's result. A ``write``
+contains only puts and deletes. A *collection* is a set or a map, each of whose elements has its own key.
+"""
 
 import asyncio
 from functools import partial
@@ -31,7 +40,7 @@ from kvgossip.service.pipeline import Pipeline
 
 
 async def execute(caller: Caller, operation: ClientOperation) -> Any:
-    """Execute an operation for a caller that has been admitted. Raises ``KvGossipError``.
+    """Execute an operation once the node is ready to serve ``caller``. Raises ``KvGossipError``.
 
     ``ClientOperation`` documents the result types.
     """
@@ -54,6 +63,10 @@ async def execute(caller: Caller, operation: ClientOperation) -> Any:
 
 
 async def _write(caller: Caller, operation: ClientOperation) -> Any:
+    """Apply one write, and wait until ``operation.copies`` replicas have it, if that is set.
+
+    With ``operation.is_optional``, a failed precondition returns None instead of raising.
+    """
     ack_goal = None if operation.copies is None else validation.parse_copies(str(operation.copies))
     try:
         written = await operations.write(caller, _change_of(caller, operation))
@@ -71,6 +84,7 @@ async def _write(caller: Caller, operation: ClientOperation) -> Any:
 
 async def _run_batch(caller: Caller, batch: ClientOperation) -> list[Any]:
     def finish(part: ClientOperation, outcome: object) -> tuple[Any, int]:
+        """Return a part's result, and its encoded size for the pipeline: 0, because nothing is encoded."""
         return to_client_error(outcome) if isinstance(outcome, Exception) else _convert_result(
             caller, part, outcome
         ), 0
@@ -112,6 +126,7 @@ async def _run_on_range(caller: Caller, operation: ClientOperation) -> Any:
         return (await ranges.sum_numbers(caller, scan))[0]
     if action == "clear":
         result = await ranges.delete_range(caller, scan)
+        # "Unrecorded" deletes took effect, but could not be added to the version history.
         warn_if_unrecorded(result.unrecorded)
         return result.deleted
 
@@ -153,6 +168,10 @@ def _change_of(caller: Caller, operation: ClientOperation) -> Change:
 def _convert_result(
     caller: Caller, operation: ClientOperation, outcome: object, copies: int | None = None
 ) -> Any:
+    """Convert a service result to the client's type.
+
+    ``outcome`` is a ``View`` for a read, ``results.Written`` for a write, and otherwise means no change.
+    """
     secret = caller.node.secret
     if isinstance(outcome, View):
         return (

@@ -1,4 +1,7 @@
-"""Converts the service layer's results and errors to the client's public types."""
+"""Converts the service layer's results and errors to the client's public types.
+
+The service layer returns a read as a ``View``: the state of a key, or of an element of a set or map.
+"""
 
 from kvgossip.client.entry import Entry, Siblings
 from kvgossip.client.errors import Refused, rejection_error
@@ -9,6 +12,7 @@ from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.service.errors import Reason, classify
 
+# Each string lists values of ``Reason``, separated by spaces. All other reasons have the status 400.
 _REASONS_BY_STATUS = {
     401: "unknown-account",
     403: "missing-right",
@@ -49,6 +53,7 @@ def entry_of(name: str, view: View) -> Entry | None:
 
 
 def siblings_of(secret: ClusterSecret, view: View) -> Siblings:
+    """Return all concurrent values of a multi-value key, with a causal context signed with ``secret``."""
     name, context = key_or_element_name(view), view.context
     entries = tuple(
         Entry(name, value.body, value.content_type or DEFAULT_CONTENT_TYPE, "", value.expires_ms or None)

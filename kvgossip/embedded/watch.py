@@ -1,4 +1,9 @@
-"""Feeds the client's watches with events from an embedded node, without HTTP."""
+"""Feeds the client's watches with events from an embedded node, without HTTP.
+
+The client's watch code sends a request through its connection pool, and iterates over the events of the
+response. The pool here imitates that response, so the same code works in process. An event's ``token`` is the
+position from which the watch can resume.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,6 +26,7 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.watch import HEARTBEAT_S, Watcher, keys_target
 
 POLL_INTERVAL_S = 0.01
+# A placeholder for the node list that the base class requires. Nothing connects to it.
 _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
 
 
@@ -50,8 +56,10 @@ class InProcessWatchPool(AsyncConnectionPool):
         watcher = None
         try:
             watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
+            # ``send`` consumes this empty event, which signals that the watch has started.
             yield {}
             while watcher.end_reason is None:
+                # None means that nothing happened within the timeout, so the client gets a heartbeat.
                 events = await watcher.next_events(HEARTBEAT_S)
                 for name, token_after, view, *_ in [watcher.heartbeat()] if events is None else events:
                     event: Event = {"event": name, "token": token_after or ""}

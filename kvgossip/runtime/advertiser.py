@@ -26,6 +26,7 @@ from kvgossip.runtime.transport.rejection_messages import loopback_remedy
 from kvgossip.runtime.transport.transport import Transport
 
 SeedLookups = Callable[[], list[tuple[str, Sequence[Address], str]]]
+"""Returns ``(name, resolved addresses, last lookup error)`` for each configured seed."""
 WARNED_PEERS_MAX = 4_096
 _BY_HOST_NAME = "that is its host name"
 
@@ -47,6 +48,7 @@ async def choose_advertised_addresses(
     Waits at most one second for seeds to resolve. Raises ``SettingsError``.
     """
     peer, api = settings.peer_address(peer_bound), settings.api_address(api_bound)
+    # A host is "guessed" if the port listens on a wildcard and no address to advertise is configured.
     if not settings.guesses_peer_host:
         return AdvertisedAddresses(peer, api, "")
     endpoint = Endpoint.parse(peer)
@@ -76,6 +78,7 @@ class Advertiser:
         self._log = log
         self._discovery: AddressDiscovery | None = None
         self._reached_at: Endpoint | None = None
+        """A seed address at which a member has reached this node. It is advertised after a conflict."""
         self._has_address_conflict = False
         self._warned_peers: set[Address] = set()
         """Peers for which the loopback warning has been logged."""
@@ -100,7 +103,10 @@ class Advertiser:
                 self._start_verification(Endpoint(remote_ip, Endpoint.parse(to).port), local_ip)
 
     def handle_rejected(self, to: Address) -> None:
-        """Verify the address after a rejected handshake: the peer may have the same host name."""
+        """Verify the address after a rejected handshake: the peer may have the same host name.
+
+        Two nodes that advertise the same address reject each other, so ``handle_connected`` would never run.
+        """
         endpoint = Endpoint.parse(to)
         if endpoint.is_numeric:
             with suppress(OSError):
@@ -110,6 +116,7 @@ class Advertiser:
         """Record that a member reached this node at ``dialed``, if that address belongs to a seed."""
         for seed, addresses, _ in self._seed_lookups():
             if dialed in (seed, *addresses):
+                # Prefer the seed's name, unless it resolves to several addresses and may mean other nodes.
                 self._reached_at = Endpoint.parse(seed if len(addresses) <= 1 else dialed)
                 self._resolve_address_conflict()
 
@@ -171,6 +178,7 @@ class Advertiser:
 
     def _change_address(self, to: Endpoint, reason: str) -> None:
         """Advertise ``to`` as the peer address. The API host follows it unless it is configured."""
+        # The first member is always this node.
         api = self._replica.members(read_now())[0].member.api
         if self._settings.guesses_api_host:
             api = str(Endpoint.parse(api)._replace(host=to.host))

@@ -1,8 +1,10 @@
 """Waits until a node's writes are replicated, while it keeps serving (``kvgossip leave --wait``).
 
-Clients may keep writing, so the backlog may never be empty. Each pass therefore waits only for the writes
-that existed when it started. The backlog counts as drained once a pass completes within ``PASS_S``. The few
-writes that arrived during that pass are left to the handover of a normal graceful leave.
+The *backlog* is the writes that this node would have to hand over to its peers if it left now
+(``node/lifecycle/graceful_leave.py``). Clients may keep writing, so the backlog may never be empty. Each pass
+therefore waits only for the writes that existed when it started. The backlog counts as drained once a pass
+completes within ``PASS_S``. The few writes that arrived during that pass are left to the handover of a normal
+graceful leave.
 """
 
 import asyncio
@@ -14,6 +16,7 @@ from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.runtime.node import Node
 
 PASS_S = LEAVE_TIMEOUT_MS / 2_000
+"""Half the timeout of a graceful leave, in seconds, so that the leave has time to spare for the rest."""
 _POLL_S = 0.1
 
 
@@ -24,7 +27,9 @@ async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[
     """
     deadline_s = monotonic() + timeout_s
     while True:
+        # The node clock identifies all writes that this node has now, so it fixes the goal of the pass.
         target_clock, pass_deadline_s = node.replica.status().clock, monotonic() + PASS_S
+        # Shutdown shows as one of the node's health problems (``troubles``).
         while STOPPING not in node.replica.troubles and (count := node.replica.count_backlog(target_clock)):
             if monotonic() >= deadline_s or is_cancelled():
                 return max(count, node.replica.count_backlog(node.replica.status().clock))

@@ -38,7 +38,11 @@ EXCLUDED_META_KEYS = frozenset(
         *(META_RESTORED, META_BOOTSTRAP, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
     }
 )
-"""``META_CLUSTER`` contains the digest seed. The cluster's name and ID go in the header instead."""
+"""The metadata records that a backup omits.
+
+``META_CLUSTER`` is among them because it contains the digest seed, the seed of the Merkle tree's hashes,
+which is derived from the secret. The cluster's name and ID go in the backup's header instead.
+"""
 SNAPSHOT_TIMEOUT_S = 20.0
 """How long a backup waits for the commit in flight. Shorter than the CLI's request timeout."""
 CHUNK_BYTES = 64 << 10
@@ -53,7 +57,12 @@ class BackupStream:
     def __init__(
         self, snapshot: Snapshot, replica: Replica, *, forget_after_ms: int, partial_because: str = ""
     ) -> None:
-        """``snapshot`` must be fresh, because the header records the current time."""
+        """``snapshot`` must be fresh, because the header records the current time.
+
+        Both keyword arguments go into the header (``About`` in ``store/backup_format.py``).
+        ``forget_after_ms`` is how long the cluster remembers a removed member. ``partial_because`` says why
+        this node may be missing data, and is empty for a complete backup.
+        """
         status, now = replica.status(), read_now()
         self._snapshot = snapshot
         self._writer = BackupWriter()
@@ -62,7 +71,10 @@ class BackupStream:
         self._step_rows = STEP_ROWS_MAX // 8
         self._is_finished = False
         self.failure: str | None = "the client has disconnected"
-        """Why the backup is incomplete, or None once it is complete."""
+        """Why the backup is incomplete, or None once it is complete.
+
+        The initial value applies if the consumer stops reading before the end.
+        """
         self._header = About(
             taken_ms=replica.wall_ms(now),
             node=status.name,
@@ -73,6 +85,7 @@ class BackupStream:
             forget_after_ms=forget_after_ms,
             partial_because=partial_because,
         )
+        # To a node restored from this backup, this node is another member, so it needs a member record.
         local = replica.members(now)[0]
         claim = MemberClaim(local.member.generation, local.incarnation, MemberState.ALIVE)
         self._local_member_row = encode_member(MemberRow(local.member, claim, 0))
@@ -99,6 +112,7 @@ class BackupStream:
         if not rows:
             self._is_finished, self.failure = True, None
             return self._writer.end()
+        # Appending a zero byte gives the smallest key after the last row.
         self._next_key = Key(rows[-1].key + b"\0")
         chunk = self._writer.rows(rows)
         if monotonic() - started_s > STEP_S:
@@ -138,7 +152,8 @@ class BackupManager:
     async def take(self, *, partial_because: str = "") -> AsyncIterator[BackupStream]:
         """Take a snapshot, yield a stream of it, and log the outcome.
 
-        With ``partial_because``, the backup is marked as partial and does not count as the last good one.
+        ``partial_because`` says why this node may be missing data. If it is set, the backup is marked as
+        partial and is not recorded as the node's last successful backup.
 
         Waits for the commit in flight. Raises ``StoreError`` if the database cannot be read, and
         ``TimeoutError`` if that commit has not finished after ``SNAPSHOT_TIMEOUT_S``.

@@ -1,4 +1,10 @@
-"""The write methods of ``Node``: coroutines, and cheaper callback variants for the hot path."""
+"""The write methods of ``Node``: coroutines, and cheaper callback variants for the hot path.
+
+Each ``begin_*`` method takes a ``reply`` callback, which saves a future and a task per request. In all
+methods, ``context`` is the causal context from an earlier read (the siblings that the write supersedes),
+``condition`` is an ``If-Match`` or ``If-None-Match`` precondition, and ``account`` names the author for the
+key's history.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -86,14 +92,20 @@ class ClientWrites:
         return result.per_change
 
     def begin_writes(self, writes: Sequence[Change], reply: Reply) -> None:
-        """Submit a batch. ``reply`` is called once, with all outcomes or a ``Rejected`` for the batch."""
+        """The callback variant of ``change``.
+
+        ``reply`` is called once, with all outcomes or with one ``Rejected`` for the whole batch.
+        """
         if self._is_stopping:
             reply(_STOPPING)
         else:
             self._require_engine().write(writes, reply)
 
     def begin_transaction(self, body: TransactionBody, reply: Reply) -> None:
-        """Read and write in one step, as ``Engine.transact`` describes."""
+        """Run the function ``body``, which reads and writes local keys with no other write in between.
+
+        ``reply`` is called once everything that ``body`` read and wrote is durable, or with ``Rejected``.
+        """
         if self._is_stopping:
             reply(_STOPPING)
         else:
@@ -101,10 +113,14 @@ class ClientWrites:
 
     @property
     def nx_conflicts(self) -> NxConflicts:
+        """The tracker of create-if-absent (``SET NX``) writes that lose to one on another node."""
         return self._require_engine().nx_conflicts
 
     async def find_copies(self, dot: Dot, *, goal: AckGoal | None = None, wait_ms: int = 0) -> WriteAckReport:
-        """Return the members that have acknowledged a write, waiting up to ``wait_ms`` for ``goal``."""
+        """Return the members that have acknowledged a write, waiting up to ``wait_ms`` for ``goal``.
+
+        ``dot`` identifies the write, and ``goal`` is the number of replicas that should have it.
+        """
         result = await await_reply(
             lambda reply: self._require_engine().find_copies(dot, goal, wait_ms, reply)
         )

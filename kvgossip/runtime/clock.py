@@ -8,12 +8,23 @@ from kvgossip.node.interface.effects import Now
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
 """Linux only. On other systems, a suspend is indistinguishable from a wall-clock jump."""
 _PHASE_S = os.getpid() * 0.618
-"""A per-process offset, so that nodes on the same host do not wake at the same time."""
+"""A per-process offset, so that nodes on the same host do not wake at the same time.
+
+The factor (the golden ratio's fractional part) spreads consecutive process IDs evenly over a period.
+"""
 _DELAY_FRACTION_MIN = 0.1
-"""A timer may fire slightly early, and must not be rescheduled for the same tick."""
+"""A tick that is nearer than this fraction of the period is skipped.
+
+A timer may fire slightly early, and must not be rescheduled for the same tick.
+"""
 
 
 def read_now() -> Now:
+    """Return the monotonic time, the wall-clock time, and how long the host has been suspended in total.
+
+    ``CLOCK_BOOTTIME`` keeps running during a suspend and the monotonic clock does not, so their difference is
+    the suspended time.
+    """
     monotonic_ms = time.monotonic_ns() // 1_000_000
     suspended_ms = 0
     if _CLOCK_BOOTTIME is not None:

@@ -7,6 +7,10 @@ iterations do (``disk/commit_delay.py``).
 
 To *stage* a write is to add it to the next commit. The client gets its response once that commit is durable.
 
+For each request, the replica returns a *ticket*, a request ID. A later ``Done`` effect carries that ticket
+and the result, which the engine passes to the request's ``reply`` callback. ``node/interface/effects.py``
+defines all effects.
+
 An exception in one input or effect is logged and counted, and does not affect the others.
 """
 
@@ -63,13 +67,14 @@ _DRAIN_ITERATIONS = 8
 """Loop iterations spent on reading sockets after a stall, before the timer is handled."""
 _TIMER_S_MIN = 0.001
 _TIMER_FAR_MS = 200
+"""A timer that is at least this far away counts as distant in ``_set_timer``."""
 _TIMER_EARLY_S = 0.002
 """A timer may fire this much too early, because uvloop 0.24 rounds its delay and its clock to milliseconds
 (``call_later`` in its ``loop.pyx``).
 """
 
 _new_tuple = tuple.__new__
-"""Builds a named tuple twice as fast as its constructor."""
+"""Builds a named tuple twice as fast as its constructor, for the hot path. It applies no field defaults."""
 
 P = ParamSpec("P")
 
@@ -94,7 +99,8 @@ class Engine:
         """``publish`` receives membership events, and must not raise.
 
         ``queued_bytes_max`` limits the writes that are waiting to be staged. ``on_commit`` receives the row
-        count of each commit as it starts.
+        count of each commit as it starts. ``trace`` (for benchmarks) and ``laboratory`` (for the
+        fault-injection UI) record when updates become readable here.
         """
         self.is_started = False
         """True once the first commit has finished. If it failed, the node serves only reads."""
@@ -109,7 +115,11 @@ class Engine:
         self._store = store
         self._read_cache = read_cache
         self._cache_dependencies: tuple[bool, bool, int, int] | None = None
-        """Cached responses depend on readiness, completeness, the digest seed and the clock correction."""
+        """The state besides the rows that cached responses depend on.
+
+        These are readiness, whether the bootstrap copy is incomplete, the seed of the row hashes, and the
+        offset by which the node corrects its wall clock.
+        """
         self._log = log
         self._trace = trace
         self._publish = publish
@@ -137,13 +147,16 @@ class Engine:
         self._has_commit_failed = False
         self._is_read_only = False
         self._logged_failure: str | int | None = None
+        """The ``final`` field of the last logged ``commit-failed`` event, or None while commits succeed."""
         self._is_pump_scheduled = False
         self._is_closing = False
         """True once the store may close at any moment. The last commit's result is the only further input."""
         self._is_stopped = False
         self._timer: asyncio.Handle | None = None
         self._timer_planned_s = 0.0
+        """When the timer should fire. A stall is measured against this time."""
         self._timer_due_ms = 0
+        """The replica's deadline for which the timer was set."""
 
     @property
     def is_idle(self) -> bool:
@@ -231,6 +244,7 @@ class Engine:
         self._schedule_pump()
 
     def leave(self, timeout_ms: int, reply: Reply) -> None:
+        """Hand unreplicated writes to peers and announce the leave. ``reply`` receives a ``LeaveResult``."""
         self._register_reply(self._replica.leave(read_now(), timeout_ms), reply)
 
     def call_between_commits(self, callback: Callable[[], None]) -> None:
@@ -248,7 +262,7 @@ class Engine:
         seen: WatchToken | None,
         reset_reason: str,
     ) -> Watch:
-        """Start a watch. See ``Replica.watch``."""
+        """Start a watch, resuming from the client's token ``seen`` if it has one. See ``Replica.watch``."""
         watch = self._replica.watch(target, on_change, token=seen, reset_reason=reset_reason, now=read_now())
         self._schedule_pump()
         return watch
@@ -273,7 +287,10 @@ class Engine:
         return is_forgotten
 
     def declare_complete(self, reply: Reply) -> None:
-        """Accept the local data as complete. ``reply`` is called once that is durable or rejected."""
+        """Accept the local data as complete. ``reply`` is called once that is durable or rejected.
+
+        An operator uses this to end a bootstrap whose source node is permanently gone.
+        """
         self._register_reply(self._replica.declare_complete(read_now()), reply)
 
     def record_backup(self, taken_ms: int) -> None:
@@ -281,6 +298,7 @@ class Engine:
         self._schedule_pump()
 
     def join(self, address: Address) -> None:
+        """Merge with the cluster of the node at ``address``, at an operator's request."""
         self._replica.join(address, read_now())
         self._schedule_pump()
 
@@ -291,9 +309,11 @@ class Engine:
         self._feed(self._replica.receive, sender, data, read_now())
 
     def handle_advertised(self, dialed: Address, advertised: Address) -> None:
+        """Report that the node reached at ``dialed`` advertises another address."""
         self._replica.handle_advertised(dialed, advertised)
 
     def handle_rejected(self) -> None:
+        """Report that a handshake with a running peer was rejected."""
         self._replica.handle_refused(read_now())
 
     def handle_connected(self, to: Address) -> None:
@@ -306,9 +326,11 @@ class Engine:
         self._feed(self._replica.handle_seeds, seeds, read_now())
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
+        """Report the seeds that may still respond. An empty node waits to learn whether they have data."""
         self._feed(self._replica.handle_pending_seeds, seeds, read_now())
 
     def handle_vitals(self, vitals: Vitals) -> None:
+        """Report a sample of this process's CPU use, memory, free disk space and health problems."""
         self._feed(self._replica.handle_vitals, vitals, read_now())
 
     def _handle_timer(self) -> None:
@@ -471,7 +493,8 @@ class Engine:
                 self._write_counts[outcome.reason.value] += 1
 
     def _log_event(self, event: Event) -> None:
-        # A disk that stays full fails every commit, so only the first failure is logged.
+        # A disk that stays full fails every commit, so a failure is logged only if it is the first, or if it
+        # differs from the previous one in being permanent (``final``).
         if event.name == "commit-failed":
             if event.fields.get("final") == self._logged_failure:
                 return
@@ -481,8 +504,8 @@ class Engine:
     def _set_timer(self) -> None:
         """Schedule a wakeup for the replica's next deadline.
 
-        An early wakeup is harmless, so an existing timer is kept if it fires soon. A distant one is
-        rescheduled, which is cheaper than waking an idle node needlessly.
+        If the deadline has moved later, an existing timer that fires soon is kept, because an early wakeup is
+        harmless. A distant timer is rescheduled, which is cheaper than waking an idle node needlessly.
         """
         due_ms = self._replica.next_deadline_ms()
         if due_ms is None or self._is_closing:
@@ -495,7 +518,7 @@ class Engine:
             self._timer.cancel()
         delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
         if delay_s * 1_000 >= _TIMER_FAR_MS:
-            delay_s += _TIMER_EARLY_S  # otherwise an idle node would wake twice
+            delay_s += _TIMER_EARLY_S  # if it fired early, an idle node would have to wake again
         self._timer = self._loop.call_later(delay_s, self._handle_timer)
         self._timer_planned_s = now_s + delay_s
         self._timer_due_ms = due_ms

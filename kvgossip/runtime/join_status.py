@@ -1,4 +1,9 @@
-"""Tracks whether a node has joined its cluster, and the connection status of each seed."""
+"""Tracks whether a node has joined its cluster, and the connection status of each seed.
+
+It combines the DNS results for the seeds (``addresses/seeds.py``) with the transport's last dial result for
+each address (``addresses/seed_status.py``). A *join target* is an address that an operator has passed to
+``kvgossip join``. It is reported like a seed.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -96,6 +101,7 @@ class JoinTracker:
         states = {seed.result.state for seed in seeds} - {SeedState.ITSELF}
         if SeedState.REFUSED in states and not self._transport.connected_peers():
             return False
+        # ``states`` is empty if the node has no seed but itself, and so has nothing to join.
         return self._has_seen_member or not states
 
     @property
@@ -110,12 +116,14 @@ class JoinTracker:
         """
 
         def publish() -> None:
+            # ``--wait-for-seeds`` speeds up the lookups, but only until the replica first stops waiting.
             self._seeds.are_awaited &= is_awaiting_seeds()
             engine.handle_seeds(
                 [seed for seed in self._seeds.addresses() if not self._transport.is_self(seed)]
             )
 
         async def report_pending() -> None:
+            """Tell the replica which seeds may still respond, because a lookup, dial or link is active."""
             reported = None
             while is_awaiting_seeds():
                 dialing = filter(self._transport.may_connect, self._seeds.addresses())

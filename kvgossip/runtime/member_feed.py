@@ -33,6 +33,7 @@ class MemberEventKind(StrEnum):
     CHANGE = "change"
     """The member restarted, or its addresses, zone, tags, version or health changed."""
     FORGET = "forget"
+    """The member, which was down or had left, was removed from the member list."""
 
 
 class EndReason(StrEnum):

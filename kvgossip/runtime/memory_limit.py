@@ -14,7 +14,10 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 
 LIMIT_DIVISOR = 8
-"""The block cache and the streams each get the limit divided by this, and the read cache half that."""
+"""RocksDB's block cache gets the memory limit divided by this number.
+
+The buffers of streamed responses (``stream_budget.py``) get as much, and the read cache half as much.
+"""
 SIZE_BYTES_MIN = 8 << 20
 BLOCK_CACHE_BYTES_MAX = 128 << 20
 STREAM_BYTES_MAX = 256 << 20
@@ -65,6 +68,7 @@ def memory_groups(process: Path = _PROCESS) -> Iterator[MemoryGroup]:
         mounts = [line.split() for line in _read_lines(process / "mountinfo")]
     except OSError:
         return
+    # Each line is ``ID:controllers:path``. The controller list is empty for cgroup v2.
     for _, controllers, path in groups:
         if controllers and "memory" not in controllers.split(","):
             continue
@@ -72,6 +76,8 @@ def memory_groups(process: Path = _PROCESS) -> Iterator[MemoryGroup]:
             ("cgroup", "memory.limit_in_bytes") if controllers else ("cgroup2", "memory.max")
         )
         for fields in mounts:
+            # A mountinfo line ends with the file system type, the source and the options. ``root`` is the
+            # cgroup that appears at the mount point.
             root, mount_point, options = fields[3], fields[4], fields[-1].split(",")
             is_mounted = fields[-3] == fs_type and (not controllers or "memory" in options)
             if is_mounted and PurePosixPath(path).is_relative_to(root):

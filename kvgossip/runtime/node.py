@@ -75,7 +75,11 @@ ANNOUNCE_TIMEOUT_S = 0.5
 WRITER_TIMEOUT_S = 3.0
 """How long shutdown waits for the last commit and for closing the store, which take two fsyncs."""
 WRITER_ID_CHECK_TIMEOUT_S = 1.0
-"""How long startup waits for peers to confirm that this node may reuse its writer ID."""
+"""How long startup waits for peers to confirm that this node may reuse its writer ID.
+
+That is the ID under which the node numbers its writes (``node/write_path/writer_id.py``). Until it is
+confirmed, increments use a temporary ID, which adds a shard to each counter that they change.
+"""
 SEED_CHECK_TIMEOUT_S = 2.0
 """How long startup waits for an empty node to learn whether its seeds have data."""
 _POLL_S = 0.01
@@ -133,6 +137,7 @@ class Node(ClientWrites):
         """The monotonic creation time, which precedes all contact with peers."""
         self._secrets = settings.read_secrets()
         self.laboratory = Laboratory() if settings.allow_faults else None
+        """The injected faults and recent updates for the fault-injection UI (``arrival_recorder.py``)."""
         self.allowed_origins = settings.allowed_origins
         """The origins allowed by CORS. With ``--allow-faults``, they include all members' APIs."""
         self._owns_log = log is None
@@ -145,8 +150,10 @@ class Node(ClientWrites):
         self._api_bound = api_bound
         self._on_commit = on_commit
         self.measures = RuntimeMetrics()
+        """The histograms and counters behind ``/metrics``."""
         self.member_feed = MemberFeed(self._log.write)
         self.key_feed = WatchFeed()
+        """Delivers key changes to watches, as ``member_feed`` delivers membership events."""
         sizes = choose_sizes(settings.tuning, read_memory_limit())
         self.streams = StreamBudget(sizes.stream_bytes_max)
         self.read_cache = ReadCache(sizes.read_cache_bytes)
@@ -208,7 +215,11 @@ class Node(ClientWrites):
         self._join_tracker.add_join_target(address)
 
     async def declare_complete(self) -> Rejected | None:
-        """Accept the local data as complete. Return None once that is durable, or the rejection."""
+        """Accept the local data as complete. Return None once that is durable, or the rejection.
+
+        A new node is *incomplete* until it has copied its cluster's data (``node/lifecycle/bootstrap.py``).
+        An operator uses this method if the source of that copy is permanently gone.
+        """
         result = await await_reply(self._require_engine().declare_complete)
         self.is_declared_complete |= not isinstance(result, Rejected)
         return result if isinstance(result, Rejected) else None
@@ -257,7 +268,7 @@ class Node(ClientWrites):
         return sorted(peer for peer, link in self.links().items() if link.is_open and not link.is_encrypted)
 
     def why_bbr_refused(self) -> str | None:
-        """Return the reason and the fix if the kernel rejected BBR for a slow link, or else None."""
+        """If the kernel rejected BBR congestion control for a slow link, return the reason and the fix."""
         return next((link.bbr_error for link in self.links().values() if link.bbr_error), None)
 
     def certificate_terms(self) -> list[tuple[str, float, float]]:
@@ -376,11 +387,13 @@ class Node(ClientWrites):
         self._transport = self._make_transport(address, engine)
         engine.attach(self._transport)
         self.key_feed.attach(engine)
+        # A "stranger" is a node of another cluster.
         self._join_tracker.attach(self._transport, self.replica.is_stranger)
         self._advertiser.attach(self._transport, advertised)
         self._watchdog.start()
         self._tasks.append(asyncio.create_task(self._sample_lag()))
         await self._transport.start(sock)
+        # ``is_looking`` is True while an empty node waits for its seeds to respond.
         publish_seeds = self._join_tracker.publish_seeds(engine, lambda: self.replica.is_looking)
         self._tasks.append(asyncio.create_task(publish_seeds))
         if self._trace is not None:
@@ -397,6 +410,7 @@ class Node(ClientWrites):
             for kind in MemberEventKind:
                 self.on_member(kind, self._allow_member_origins)
         await self._wait_until(lambda: not self.replica.is_looking, SEED_CHECK_TIMEOUT_S)
+        # A "lasting" writer ID is one that is not temporary (see ``WRITER_ID_CHECK_TIMEOUT_S``).
         await self._wait_until(lambda: self.replica.has_lasting_writer, WRITER_ID_CHECK_TIMEOUT_S)
         status = self.replica.status()
         self._log_event(
@@ -423,12 +437,15 @@ class Node(ClientWrites):
     async def _leave(self, engine: Engine) -> None:
         started_s = time.monotonic()
         await self._wait_until(lambda: engine.is_idle, PENDING_WRITES_TIMEOUT_S)
+        # The wait above counts against the leave's timeout, but the leave gets at least ``GRACE_MS``.
         timeout_ms = max(LEAVE_TIMEOUT_MS - round(1_000 * (time.monotonic() - started_s)), GRACE_MS)
         left = None
         with suppress(TimeoutError, KvGossipError):
             leave_request = await_reply(partial(engine.leave, timeout_ms))
             left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)
         if not isinstance(left, LeaveResult):
+            # The leave did not finish. Report no notified peers, and estimate the unreplicated writes from
+            # earlier anti-entropy exchanges.
             left = LeaveResult(0, self.replica.count_unconfirmed())
         await self._wait_until(lambda: not self._transport.has_queued, ANNOUNCE_TIMEOUT_S)
         self.unreplicated_count = left.unreplicated_count
@@ -536,6 +553,7 @@ class Node(ClientWrites):
             await asyncio.sleep(_POLL_S)
 
     def _allow_member_origins(self, _: Event | None = None) -> None:
+        """Allow CORS requests from every member's API, which may serve the fault-injection UI."""
         apis = {status.member.api for status in self.replica.members(self.now())}
         origins = {origin for api in apis for origin in origins_of(api)}
         self.allowed_origins = self.settings.allowed_origins | origins
@@ -552,6 +570,7 @@ class Node(ClientWrites):
                 )
 
     async def _sample_lag(self) -> None:
+        """Sample the replication lag (not the event loop's lag) periodically."""
         while True:
             self.replica.sample_lag(self.now())
             await asyncio.sleep(SAMPLE_INTERVAL_MS / 1_000)

@@ -38,10 +38,12 @@ class CachedResponse(Struct, gc=False):
     label: tuple[str, str, int]
     """The labels for the request metric: path, method and status."""
     dots: tuple[Dot, ...]
+    """The IDs of the writes that the response shows. A hit adds them to the client's session token."""
     expires_ms: int
     """When the response becomes stale even if its key is unchanged, or 0 for never."""
     size: int = 0
     is_used: bool = False
+    """The CLOCK reference bit: set by a hit, and cleared when eviction passes over the response."""
 
 
 class ReadCache:
@@ -54,8 +56,10 @@ class ReadCache:
         """Front ends count their hits here, and set ``is_used``."""
         self._by_request: OrderedDict[bytes, CachedResponse] = OrderedDict()
         self.find = self._by_request.get
+        """Returns the response to a request, or None. Binding ``get`` saves a Python call per read."""
         self._requests_by_key: dict[Key, tuple[bytes, ...]] = {}
         self._recent_misses: set[int] = set()
+        """The hashes of recently missed keys. A collision merely admits a key early."""
 
     def admit(self, keys: Sequence[Key]) -> Collection[Key]:
         """Record a miss for each key, and return the keys that are hot enough to cache."""
@@ -67,7 +71,11 @@ class ReadCache:
         return hot
 
     def store(self, request: bytes, cached: CachedResponse) -> None:
-        """Cache a response if it fits. It must have been read from committed rows in the current step."""
+        """Cache a response if it fits.
+
+        The response must come from committed rows, with no ``await`` since the read. Otherwise a commit could
+        change the key in between, and nothing would invalidate the stale response.
+        """
         cached.size = OVERHEAD_BYTES + len(request) + len(cached.key) + len(cached.head) + len(cached.tail)
         if request in self._by_request:
             self._remove(request)

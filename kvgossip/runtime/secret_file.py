@@ -19,7 +19,10 @@ LIST_HEADER = b"kvgossip-secrets"
 NO_SECRET = b"no-secret"
 SECRET_BYTES_MAX = 4_096
 SECRETS_MAX = 8
-"""Rotation needs two. Each extra secret may have to be tried on a handshake or a causal context."""
+"""The maximum length of the list. Rotation needs only two secrets.
+
+The limit is low because verifying the MAC of a handshake or of a client's causal context may try each one.
+"""
 _FILE_BYTES_MAX = 2 * (SECRETS_MAX + 1) * SECRET_BYTES_MAX
 """Large enough for a full list in UTF-16."""
 

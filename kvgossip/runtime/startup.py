@@ -35,6 +35,7 @@ from kvgossip.store.rocks.store import RocksStore
 
 def listen_for_peers(settings: Settings) -> socket.socket:
     """Bind the peer port. Raises ``SettingsError``."""
+    # ``peer_place`` is ``--peer-listen``, or its automatic default.
     address = settings.peer_place
     try:
         return bind(Endpoint.parse(address))
@@ -147,6 +148,11 @@ def open_store(
     secret = ClusterSecret.derive(settings.cluster or DEFAULT_CLUSTER, *secrets)
 
     def find_digest_seed(opened: RocksStore) -> int:
+        """Return the seed of the Merkle tree's hashes. The store calls this while it opens.
+
+        An existing directory keeps its stored seed and cluster name. The keys depend on that name, so they
+        are derived again.
+        """
         nonlocal secret
         record = _find_cluster(opened, settings)
         if record is None:
@@ -205,6 +211,7 @@ def make_replica(
         store=store,
         secret=secret,
         rng=rng,
+        # A random nonzero number that distinguishes this run of the node from all others.
         start_number=StartNumber(rng.getrandbits(64) or 1),
         now=read_now(),
         lost_rows=isinstance(store, RocksStore) and store.data_loss_reason is not None,
@@ -241,7 +248,9 @@ def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None
 def _directory_location(settings: Settings, peer: Address) -> str:
     """Identify where the data directory is used. A copy has a different address, host or inode.
 
-    An inferred address may change at each restart, so a stable substitute is used for it.
+    The replica compares the result with that of the previous run. An address that the node inferred itself
+    may change at each restart, which would look like a copy, so the host name or the loopback default stands
+    in for it.
     """
     data_dir = settings.data_dir
     if settings.guesses_peer_host:

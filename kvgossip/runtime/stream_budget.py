@@ -2,12 +2,12 @@
 
 A stream reserves its buffers until it has sent them. A buffer that many streams share, such as a value sent
 to all its watchers, counts once. While the budget is exhausted, streams wait in ``admit`` before they produce
-more, so it is exceeded by at most one step.
+more, so the budget is exceeded by at most what one stream produces after one ``admit``.
 
 Clients that do not read must not block the others. While a stream is waiting, connections that have accepted
 no data for ``STALLED_S`` are closed, largest first, until memory is available. After ``WAIT_S_MAX``, slow
-connections are closed too. A watcher resumes with its token and loses nothing. Redis bounds its output
-buffers in the same way (``maxmemory-clients``).
+connections are closed too. A disconnected watcher reconnects with its resume token and loses nothing. Redis
+bounds its output buffers in the same way (``maxmemory-clients``).
 
 Invariant: ``reserved_bytes`` is the total size of the distinct buffers of all reservations.
 """
@@ -38,7 +38,7 @@ class BufferReservation:
     buffers: Sequence[bytes]
     abort: Callable[[], None]
     blocked_since_s: float = inf
-    """When the stream started waiting for its client, or infinity if it is not blocked."""
+    """Set by the stream: when it started waiting for its client, or infinity if it is not blocked."""
 
 
 class StreamBudget:
@@ -59,6 +59,7 @@ class StreamBudget:
     async def admit(self) -> None:
         """Wait until the stream may produce more data. It must reserve that data before it next awaits."""
         await self.time_slices.take()
+        # The lock queues the waiting streams, so that a new stream cannot overtake them.
         if self._is_exhausted or self._admission_lock.locked():
             async with self._admission_lock:
                 await self._wait_for_capacity()
@@ -78,7 +79,11 @@ class StreamBudget:
             self._release(reservation)
 
     def share(self, name: Hashable, encode: Callable[[], bytes]) -> bytes:
-        """Return the cached buffer for ``name``, calling ``encode`` on a miss."""
+        """Return the cached buffer for ``name``, calling ``encode`` on a miss.
+
+        Streams that send the same data use this to get the same ``bytes`` object, which is then encoded once
+        and counted once against the budget.
+        """
         shared = self._shared
         if name in shared:
             shared.move_to_end(name)

@@ -32,6 +32,7 @@ class TimeSlices:
             waiter = asyncio.get_running_loop().create_future()
             enqueue(waiter)
             await waiter
+            # A woken caller that must wait again goes to the front of the queue, not the back.
             enqueue, must_wait = self._waiters.appendleft, self._is_exhausted()
         if self._deadline_s is None:
             self._deadline_s = monotonic() + SLICE_S

@@ -6,8 +6,11 @@ caches a seed's former address. They are logged as ``peer-absent`` at INFO level
 
 The membership update that explains a failure may arrive shortly after it. The warning is therefore delayed by
 ``GRACE_S``, and dropped if the peer is reached in that time. Only a seed that is configured by address and
-has never responded is reported immediately. If other nodes can reach a member that advertises a host name,
-DNS may still cache its address from before a restart, and the delay is ``DNS_CACHE_S``.
+has never responded is reported immediately.
+
+The delay is ``DNS_CACHE_S`` if a stale DNS record is the likely cause. For example, a member that advertises
+a host name stays alive, so other nodes can reach it, while this node may still resolve the name to the IP
+address that the member had before a restart.
 """
 
 import asyncio
@@ -65,6 +68,7 @@ class UnreachableLog:
         seed = self._join_tracker.seed_at(address)
         was_reached = seed is not None and self._join_tracker.was_reached(address)
         if any(status.state != "left" and status.replaced_by is None for status in members):
+            # A current member. If it is still alive after the grace period, suspect a stale DNS record.
             may_be_cached = _is_host_name(address) and any(status.state == "alive" for status in members)
             awaits_dns = may_be_cached and waited_s >= GRACE_S
             self._warn_after(event, waited_s, after_s=DNS_CACHE_S if awaits_dns else GRACE_S)
@@ -77,8 +81,11 @@ class UnreachableLog:
             self._log_absent(
                 address, f"the node that was reached there through the seed {seed} is gone or has moved"
             )
+        # The remaining cases are seeds that were never reached. This one was dialed as it is configured.
         elif seed == address:
             self._write(event)
+        # The address came from a seed's name, the grace period has just ended, and other peers work.
+        # ``waited_s`` is the nominal delay rather than a measured time, so the comparison is exact.
         elif waited_s == GRACE_S and self._join_tracker.has_links:
             self._log_absent(
                 address, f"no member has this address: DNS may still cache it for the seed {seed}"

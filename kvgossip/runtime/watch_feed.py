@@ -3,10 +3,13 @@
 The replica's watch cursor (``node/watches/cursor.py``) produces the changes, and a subscription lets a
 coroutine await them. Each client pulls its own changes, so a slow one delays no others.
 
-A resume token may cover writes that this node has not received. The watch then waits for the node to catch
-up, and resets if that takes too long. A client that long-polls, or whose proxy cuts its streams, reconnects
-with the same token. The feed remembers when it first saw each token, so that reconnecting does not restart
-the timeout.
+A *resume token* records which writes a client has seen, so that it can continue its watch on any node. This
+node is *behind* if the token covers writes that it has not received. The watch then waits for the node to
+catch up. After ``CATCH_UP_S_MAX`` it *resets*: the client is told to discard its state, and receives the
+watched keys again.
+
+A client that long-polls, or whose proxy cuts its streams, reconnects with the same token. The feed remembers
+when it first saw each token, so that reconnecting does not restart the timeout.
 """
 
 import asyncio
@@ -20,7 +23,10 @@ from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.member_feed import EndReason
 
 SYNC_AFTER_S = 0.05
-"""Anti-entropy is triggered if the node stays behind a token for this long. Gossip is faster."""
+"""Anti-entropy is triggered if the node stays behind a token for this long.
+
+Gossip usually delivers the missing writes sooner, which saves the exchange.
+"""
 CATCH_UP_S_MAX = CATCH_UP_MS_MAX / 1_000
 TRACKED_TOKENS_MAX = 16_384
 """About 2 MB of memory."""
@@ -53,8 +59,9 @@ class WatchSubscription:
     ) -> WatchStep | None:
         """Return the next batch of changes, or None on timeout or once the subscription has ended.
 
-        ``admit`` is awaited before rows are read, and nothing suspends between it and the return. Raises
-        ``CorruptRowError`` if a row cannot be read.
+        ``admit`` waits until there is memory for more output (``stream_budget.py``). It is awaited before
+        rows are read, and nothing suspends between it and the return of a batch, so no other stream can take
+        that memory first. Raises ``CorruptRowError`` if a row cannot be read.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
@@ -119,7 +126,11 @@ class WatchFeed:
     def subscribe(
         self, target: WatchTarget, *, seen: WatchToken | None, reset_reason: str, token: str = ""
     ) -> WatchSubscription:
-        """Start a watch. ``seen`` is the decoded ``token``, or ``reset_reason`` says why it is unusable."""
+        """Start a watch on the keys of ``target``.
+
+        ``token`` is the resume token as the client sent it, and ``seen`` is its decoded form. If the token is
+        unusable, ``seen`` is None, and the watch starts with a reset for ``reset_reason``.
+        """
         assert self._engine is not None, "the node was not started"
         now_s = asyncio.get_running_loop().time()
         token_hash = hash(token)  # the empty string hashes to 0

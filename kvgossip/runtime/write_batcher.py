@@ -1,8 +1,9 @@
 """Queues client writes, and stages them on the replica in groups.
 
-Staging the writes of one loop iteration together costs a third less than staging each on arrival. All
-writes of a commit complete in a single step, so the number of staged writes is limited, and the rest of a
-burst stays queued. The queue is bounded in bytes, and rejects further writes when it is full.
+To *stage* a write is to have the replica add it to the next commit. Staging the writes of one loop iteration
+together costs a third less than staging each on arrival. When a commit finishes, all its writes are answered
+without yielding to the event loop, so the number of staged writes is limited, and the rest of a burst stays
+queued. The queue is bounded in bytes, and rejects further writes when it is full.
 
 Writes, batches and transactions are staged in arrival order. ``engine.py`` decides when.
 """
@@ -35,6 +36,7 @@ Reply = Callable[[Result | KvGossipError], None]
 """Called once, on the loop, with the result of a request. An error means that it had no effect."""
 TransactionBody = Callable[[Transaction], None]
 _WriteRequest = Write | Sequence[Change] | TransactionBody
+"""A single write, a batch or a transaction. ``callable(request)`` identifies a transaction."""
 
 
 class WriteBatcher:
@@ -48,7 +50,7 @@ class WriteBatcher:
         on_staged: Callable[[Ticket, Reply], None],
         on_error: Callable[[], None],
     ) -> None:
-        """``on_staged`` receives the ticket of each staged group, and the callback for its result.
+        """``on_staged`` receives the replica's ticket (request ID) and the callback for each staged group.
 
         ``on_error`` is called while an unexpected exception is being handled.
         """
@@ -60,6 +62,7 @@ class WriteBatcher:
         self._queued_bytes = 0
         self._queued_bytes_max = queued_bytes_max
         self._staged_count = 0
+        """Writes that are staged but not answered yet, including those of the commit in flight."""
         self.uncommitted_count = 0
         """Writes that were staged since the last commit began."""
 
@@ -91,13 +94,15 @@ class WriteBatcher:
     def may_stage(self) -> bool:
         """Return True if the request at the head of the queue can be staged now.
 
-        A touch (a TTL update) of a large value is a small request that stages many bytes. While the replica
-        is overloaded, a batch without values therefore waits for earlier writes to commit instead of being
-        rejected.
+        The replica is *overloaded*, and rejects writes, while too many staged bytes wait for the disk. A
+        touch (a change of the TTL without sending the value again) is a small request, but stages the whole
+        row, so touches of large values can cause an overload without filling this queue. During an overload,
+        a batch without values therefore waits for earlier writes to commit instead of being rejected.
         """
         if not self.queue or self._staged_count >= STAGED_WRITES_MAX:
             return False
         _, count, _, size = self.queue[0]
+        # ``enqueue`` added the overhead to the bytes of the values, so equality means zero such bytes.
         has_no_values = count is not None and size == count * WRITE_OVERHEAD_BYTES
         return not (has_no_values and self._staged_count and self._replica.is_overloaded)
 
@@ -178,6 +183,7 @@ class WriteBatcher:
             self._staged_count -= count
             for reply in replies:
                 try:
+                    # The first outcome describes the commit as a whole, and applies to every transaction.
                     reply(result.per_change[0] if isinstance(result, WriteOutcomes) else result)
                 except Exception:
                     self._on_error()

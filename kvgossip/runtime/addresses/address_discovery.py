@@ -2,9 +2,9 @@
 
 The node starts with an address derived from its seeds, or with its host name. Some peers may fail to resolve
 that name, or resolve it to another host. The node therefore has each new peer resolve the name
-(``transport/remote_lookup.py``). Unless every result is a local address, it switches to its source address on
-the route to that peer. Without this, two such nodes could communicate only through a third, whose failure
-would partition the cluster.
+(``transport/remote_lookup.py``). Unless every result is a local address, the node instead advertises its
+source address on the route to that peer. Without this, two nodes that cannot resolve each other's names could
+communicate only through a third node, whose failure would partition the cluster.
 """
 
 import socket
@@ -44,6 +44,8 @@ class AddressDiscovery:
         local_ip = normalize_ip(local_ip)
         if ip_address(local_ip).is_link_local:
             return  # not routable from other network segments
+        # An IP address needs no lookup. If the peer is on another host (the route to it is not loopback), the
+        # advertised address must be one of this host's non-loopback addresses.
         if _is_numeric(self.host):
             if not _is_loopback(local_ip) and normalize_ip(self.host) not in _reachable_addresses(local_ip):
                 self._switch_to(

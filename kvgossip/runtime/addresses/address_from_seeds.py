@@ -40,8 +40,9 @@ async def infer_host_from_seeds(
 ) -> HostCandidate | None:
     """Return the best host to advertise, or None if the seeds give no hint.
 
-    ``port`` is this node's peer port. With ``peers_know_host_name``, source addresses are not considered,
-    because the host name is the better fallback.
+    ``port`` is this node's peer port. ``peers_know_host_name`` says that peers are expected to resolve this
+    host's name. Only seeds that are this node are then considered, because the host name is a better fallback
+    than a source address.
     """
     endpoints = [endpoint for endpoint in map(Endpoint.parse, seeds) if not endpoint.is_loopback]
     interface_ips = {address for _, address in interface_addresses() if not address.is_link_local}
@@ -68,7 +69,11 @@ async def _resolve_seed(
 def _candidates(
     seeds: Sequence[_ResolvedSeed], port: int, *, peers_know_host_name: bool
 ) -> Iterator[HostCandidate]:
-    """Yield the candidates in order of preference."""
+    """Yield the candidates in order of preference.
+
+    First comes a seed that resolves only to this node, then this node's address among those of a seed that
+    resolves to several hosts, and last the source address on the route to a remote seed.
+    """
     local_seeds = [seed for seed in seeds if seed.local_ips and seed.endpoint.port == port]
     for endpoint, _, remote_ips in local_seeds:
         if not remote_ips:

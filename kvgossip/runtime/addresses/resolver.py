@@ -96,6 +96,7 @@ class DnsResolver:
             lookup.set_exception(result)
             lookup.exception()  # avoids asyncio's warning if all callers have timed out
             return
+        # Reinsert the host at the end, so that the least recently resolved host is evicted first.
         self._cache.pop(host, None)
         self._cache[host] = result
         if len(self._cache) > CACHED_HOSTS_MAX:
@@ -106,7 +107,8 @@ class DnsResolver:
 def _resolve(host: str) -> tuple[str, ...]:
     infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
     addresses = {
-        # A link-local address means nothing without its interface.
+        # ``sockaddr[3]`` is the IPv6 scope ID. A link-local address means nothing without its interface,
+        # which ``getnameinfo`` appends: ``fe80::1%eth0``.
         socket.getnameinfo(sockaddr, _NUMERIC)[0] if len(sockaddr) > 3 and sockaddr[3] else str(sockaddr[0])
         for *_, sockaddr in infos
     }

@@ -16,9 +16,10 @@ DIAL_RESULTS_MAX = 4_096
 
 
 class SeedState(StrEnum):
-    """The outcome of the last dial. If a seed has several addresses, the first state listed wins."""
+    """The outcome of the last dial. If a seed has several addresses, the state declared first wins."""
 
     REACHED = "reached"
+    """The handshake with another node succeeded."""
     REFUSED = "refused"
     """A node responded, but one side rejected the other."""
     UNREACHABLE = "unreachable"

@@ -3,8 +3,9 @@
 Names are resolved independently, and each result is used as soon as it arrives. A name that fails to resolve
 keeps its previous addresses, so a DNS outage loses no seeds.
 
-Until some name resolves, the names themselves serve as addresses, so that the replica knows it has seeds. A
-restored data directory must not reuse its old writer ID before it has contacted its cluster
+Until some name resolves, the names themselves serve as addresses, so that the replica knows it has seeds.
+With an empty list, a node on a restored data directory could take itself for the only member. It must not
+reuse its old writer ID (the ID under which it numbers its writes) before it has contacted its cluster
 (``node/lifecycle/writer_id_check.py``).
 """
 
@@ -53,7 +54,10 @@ class SeedResolver:
         return tuple(dict.fromkeys(addresses or [endpoint.address for endpoint in self._endpoints]))
 
     def pending_names(self) -> list[Address]:
-        """The names that have no address because their first lookup has not ended yet."""
+        """Return the names that have no address because their first lookup has not ended yet.
+
+        A lookup that timed out counts as pending for as long as its thread is still running.
+        """
         return [
             endpoint.address
             for endpoint in self._endpoints
@@ -64,9 +68,9 @@ class SeedResolver:
     def _addresses_of(self, endpoint: Endpoint) -> Sequence[Address]:
         """Return the seed's resolved addresses, falling back to the shared DNS cache.
 
-        Startup fills that cache when it chooses the advertised address. The first request can thus go to the
-        seed's IP address. If it went to the name, the address would look like a different seed a moment
-        later.
+        Startup fills that cache when it chooses the advertised address. The replica's first message can thus
+        go to the seed's IP address. The replica identifies seeds by address, so if it were given the name
+        first and the IP address a moment later, it would take them for two seeds.
         """
         cached = self._resolver.cached(endpoint.host)
         return self._resolved.get(endpoint) or [Endpoint(host, endpoint.port).address for host in cached]

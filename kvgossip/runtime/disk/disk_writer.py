@@ -27,6 +27,7 @@ class StoreWriter:
         self._on_done = on_done
         self._loop = asyncio.get_running_loop()
         self._mailbox: SimpleQueue[Batch | None] = SimpleQueue()
+        """The batches to write. None tells the thread to exit."""
         self._thread = Thread(target=self._run, name="store-writer", daemon=True)
         self._thread.start()
 

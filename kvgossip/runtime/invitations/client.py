@@ -1,6 +1,11 @@
 """The client side of the invitation protocol, which ``security/invitation.py`` specifies.
 
-It uses blocking I/O because it runs before the node, which cannot start without the secret.
+An invitation is a single-use token (an ID, a key and addresses) with which a new node fetches the cluster
+secret. The client sends two requests on one TLS connection: the first authenticates the inviting node, and
+the second redeems the invitation. Every message carries a *proof*, a MAC under the invitation's key. The
+certificate cannot be validated, so the messages include its hash, which exposes a man in the middle.
+
+The client uses blocking I/O because it runs before the node, which cannot start without the secret.
 """
 
 import json
@@ -49,7 +54,10 @@ class InvitationClient:
     def __init__(
         self, invitation: Invitation, address: str, context: ssl.SSLContext, *, is_new: bool = False
     ) -> None:
-        """Connect to ``address`` and authenticate the node. With ``is_new``, it logs the invitation.
+        """Connect to ``address`` and authenticate the node.
+
+        ``kvgossip invite`` sets ``is_new`` when it tests an invitation that it has just created, which makes
+        the inviting node log the creation.
 
         Raises ``InviterUnreachableError``, ``InvitationError`` or ``EndpointError``.
         """
@@ -77,7 +85,11 @@ class InvitationClient:
         self.node, self.cluster = str(document.get("node")), str(document.get("cluster"))
 
     def redeem(self, applicant_id: str, node: str) -> JoinCredentials:
-        """Redeem the invitation. Raises ``InviterUnreachableError`` or ``InvitationError``."""
+        """Exchange the invitation for the secret, on behalf of the new node named ``node``.
+
+        ``applicant_id`` is a random ID that the new node has saved beforehand. If the response is lost, only
+        a retry with the same ID succeeds. Raises ``InviterUnreachableError`` or ``InvitationError``.
+        """
         document = self._request({"applicant": applicant_id, "node": node})
         seeds = document.get("seeds")
         other_seeds = seeds if isinstance(seeds, list) else []

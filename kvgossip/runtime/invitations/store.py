@@ -4,6 +4,10 @@
     ID.APPLICANT      redeemed by the node with this applicant ID
     ID.taken-back     revoked by the operator
 
+An invitation is a single-use token with which a new node fetches the cluster secret
+(``security/invitation.py``). The *applicant ID* is a random ID that the new node chooses. An invitation is
+*open* until it is redeemed, is revoked or expires.
+
 Redeeming or revoking an invitation renames its file. Only one rename can succeed, so an invitation is used at
 most once despite concurrent requests and crashes. The rename is durable before the secret is sent.
 
@@ -41,7 +45,10 @@ class InvitationStore:
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / INVITATIONS
         self._redeem_lock = Lock()
-        """The redeemer's name is written after the rename. The lock lets the loser of a race report it."""
+        """Makes the loser of a race wait until it can report who redeemed the invitation.
+
+        The rename alone decides the race, but the winner's node name is written to the file only afterwards.
+        """
 
     def issue(self, now_s: float, ttl_s: float) -> IssuedInvitation:
         """Create an invitation, and delete those past their retention period.
@@ -54,6 +61,7 @@ class InvitationStore:
             raise InvitationError(
                 f"{OPEN_MAX} invitations are already open: revoke them with `kvgossip invite --take-back all`"
             )
+        # IDs are short and random, so generate another if this one is taken.
         while self.find((issued := IssuedInvitation.generate(now_s, ttl_s)).id) is not None:
             pass
         write_atomically(self._path / issued.id, issued.encode())

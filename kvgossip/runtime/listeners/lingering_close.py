@@ -7,8 +7,9 @@ connection and discards further input. It closes the socket when the client does
 A TLS transport cannot half-close. Its ``close`` flushes pending data, sends ``close_notify`` and discards
 input until the client does the same. The buffer of the underlying transport is not visible, so the connection
 is aborted only after two consecutive polls show that the client has acknowledged everything. Any buffered
-data would have been sent between them. Unlike uvloop's transport, asyncio's aborts if data arrives after
-``close_notify``, so there the shutdown waits until the client stops sending.
+data would have been sent between the two polls. Unlike uvloop's TLS transport, asyncio's aborts the
+connection if data arrives after ``close_notify``, so without uvloop the shutdown waits until the client stops
+sending.
 
 Source: RFC 9112, sections 9.6 and 9.8.
 """
@@ -31,6 +32,7 @@ class LingeringClose:
         self._loop = asyncio.get_running_loop()
         self._is_tls = not transport.can_write_eof()
         self._progress: tcp.Progress | None = None
+        """The kernel's TCP byte counters at the previous poll."""
         self._linger_until_s = self._loop.time() + linger_s
         if self._is_tls:
             self._timer = self._loop.call_soon(self._shut_down_tls)
@@ -45,7 +47,10 @@ class LingeringClose:
         self._timer.cancel()
 
     def has_unsent(self) -> bool:
-        """Return True if response data may still be buffered because the client is slow to read."""
+        """Return True if response data may still be buffered because the client is slow to read.
+
+        With TLS, each call is one poll: it compares the kernel's counters with those of the previous call.
+        """
         if self._transport.get_write_buffer_size():
             return True
         if not self._is_tls:
@@ -62,7 +67,9 @@ class LingeringClose:
         self._transport.close()
 
     def _shut_down_tls(self) -> None:
+        """Send ``close_notify``. Without uvloop, first wait for a poll interval with no client input."""
         now_s = self._loop.time()
+        # The isinstance test excludes uvloop, whose transports do not inherit from asyncio's.
         if isinstance(self._transport, asyncio.Transport) and now_s < self._linger_until_s:
             previous, self._progress = self._progress, self._read_progress()
             if (

@@ -26,7 +26,9 @@ SHUTDOWN_TIMEOUT_S = 3.0
 RESERVED_FILES = 2 * CONNECTIONS_MAX
 """File descriptors that watches must leave for other connections, the database and peers."""
 WATCHES_MIN = 64
+"""The number of watch connections that is allowed however low the file descriptor limit is."""
 FILES_UNLIMITED = 1 << 16
+"""The file descriptor limit to assume if the process has none."""
 
 
 class ConnectionManager(Protocol):

@@ -214,6 +214,7 @@ class Log:
 
     def _level(self, name: str, fields: dict[str, str | int]) -> Level:
         """Return the default level of an event."""
+        # ``unshared`` counts the writes that no remaining node had acknowledged when this node left.
         return Level.WARNING if name == "node-left" and fields.get("unshared") else level_of(name)
 
     def _emit(self, level: Level, line: str) -> None:

@@ -1,7 +1,7 @@
 """Estimates event loop lag, which indicates that the node is short of CPU time.
 
-The transport uses it to back off on an overloaded host. Lag must not cause extra work, and a slow node or
-peer must not be mistaken for an unreachable one.
+The transport uses it to back off on an overloaded host. Responses are late there, so slow peers look
+unreachable, and redialing them would only add to the load (``transport/dial_scheduler.py``).
 """
 
 from time import process_time
@@ -21,7 +21,11 @@ class LoopLag:
 
 
 class CpuStarvation(LoopLag):
-    """The portion of loop lag that this process's own CPU time does not explain."""
+    """The portion of loop lag that this process's own CPU time does not explain.
+
+    A timer that is 300 ms late, while the process used 100 ms of CPU time since the previous sample, counts
+    as 200 ms spent waiting for a CPU.
+    """
 
     def __init__(self) -> None:
         super().__init__()

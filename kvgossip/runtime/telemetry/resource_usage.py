@@ -50,6 +50,7 @@ class ResourceMeter:
         if self._data_dir is not None:
             with suppress(OSError):
                 disk_free_bytes = free_bytes(self._data_dir)
+                # Below this much free space, the node accepts deletes but no new values.
                 is_full = disk_free_bytes < VALUES_BYTES_MIN
         conditions = ((DISK_FULL, is_full), (LOOP_STALLED, has_stalled), (STOPPING, self.is_stopping))
         return Vitals(

@@ -1,7 +1,7 @@
 """Records when each write became readable on this node, for benchmarks (``--trace FILE``).
 
-A line is ``dot monotonic_ns``. The monotonic clock is common to all processes of one machine, so traces of
-several nodes there can be compared.
+A line is ``dot monotonic_ns``, where the dot (writer ID and counter) identifies the write. The monotonic
+clock is common to all processes of one machine, so traces of several nodes there can be compared.
 """
 
 import asyncio

@@ -24,6 +24,7 @@ IDLE_HEARTBEAT_S = 1.0
 IDLE_CPU_FRACTION = 0.02
 """A node is idle if it has used less than this fraction of a core since the last heartbeat."""
 CHECK_S = 0.5
+"""The shortest sleep of the monitor thread."""
 STALL_S = 1.0
 STACK_LINES_MAX = 40
 
@@ -47,7 +48,10 @@ class Watchdog:
 
     @property
     def silent_s(self) -> float:
-        """The time since the last heartbeat, discounting the longer interval of an idle node."""
+        """The time since the last heartbeat, discounting the longer interval of an idle node.
+
+        It is computed from when the next heartbeat is due, as if the interval were always ``HEARTBEAT_S``.
+        """
         return max(monotonic() - self._due_s + HEARTBEAT_S, 0.0)
 
     def start(self) -> None:
@@ -72,10 +76,12 @@ class Watchdog:
     def _watch(self) -> None:
         is_logged = False
         checked_s = monotonic()
+        # Sleep until the earliest time at which ``silent_s`` could reach ``STALL_S``.
         while not self._stopped.wait(
             delay_s := max(self._due_s - HEARTBEAT_S + STALL_S - checked_s, CHECK_S)
         ):
             now_s = monotonic()
+            # If this thread woke late too, the whole process was held up, and the stack would mislead.
             has_overslept = now_s - checked_s > delay_s + STALL_S / 2
             checked_s = now_s
             if self.silent_s < STALL_S:

@@ -22,17 +22,23 @@ _SAMPLE_COUNT = 4
 _SAMPLE_BYTES = 1 << 10
 _RATIO_MAX = 0.95
 _RAW_DEFLATE = -zlib.MAX_WBITS
+"""A negative window size makes zlib omit its header and checksum."""
 
 
 class Compression(StrEnum):
     """When a node compresses the frames that it sends to peers."""
 
     AUTO = "auto"
+    """Only on slow links and on links to other zones (``wan_tuning.py``)."""
     ALWAYS = "always"
     NEVER = "never"
 
     def negotiate(self, offered: str) -> "Compression":
-        """Return a link's mode, given the mode that the peer ``offered``. Older releases offer none."""
+        """Return a link's mode, given the mode that the peer ``offered``. Older releases offer none.
+
+        ``self`` is the local setting and ``offered`` the peer's. ``NEVER`` on either side wins, then
+        ``ALWAYS``.
+        """
         if self is Compression.NEVER or offered not in (Compression.AUTO, Compression.ALWAYS):
             return Compression.NEVER
         return Compression.ALWAYS if offered == Compression.ALWAYS else self

@@ -1,9 +1,10 @@
 """Decides when to dial a peer that has no link.
 
-An unreachable peer is redialed about once per second for as long as it is needed. Two rules detect a healed
-partition sooner:
+An unreachable peer is redialed about once per second for as long as it is *needed*, which means that the
+replica has recently tried to send to it (``peer_state.py``). Two rules detect a healed partition sooner:
 
-* If the dials to a peer hang because packets are dropped, further ones overlap them.
+* If the dials to a peer hang because packets are dropped, new dials start without waiting for those to time
+  out. These are called *overlapping* dials.
 * When one unreachable peer connects, all the others are dialed immediately.
 
 Both rules are suspended while the node is starved of CPU time, and all dials share one rate limit.
@@ -29,7 +30,10 @@ The kernel also retransmits each SYN after a second, so a healed partition is de
 second.
 """
 OVERLAP_SPACING_S = 0.2
-"""The minimum gap between overlapping dials across all peers. One success redials all of them."""
+"""The minimum gap between overlapping dials across all peers.
+
+Few such dials are needed, because the first success causes all unreachable peers to be redialed.
+"""
 CONCURRENT_DIALS_MAX = 6
 """The maximum number of concurrent dials to one peer."""
 CONNECT_ROUND_TRIPS = 4
@@ -40,8 +44,8 @@ DIALS_PER_S_MAX = 64.0
 HALF_RATE_LAG_S = 0.01
 """The loop lag at which the dial rate is halved. At ten times this lag, it is about a tenth."""
 STARVED_S = 0.1
-"""A node that waits longer than this for a CPU makes no early dials, because its peers are probably slow
-rather than partitioned.
+"""A node that waits longer than this for a CPU is *starved*. It neither overlaps dials nor redials all peers
+at once, because its peers are probably slow rather than partitioned.
 
 Lag from its own work, such as merging, does not count.
 """

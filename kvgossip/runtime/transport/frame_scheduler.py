@@ -6,9 +6,11 @@ link handled an expensive frame in each iteration, a request would wait for seve
 node therefore handles one expensive frame at a time, and pauses for a few iterations after each. Without
 clients, the pause takes microseconds.
 
-Clients cannot starve replication. A pause ends once it has lasted as long as the frame did. If it still
-exceeded its CPU budget, frames run without pauses for about the excess time. No frame waits longer than
-``WAIT_S_MAX``, and a link that carries only cheap frames, such as probes, never waits.
+Clients cannot starve replication. A pause ends once it has lasted as long as the frame did. A single loop
+iteration can still be long. If other work used more than ``PAUSE_CPU_BUDGET_S`` during a pause, frames then
+run without pauses for the excess time: a pause that used 10 ms of a 4 ms budget is followed by 6 ms without
+pauses. No frame waits longer than ``WAIT_S_MAX``, and a link that carries only cheap frames, such as probes,
+never waits.
 """
 
 import asyncio
@@ -22,8 +24,9 @@ EXPENSIVE_FRAME_BYTES = 8 << 10
 """A frame of this size is assumed to be expensive."""
 PAUSE_ITERATIONS = 4
 PAUSE_CPU_BUDGET_S = 0.004
-"""The CPU time that a pause may take for a commit and a few requests. Frames are compensated for the rest."""
+"""The CPU time that other work may use during a pause: enough for a commit and a few requests."""
 UNPAUSED_S_MAX = 0.02
+"""The longest that frames run without pauses to make up for a pause that exceeded its budget."""
 WAIT_S_MAX = 0.1
 
 
@@ -35,9 +38,10 @@ class FrameScheduler:
         self._unpaused_until_s = 0.0
 
     async def run(self, handle: Callable[[], float]) -> float:
-        """Run ``handle`` in FIFO order, and return the duration in seconds that it reports.
+        """Call ``handle`` when it is this frame's turn, in FIFO order, and return its result.
 
-        Does not suspend before the call if no other frame is queued, or after it if the frame was cheap.
+        ``handle`` processes one frame and returns how many seconds that took. This method does not suspend
+        before the call if no other frame is queued, or after the call if the frame was cheap.
         """
         if monotonic() < self._unpaused_until_s:
             return handle()

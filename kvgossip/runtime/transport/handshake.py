@@ -11,22 +11,25 @@ nonces prevent replay, the role prevents reflection, and the cluster names preve
 The handshake establishes that the peer holds the secret, and which address it advertises. Higher layers
 exchange and check replica IDs.
 
-Either side may send REFUSE with a human-readable reason. It does so before revealing a proof to another
-cluster or wire version. For that purpose, REFUSE and the first eleven bytes of HELLO are the same in all
-versions. DUPLICATE replaces PROOF or WELCOME if another link between the two nodes has opened in the
-meantime.
+Either side may send REFUSE with a human-readable reason. A node of another cluster or wire version is refused
+before it sees a proof. So that any two versions can report their mismatch, REFUSE and the first eleven bytes
+of HELLO are the same in all versions. DUPLICATE replaces PROOF or WELCOME if another link between the two
+nodes has opened in the meantime.
 
-**Releases before 0.3.0** have no TLS mode in their nonce (``tls_negotiation.py``). They are rejected at their
+**Feature markers.** The hello has no spare field, so a node announces features by overwriting parts of its
+nonce with fixed bytes. One such marker is the *TLS mode*, which says whether the node uses TLS and which
+certificates it accepts (``tls_negotiation.py``). Releases before 0.3.0 lack it, and are rejected at their
 first frame, like nodes of another cluster.
 
-**Secret rotation.** The acceptor proves its primary secret. The dialer accepts a proof of any secret that it
-holds, and proves the same one. Two nodes can thus connect in both directions if each holds the other's
+**Secret rotation.** A node may hold several secrets, of which the first is its primary. The acceptor makes
+its proof with its primary secret. The dialer accepts a proof made with any secret that it holds, and makes
+its own proof with the same secret. Two nodes can thus connect in both directions if each holds the other's
 primary secret.
 
 **TLS.** Both proofs also cover the hash of the acceptor's certificate and the TLS channel binding, as each
-side sees them. A decrypting relay has a separate session with each node, so relayed proofs are invalid even
-if it has the acceptor's certificate and key. Without TLS both values are empty, and the nonces reveal a
-downgrade attack (``tls_negotiation.py``).
+side sees them. The binding is a value unique to one TLS session. A decrypting relay (a man in the middle) has
+a separate session with each node, so relayed proofs are invalid even if it has the acceptor's certificate and
+key. Without TLS both values are empty, and the nonces reveal a downgrade attack (``tls_negotiation.py``).
 
 Release 0.3.0 covers only the certificate. Later releases put ``CHANNEL_BINDING_MARKER`` in the nonce, and the
 proofs cover the channel binding if both nonces have it. A relay cannot strip the marker, because the proofs
@@ -243,6 +246,7 @@ class Handshake:
         self._accept_hello(body[_MAC_BYTES:])
         proof = body[:_MAC_BYTES]
         transcript = self._transcript(is_dialer=False)
+        # If the acceptor used one of this node's non-primary secrets, continue with that secret.
         self._key = next(
             (key for key in self._accepted_keys if mac_is_valid(key, transcript, proof)), self._key
         )
@@ -263,6 +267,7 @@ class Handshake:
         tls_mode = TlsMode.from_nonce(self.peer.nonce)
         if tls_mode is None:
             raise self._error(RELEASE_IS_OUTDATED)
+        # If both nodes accept any certificate, TLS should have worked, so plaintext means interference.
         if tls_mode is TlsMode.from_nonce(self._local.nonce) is TlsMode.ANY and not self._certificate_hash:
             raise self._error(TLS_DOWNGRADED)
 

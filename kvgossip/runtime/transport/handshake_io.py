@@ -1,4 +1,8 @@
-"""Runs the handshake state machine over a WebSocket."""
+"""Runs the handshake state machine (``handshake.py``) over a WebSocket, as the dialer or the acceptor.
+
+The dialer speaks first, with a HELLO frame. To save a round trip, that frame may travel in a header of the
+WebSocket upgrade request. Both sides then find it in ``sock.early_hello``.
+"""
 
 from collections.abc import Awaitable, Callable
 
@@ -19,6 +23,7 @@ async def run_handshake(
     local rejection is sent to the peer first.
     """
     try:
+        # The dialer gets its HELLO here, and the acceptor gets None.
         frame = handshake.start()
         if sock.early_hello and frame is not None:
             frame = None  # already sent in the upgrade request
@@ -30,7 +35,8 @@ async def run_handshake(
                 await sock.send_bytes(frame)
             if handshake.is_done:
                 # The last send did not suspend, because a few bytes never fill the buffer. No other task runs
-                # before the caller registers the link, which duplicate detection relies on.
+                # before the caller registers the link, so a concurrent handshake with the same peer finds
+                # that link and is rejected as a duplicate (``link_opener.py``).
                 assert handshake.peer is not None
                 return handshake.peer
             frame = handshake.receive(await receive_frame(sock))

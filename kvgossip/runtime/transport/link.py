@@ -3,19 +3,22 @@
 A link has a reader task and a writer task. All output, including pings and pongs, goes through the writer, so
 the reader never blocks on a peer that is not reading.
 
-**Bulk data.** Priorities no longer apply once a frame is written, and on a slow link the buffers of aiohttp,
-the event loop and the kernel hold several seconds of data. A bulk frame therefore stays queued while the
-kernel has more than ``UNSENT_S`` of data to send. This never happens on a fast link.
+**Bulk data.** The send queue gives bulk frames, such as anti-entropy data, the lowest priority
+(``send_queue.py``). Priorities no longer apply once a frame is written, and on a slow link the buffers of
+aiohttp, the event loop and the kernel hold several seconds of data. A bulk frame therefore stays queued while
+the kernel has more than ``UNSENT_S`` of data to send. This never happens on a fast link.
 
-**Keepalive.** A silence timer starts with the first frame sent after the last one received. The link sends a
-ping after ``PING_AFTER_S``, and aborts after ``SILENCE_TIMEOUT_S``. The transport then redials, because a new
-connection detects a healed partition immediately. Received bytes and acknowledgments of a backlog restart the
-timer, so a slow link is not mistaken for a dead one (``tcp.py``). An unused link costs nothing.
+**Keepalive.** A silence timer starts with the first frame that this node sends after it last received a
+frame. The link sends a ping after ``PING_AFTER_S``, and aborts after ``SILENCE_TIMEOUT_S``. The transport
+then redials, because a new connection detects a healed partition immediately. The timer restarts whenever TCP
+receives bytes, or has part of a send backlog acknowledged, so a slow link is not mistaken for a dead one
+(``tcp.py``). An unused link costs nothing.
 
 Many frames need no response. If TCP has acknowledged all sent data, both timeouts are extended by
 ``ACKED_GRACE_S``. Another frame usually arrives in that time, so idle nodes rarely ping. The cost is later
-detection of a frozen peer, or of one behind a proxy that acknowledges for it. For a *reply*, such as a probe
-response, the TCP acknowledgment is enough, because the peer has just shown that it is alive.
+detection of a frozen peer, or of a dead peer behind a proxy that still sends TCP acknowledgments. A *reply*
+is a small frame sent right after receiving a frame, such as a probe response. If only replies were sent, the
+TCP acknowledgment stops the timer, because the peer has just shown that it is alive.
 """
 
 import asyncio
@@ -80,6 +83,7 @@ class LinkCounters:
     frames_malformed: int = 0
     """Too large, badly compressed, not binary, or not WebSocket frames. The content is checked elsewhere."""
     links_silent: int = 0
+    """Links that were aborted because the silence timer expired."""
 
 
 class Link:
@@ -99,14 +103,20 @@ class Link:
         local_address: Address,
         now_s: float,
     ) -> None:
-        """``local_address`` is the address that this node advertised in the handshake."""
+        """``local_address`` is the address that this node advertised in the handshake.
+
+        ``tuner`` compresses and decompresses frames. ``faults`` holds the injected partitions, if enabled.
+        """
         self.peer = peer
         self.local_address = local_address
         self.tuner = tuner
         self.is_encrypted = bool(sock.certificate_hash)
         self.opened_s = now_s
         self.replaced_instance = b""
-        """The instance ID of a different process whose link for this address this one replaced."""
+        """If this link displaced a link to another process at the same address, that process's random ID.
+
+        ``link_opener.py`` rejects that process, so that the two do not keep evicting each other.
+        """
         self.is_lost = False
         """True if the link ended without a closing handshake, so frames may have been lost."""
         self._sock = sock
@@ -182,6 +192,8 @@ class Link:
         if now_s - self._silent_since_s < PING_AFTER_S / 2:
             return True  # most responses arrive by then, so skip the system call
         was_acknowledged = self._is_acknowledged
+        # Restart the timer on progress. Also restart it if new data is in flight after everything was
+        # acknowledged: ``ACKED_GRACE_S`` no longer applies, which could otherwise abort the link at once.
         if self._has_progressed() or (was_acknowledged and not self._is_acknowledged):
             self._silent_since_s = now_s
             self._is_pinged = False
@@ -225,6 +237,7 @@ class Link:
             self._is_acknowledged = False
             return False
         previous, self._progress = self._progress, progress
+        # TCP keeps working during an injected partition, so its acknowledgments must then be ignored.
         self._is_acknowledged = not (progress.is_backlogged or self._is_partitioned())
         if previous is None or self._drops_inbound():
             return False
@@ -247,7 +260,8 @@ class Link:
             if message.type in _CLOSE_TYPES or message.type is WSMsgType.ERROR:
                 self._on_closed(message)
                 return
-            # A small frame may request many entries, so size alone does not predict the cost.
+            # A small frame may request many entries, so size alone does not predict the cost. The duration of
+            # the previous frame (``elapsed_s``) is the second predictor.
             if elapsed_s >= EXPENSIVE_FRAME_S or len(message.data) >= EXPENSIVE_FRAME_BYTES:
                 elapsed_s = await self._frame_scheduler.run(partial(self._handle, message))
                 if elapsed_s >= EXPENSIVE_FRAME_S:

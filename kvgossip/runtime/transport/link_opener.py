@@ -1,16 +1,21 @@
 """Opens outbound and inbound links, and resolves simultaneous connects to exactly one link.
 
-When a dialer learns which process it has reached, it aborts if it already has a link to it. Otherwise it
-sends its proof, and its other attempts to that node wait for the outcome.
+A *link* is an authenticated connection. The handshake (``handshake.py``) has four frames: the dialer's HELLO,
+the acceptor's ANSWER, the dialer's PROOF (a MAC that shows that it has the secret) and the acceptor's
+WELCOME. HELLO and ANSWER carry the sender's address and its ``instance``, a random ID of the process.
 
-The node with the lower address breaks ties, in the last step of an inbound handshake. If it has sent a proof
-of its own, it waits briefly for that attempt to finish. It then responds with DUPLICATE if a link has opened
-since the inbound handshake began. If the existing link is older, the peer must consider it dead, so the new
-link replaces it.
+The ANSWER tells a dialer which process it has reached. If a link to that process exists, the attempt aborts.
+Otherwise the dialer sends its proof, and its other attempts to that node wait for the outcome.
+
+The node with the lower address breaks ties, in the last step of an inbound handshake. If it has itself sent a
+proof to that peer, it waits briefly for that outbound attempt to finish. It then responds with DUPLICATE
+instead of WELCOME if a link has opened since the inbound handshake began. If the existing link is older, the
+peer would not have dialed unless it considered that link dead, so the new link replaces it.
 
 This leaves one link because the acceptor registers a link when it sends WELCOME, before the dialer does. An
-attempt that has not sent its proof yet finds that link and aborts. If two proofs cross, the lower node
-rejects one. If its wait times out, the second link to open replaces the first.
+attempt that has not sent its proof yet finds that link and aborts. If both nodes send a proof at the same
+time, the node with the lower address keeps its outbound link and rejects the inbound one. If that node's wait
+times out, the second link to open replaces the first.
 """
 
 import asyncio
@@ -45,7 +50,10 @@ from kvgossip.security.tls.certificate import channel_binding
 from kvgossip.security.tls.contexts import PortTls
 
 OUTBOUND_WAIT_S = 1.5
-"""How long an inbound handshake waits for an outbound one. Less than frames wait for a link."""
+"""How long an inbound handshake waits for an outbound one.
+
+It is shorter than ``QUEUE_TIMEOUT_S`` (``peer_state.py``), after which frames that await a link are dropped.
+"""
 _PARTITION_POLL_S = 0.1
 
 
@@ -187,7 +195,10 @@ class LinkOpener:
         self._proofs_sent[remote.address] = dial_done
 
     async def _break_tie(self, remote: PeerHello, started_s: float) -> None:
-        """On the lower address, wait for any outbound attempt, and reject if a link opened meanwhile."""
+        """Reject an inbound handshake if another link to ``remote`` has opened since ``started_s``.
+
+        Only the node with the lower address does this, after it has waited for its own outbound attempt.
+        """
         if self._hello.address > remote.address:
             return
         self._waiting_inbound.add(remote.address)
@@ -210,12 +221,16 @@ class LinkOpener:
             raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
     def _check_address(self, remote: PeerHello) -> None:
-        """Reject a process whose address another has taken, or the two would keep evicting each other."""
+        """Reject a process whose link was displaced by another process that advertises the same address.
+
+        Otherwise the two would keep evicting each other.
+        """
         link = self._link_to(remote.address)
         if link is not None and link.replaced_instance == remote.instance:
             raise AddressConflictError(address_conflict_reason(remote.address), peer=remote.address)
 
     def _fresh_hello(self) -> PeerHello:
+        """Return a hello with a new nonce, whose first bytes state the TLS mode (``tls_negotiation.py``)."""
         tls_mode = self._tls_mode.value
         return replace(self._hello, nonce=tls_mode + urandom(NONCE_BYTES - len(tls_mode)))
 
@@ -223,6 +238,7 @@ class LinkOpener:
         return encode_hello(self._fresh_hello(), is_encrypted=is_encrypted)
 
     def _new_handshake(self, sock: PeerSocket, *, is_dialer: bool) -> Handshake:
+        # If the HELLO already went out in the WebSocket upgrade request, the proofs must cover its nonce.
         has_sent_hello = is_dialer and sock.early_hello
         secret = self._secret
         return Handshake(

@@ -11,8 +11,9 @@ from kvgossip.runtime.transport.send_queue import SendQueue
 QUEUE_TIMEOUT_S = 2.0
 """How long queued frames wait for a link. The dial itself may take longer."""
 QUEUE_TIMEOUT_LAG_FACTOR = 10
-"""Extends the queue timeout by this multiple of the loop lag, which delays each of the six steps of opening a
-link.
+"""Extends the queue timeout by this multiple of the event loop lag.
+
+Opening a link takes six steps, and on an overloaded host the lag delays each of them.
 """
 ERROR_REPEATS_TO_LOG = 3
 """A changed error is logged once this many consecutive dials have failed with it."""
@@ -28,6 +29,7 @@ class PeerState:
     queue: SendQueue
     next_dial_s: float
     needed_until_s: float = 0.0
+    """The time of the last frame addressed to the peer, plus ``REDIAL_WINDOW_S``."""
     link: Link | None = None
     dials_in_flight: int = 0
     last_dial_s: float = -inf
@@ -52,8 +54,8 @@ class PeerState:
     def record_failure(self, reason: str, *, is_definitive: bool) -> bool:
         """Record a failed dial. Return True if ``reason`` should be logged.
 
-        Dials to an unreachable peer fail with varying errors. After the first, a new error is therefore
-        logged only if it repeats or ``is_definitive``.
+        Dials to an unreachable peer fail with varying errors. The first error is logged, but a different
+        error only if it repeats, or if ``is_definitive``, which the caller sets for a rejected handshake.
         """
         self.error_repeats = self.error_repeats + 1 if reason == self.last_error else 1
         self.last_error = reason
@@ -72,6 +74,7 @@ class PeerState:
         return self.waiting_since_s is not None and now_s >= self.waiting_since_s + wait_s
 
     def is_needed(self, now_s: float) -> bool:
+        """Return True if the peer is worth dialing: frames are queued, or were recently addressed to it."""
         return bool(self.queue) or now_s < self.needed_until_s
 
     def is_due(self, now_s: float) -> bool:

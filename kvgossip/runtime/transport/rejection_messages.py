@@ -2,7 +2,8 @@
 
 The rejecting node calls its peer "it" and itself "this node", and sends that text to the peer, in whose log
 it would mean the opposite. The receiver therefore swaps the roles with ``mirror_reason``, which also handles
-the messages of older releases. Unrecognized reasons are quoted.
+the messages of older releases. For example, "it speaks wire version 2 and this node 3" becomes "it speaks
+wire version 3 and this node 2". Unrecognized reasons are quoted.
 """
 
 import re
@@ -18,7 +19,7 @@ SECRETS_DIFFER_OR_INTERCEPTED = (
     "the two nodes have different secrets (compare --secret-file on both), or something between them decrypts"
     " the connection: let them connect directly"
 )
-"""An invalid proof over TLS has two possible causes, which cannot be told apart."""
+"""An invalid handshake MAC over TLS has two possible causes, which cannot be told apart."""
 TLS_DOWNGRADED = "both nodes use TLS, and something between them breaks it: let them connect directly"
 PUBLIC_PEER_WITHOUT_SECRET = (
     "the two nodes meet over the internet, and their cluster has no secret: give all nodes one --secret-file,"

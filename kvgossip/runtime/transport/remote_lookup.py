@@ -24,7 +24,11 @@ _RESPONSE_BYTES_MAX = 16 << 10
 
 
 class RemoteNameLookup:
-    """The client and server of remote lookups. It signs with the first key, and accepts any key."""
+    """The client and server of remote lookups.
+
+    ``keys`` has one key per cluster secret, and so several during a secret rotation. Requests are signed with
+    the first key, and accepted under any of them.
+    """
 
     def __init__(
         self,
@@ -55,6 +59,7 @@ class RemoteNameLookup:
 
     async def query(self, peer: Endpoint, host: str) -> list[str] | None:
         """Return the addresses to which ``peer`` resolves ``host``, or None if the request fails."""
+        # Try the same kinds of connection as for a link. A context of None means plaintext.
         contexts = (None,) if self._tls is None else self._tls.dial_contexts
         for context in contexts:
             addresses = await self._query(peer, host, context)

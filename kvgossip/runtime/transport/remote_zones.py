@@ -23,6 +23,7 @@ class RemoteZonePeers:
         """Apply a membership event, which may change a member's address or zone."""
         replica = event.member.replica
         self._replicas = {peer: other for peer, other in self._replicas.items() if other != replica}
+        # The latest claim (``standing``) about the member counts as present if it is alive or suspect.
         if event.standing.is_present:
             self._add(event.member)
 

@@ -46,7 +46,8 @@ class SecretMismatchDetector:
     def record_connected(self, advertised: Address) -> Event | None:
         """Record an open link, and return the peer's deferred rejection, if any, to be logged first.
 
-        A rejection in only one direction shows that one of the nodes missed a step of a rotation.
+        That rejection is still worth logging: if two nodes can connect in only one direction, one of them has
+        missed a step of a secret rotation and lacks the other's primary secret.
         """
         for dialed in [dialed for dialed, peer in self._mismatched.items() if advertised in (dialed, peer)]:
             self.forget(dialed)

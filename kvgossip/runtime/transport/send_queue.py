@@ -1,9 +1,9 @@
 """The outbound frame queue of one peer, with three priority lanes that are bounded in bytes.
 
-Control frames go first, so that a saturated link does not make a live node look dead. New writes overtake
-bulk data, but cannot starve it. Each lane is FIFO. A full lane rejects a frame instead of blocking: the
-caller reports it as lost, and anti-entropy repairs the loss. All queues of a node also share one
-``ByteBudget``.
+Control frames (probes, requests and acknowledgments) go first, so that a saturated link does not make a live
+node look dead. New writes overtake bulk data (anti-entropy, backlogs and the chunks of large entries), but
+cannot starve it. Each lane is FIFO. A full lane rejects a frame instead of blocking: the caller reports it as
+lost, and anti-entropy repairs the loss. All queues of a node also share one ``ByteBudget``.
 """
 
 from collections import deque

@@ -18,6 +18,9 @@ USER_TIMEOUT_MS = 5_000
 NOTSENT_BYTES_MAX = 128 << 10
 """The limit on unsent bytes in the kernel, where urgent frames can no longer overtake them."""
 
+# The offsets below are those of fields in ``struct tcp_info`` (linux/tcp.h). Three of them locate a pair of
+# 64-bit fields: the current and maximum pacing rates, the bytes acknowledged and received, and the times
+# spent busy and limited by the receiver's window.
 _INFO_BYTES = 184
 _U32 = Struct("I")
 _UNACKED_OFFSET = 24
@@ -28,6 +31,7 @@ _BYTE_COUNTERS_OFFSET = 120
 _NOTSENT_OFFSET = 144
 _MIN_RTT_OFFSET = 148
 _NO_ROUND_TRIP = 0xFFFF_FFFF
+"""The minimum round-trip time that the kernel reports before it has measured any."""
 _BUSY_TIMES_OFFSET = 168
 _ALGORITHM_BYTES_MAX = 16
 _REMEDIES = {

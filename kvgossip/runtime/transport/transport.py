@@ -1,11 +1,13 @@
 """Sends and receives frames between this node and its peers, by their advertised addresses.
 
 Each pair of nodes shares one link, which opens on the first send and stays open while in use. Any other
-address that was dialed to reach the peer becomes an alias for it. ``dial_scheduler.py`` decides when to dial,
+address that was dialed to reach the peer becomes an *alias* for it: if the seed ``10.0.0.5:7701`` turns out
+to advertise ``n1:7701``, frames for both addresses use one link. ``dial_scheduler.py`` decides when to dial,
 and ``link_opener.py`` ensures that exactly one link results.
 
-Delivery is at most once. Frames wait two seconds for a link. After that, they are dropped and reported until
-the peer is reached, as are frames that overflow a queue. Anti-entropy repairs both kinds of loss.
+Delivery is at most once. Frames wait two seconds for a link. After that, they and all further frames are
+dropped until the peer is reached. Frames that overflow a queue are dropped too. Drops are reported through
+``handle_send_failed``. Anti-entropy repairs both kinds of loss.
 
 Everything runs on one event loop. ``TransportHandlers`` are called on it, but never from within ``send``.
 """
@@ -149,12 +151,14 @@ class Transport:
         self._loop = asyncio.get_running_loop()
         self._peers: dict[Address, PeerState] = {}
         self._aliases: dict[Address, Address] = {}
+        """Maps each alias to the advertised address of its peer."""
         self._address = hello.address
         self._local_addresses: set[Address] = {hello.address}
         """The advertised address, and any others known to lead to this node."""
         self._logged_rejections: dict[str, str] = {}
         self._logged_unencrypted: dict[Address, str] = {}
         self._dial_results = DialResults()
+        # A node without a secret file has the default keys, which are derived from the cluster name alone.
         has_secret = secret.handshake_key != ClusterSecret.derive(secret.cluster).handshake_key
         self._secret_mismatch = SecretMismatchDetector(has_secret=has_secret)
         self._failed_sends: dict[Address, None] = {}
@@ -210,13 +214,15 @@ class Transport:
     def send(self, to: Address, data: bytes, lane: Lane) -> None:
         """Queue a frame for ``to``, at most once, in order within its lane. Never blocks."""
         peer = self._get_or_create_peer(to)
-        now_s = self._loop.time()  # read second, so that a new peer is already due for a dial
+        # Read the time after creating the peer, so that a new peer's ``next_dial_s`` has already passed.
+        now_s = self._loop.time()
         if peer is None:
             self._drop(to)
             return
         peer.needed_until_s = now_s + REDIAL_WINDOW_S
         if self._faults is not None and self._faults.drops_to(peer.address):
             if peer.link is not None:
+                # Start the link's keepalive timer, so that an injected partition times out like a real one.
                 peer.link.record_sent()
         elif (peer.link is None and peer.has_failed) or not peer.queue.push(data, lane):
             self._drop(to)
@@ -258,7 +264,11 @@ class Transport:
         return address in self._local_addresses
 
     def may_connect(self, address: Address) -> bool:
-        """Return True if a link to ``address`` is open or may still open. A timeout does not rule it out."""
+        """Return True if a link to ``address`` is open or may still open.
+
+        A refused connection or a rejected handshake rules that out, unless another dial has since reached the
+        handshake. A dial that merely timed out does not.
+        """
         peer = self._peers.get(self._aliases.get(address, address))
         if peer is None:
             return not self.is_self(address)
@@ -400,6 +410,7 @@ class Transport:
             self._handlers.handle_rejected(peer.address)
         except (ClientError, OSError, TimeoutError, EndpointError, ValueError) as error:
             peer.is_rejected = not isinstance(error, TimeoutError)
+            # Suggest that the peer listens only on loopback, unless it is local or was reached before.
             is_exposed = is_loopback_address(peer.address) or self._dial_results.get(peer.address).was_reached
             reason = connect_failure_reason(error, hint_if_running="" if is_exposed else MAY_BE_ON_LOOPBACK)
             self._handle_dial_failed(peer, started_s, RETRY_S, "peer-unreachable", reason)
@@ -456,10 +467,12 @@ class Transport:
             link = await self._opener.accept(sock)
         except HandshakeError as error:
             is_conflict = isinstance(error, AddressConflictError)
+            # Duplicate links and this node's own dials to itself are routine, and are not logged.
             if is_conflict or not (
                 isinstance(error, DuplicateLinkError) or error.peer in self._local_addresses
             ):
                 self._log_rejection(peer_label(error.peer, remote_ip), error)
+            # The peer advertises this node's address. The address that it dialed may be a better one.
             if is_conflict and error.peer == self._address and not error.is_from_peer:
                 self._handlers.handle_address_conflict()
                 self._handlers.handle_reached_at(sock.dialed_address)
@@ -517,6 +530,8 @@ class Transport:
         if local_address != self._address:  # the address changed during the handshake
             self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
         if previous is not None:
+            # ``instance`` is a random ID per process. Remember a displaced process, so that the opener can
+            # stop it from taking the address back.
             is_same_process = previous.peer.instance == remote.instance
             peer.link.replaced_instance = (
                 previous.replaced_instance if is_same_process else previous.peer.instance
@@ -592,6 +607,8 @@ class Transport:
         self._tick_soon()
         # Redial immediately, but avoid a tight loop with a peer that keeps disconnecting.
         peer.next_dial_s = max(self._loop.time(), link.opened_s + RETRY_S)
+        # If the link broke while in use, report lost frames. If the peer had also gone silent, drop new
+        # frames until it is reached again. After an orderly close, queued frames wait for the next link.
         if link.is_lost and (link.is_awaiting_response or peer.queue):
             peer.has_failed = link.is_awaiting_response
             self._frames_dropped += peer.queue.clear()

@@ -2,6 +2,8 @@
 
 A path is slow if its round trip is long, or if it drains a backlog slowly although the receiver has room for
 more. A receiver that is merely busy closes its window instead, which the kernel accounts for separately.
+
+``wan_tuning.py`` takes the samples, and enables compression and BBR congestion control on a slow path.
 """
 
 from math import inf
@@ -22,6 +24,7 @@ LOW_BANDWIDTH_INTERVALS = 3
 SLOW_HOLD_S = 60.0
 """How long a path counts as slow after the last slow sample. Bandwidth is measurable only under load."""
 _BUSY_SHARE_MIN = 0.8
+"""The share of an interval for which TCP must have been sending, unhindered by the receiver's window."""
 
 
 class SlowPathDetector:

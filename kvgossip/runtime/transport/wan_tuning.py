@@ -1,7 +1,9 @@
 """Adapts a link to its network path: compression and BBR where it is slow, and neither on a LAN.
 
-The path is sampled while frames are sent, so an idle link costs nothing, and a link that becomes slow long
-after it opened adapts within a few round trips. Each end decides for the direction in which it sends.
+A path is *slow* if it has a long round trip or little bandwidth (``wan_detection.py``). The kernel's
+statistics about the path are sampled while frames are sent, so an idle link costs nothing, and a link that
+becomes slow long after it opened adapts within a few round trips. Each end decides for the direction in which
+it sends.
 
 BBR is used because loss-based algorithms such as CUBIC treat every lost packet as congestion, and so
 underuse a high-latency link (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).

@@ -4,8 +4,9 @@ Frame sizes are bounded, and the link handles pings itself. WebSocket compressio
 compress their own frames (``compression.py``). Each side states its compression mode in an upgrade header,
 which older releases ignore.
 
-The upgrade request also carries the first handshake frame in a header, which saves a round trip. The response
-confirms its receipt. An older release does not confirm it, and then gets a new HELLO as an ordinary frame.
+The upgrade request also carries HELLO, the first frame of the peer handshake (``handshake.py``), in a header,
+which saves a round trip. The response confirms its receipt. An older release does not confirm it, and then
+gets a new HELLO as an ordinary frame.
 
 A node with a secret or a certificate uses TLS (``security/tls/contexts.py``). ``websocket_client.py`` opens
 connections, and ``websocket_server.py`` accepts them.
@@ -34,7 +35,8 @@ from kvgossip.security.tls.certificate import accepted_certificate_hash, dialed_
 OPENING_TIMEOUT_S = 10.0
 """The time allowed from a connection's first byte to an open link, on either side.
 
-Each of the six steps can take half a second on an overloaded host, and a timeout discards all progress.
+Opening a link takes six steps. Each can take half a second on an overloaded host, and a timeout discards all
+progress.
 """
 CLOSE_TIMEOUT_S = 1.0
 PEER_PATH = "/v1/peer"

@@ -45,7 +45,8 @@ from kvgossip.security.tls.acceptor import limit_write_buffer
 from kvgossip.security.tls.contexts import PortTls
 
 CONNECT_TIMEOUT_S = 3.0
-"""Linux retransmits a SYN every second, or after one and three seconds before version 6.5.
+"""The timeout of the TCP connect. Linux retransmits a SYN every second, or after one and three seconds before
+version 6.5.
 
 The timeout allows for a retransmission even if this node lags by a second.
 """
@@ -85,7 +86,10 @@ class PeerDialer:
         compression: Compression = Compression.NEVER,
         make_hello: Callable[[bool], bytes] | None = None,
     ) -> None:
-        """``make_hello(is_encrypted)`` returns a HELLO frame with a fresh nonce."""
+        """``make_hello(is_encrypted)`` returns a HELLO frame with a fresh nonce.
+
+        HELLO is the first frame of the peer handshake. Sending it in the upgrade request saves a round trip.
+        """
         self._make_hello = make_hello
         self._tls = tls
         self._compression = compression
@@ -106,6 +110,9 @@ class PeerDialer:
         """Open a WebSocket to ``address``, falling back to plaintext unless TLS is required.
 
         Raises ``EndpointError``, ``aiohttp.ClientError``, ``OSError`` or ``TimeoutError``.
+
+        If the connection is closed during TLS setup, TLS is tried once more before any fallback, because the
+        peer may merely have been stopping.
         """
         endpoint = Endpoint.parse_remote(address)  # in a URL, a subnet would parse as host and path
         if self._tls is None:

@@ -1,8 +1,9 @@
 """The HTTP server on the peer port, which upgrades connections from other nodes to WebSockets.
 
-Unauthenticated connections are bounded. One that has not become a link within ``OPENING_TIMEOUT_S`` is
-aborted, whatever it has sent, and only the newest ``PENDING_CONNECTIONS_MAX`` are kept. A port with TLS also
-accepts plaintext connections, and the handshake rejects them if TLS is required.
+Unauthenticated connections are bounded. A connection becomes a *link* by completing the peer handshake
+(``handshake.py``). A connection that has not done so within ``OPENING_TIMEOUT_S`` is aborted, whatever it has
+sent, and only the newest ``PENDING_CONNECTIONS_MAX`` are kept. A port with TLS also accepts plaintext
+connections, and the handshake rejects them if TLS is required.
 """
 
 import asyncio
@@ -43,7 +44,8 @@ class PeerListener:
     """Accepts WebSockets from peers and passes each to ``accept``, which owns it until it returns.
 
     ``accept`` also receives the remote IP address, and a callback to invoke once the link is open. The same
-    port serves remote name lookups and, if this node can issue them, invitations.
+    port resolves host names for peers (``remote_lookup.py``) and, if this node can issue invitations, lets
+    new nodes redeem them for the cluster secret.
     """
 
     def __init__(
