@@ -3,6 +3,10 @@
 Frames between nodes are base64-encoded in messages of type ``FRAME``. There are no connections: the ``init``
 message lists all nodes, which become the seeds and are treated as connected. Commits complete immediately. A
 node's data is lost with its process, which Maelstrom does not restart.
+
+Maelstrom is Jepsen's workbench for distributed systems, which exchanges JSON messages with each node.
+``adapters/maelstrom.py`` does that I/O, and ``adapters/workloads.py`` translates client requests into reads
+and writes.
 """
 
 from base64 import b64decode, b64encode
@@ -24,7 +28,7 @@ FRAME = "kvgossip"
 """The type of the messages between nodes."""
 ROWS_MAX = 1 << 30
 NOT_SUPPORTED, CRASH = 10, 13
-"""Error codes of Maelstrom's protocol. The second is indefinite: the operation may have happened."""
+"""Error codes of Maelstrom's protocol. ``CRASH`` is indefinite: the operation may have happened."""
 
 Message = dict[str, Json]
 
@@ -43,6 +47,7 @@ class MaelstromNode:
         self._store = MemoryStore(secret.digest_seed)
         self._outputs: list[Message] = []
         self._events: list[Event] = []
+        # The requests that await a write, by the ticket (request ID) that the replica returned for it.
         self._pending: dict[Ticket, tuple[Message, Put]] = {}
         self._next_message = 0
         address = _address(self._id)

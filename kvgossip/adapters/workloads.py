@@ -6,7 +6,7 @@ register (``lin-kv``) nor a log.
 * ``broadcast``, ``g-set``: each element is a key. Nothing is deleted, so the set is the union of all writes.
 * ``g-counter``, ``pn-counter``: each node keeps its total in its own key, and a read sums all keys. Each key
   has one writer, so last-write-wins loses nothing. Like all data here, the total is lost with the process.
-* ``unique-ids``: the ID is the dot of a write, which is never reused.
+* ``unique-ids``: the ID is the dot of a write (its writer ID and sequence number), which is never reused.
 """
 
 import json

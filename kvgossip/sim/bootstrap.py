@@ -3,6 +3,10 @@
 Each needs a sequence of faults that the random schedules of ``sim check`` seldom produce. The seed determines
 the number of nodes, their zones and the timing. The ``WholeBeforeServing`` checker runs throughout, and all
 nodes must eventually complete their bootstrap.
+
+A *site* is a group of nodes, such as a data center. ``has_joined_data`` means that a node has joined a
+cluster with existing data, and ``is_incomplete`` that it has not yet copied all of that data. The checker
+fails if a node claims a complete copy while it lacks keys.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,6 +21,7 @@ from kvgossip.sim.world.node import SimNode
 KEY_COUNT = 60
 WAIT_MS_MAX = 120_000
 SLOW_BOOTSTRAP = Tuning(batch_rows_max=4, exchange_requests_max=1)
+"""Tiny batches, one at a time, so that a partition can interrupt the copy."""
 
 
 def run(scenario: Callable[[Harness], None], seed: int) -> None:
@@ -51,7 +56,7 @@ def new_site(harness: Harness) -> None:
 
 
 def restart(harness: Harness) -> None:
-    """The link fails after its first Hello, and the new nodes restart while they know only each other."""
+    """The link fails after the handshake, and the new nodes restart while they know only each other."""
     old, new = _add_site(harness)
     _wait(harness, old, lambda: new[0].running.has_joined_data)
     heal = harness.partition(old, new)
@@ -80,6 +85,8 @@ def _are_complete(nodes: Sequence[SimNode]) -> bool:
 
 
 def _wait(harness: Harness, old: Sequence[SimNode], is_done: Callable[[], bool]) -> None:
+    """Run until ``is_done``, checking that the ``old`` nodes never consider themselves incomplete."""
+
     def check() -> bool:
         if any(node.running.is_incomplete for node in old):
             raise Violation("AvailableAlone", "the established site waits for the new one")

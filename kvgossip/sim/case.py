@@ -19,10 +19,12 @@ class Case:
     windows: tuple[int, ...] | None = None
     clients: tuple[int, ...] | None = None
     writes_each: int | None = None
+    """The number of writes per client."""
     nodes: int | None = None
     zones: int | None = None
     """How many zones the run starts with; 0 for none."""
     has_history: bool = False
+    """True if the run also tests the version history (``--history``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,7 @@ class Report:
     broken_exchange_count: int
     """Anti-entropy exchanges that were aborted."""
     injected: dict[Fault, int]
+    """How many times each kind of fault took effect."""
     event_count: int
     simulated_s: float
     core_count: int

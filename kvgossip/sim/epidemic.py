@@ -5,6 +5,9 @@ simplified. All nodes share one read-only member table, a node stores only the c
 rumor, and messages take no time. A node's ``RumorMonger`` is created on first use, or at the start if nodes
 pull. ``sim/experiments/full_replicas.py`` validates this model against complete replicas.
 
+A node forwards a rumor while it is *hot*. Each receiver gives *feedback* on whether the rumor was new to it
+(a *useful* contact), and the sender stops when its counter of useless contacts reaches ``rumor_k``.
+
 There are two feedback rules. With ``AS_SHIPPED``, a node reports a rumor as known as soon as it has received
 it. With ``AS_IN_PAPER``, feedback reflects the state at the start of the cycle, so two contacts with an
 uninformed node in one cycle are both useful. All pulls from one node in a cycle also count together: any
@@ -56,7 +59,7 @@ class EpidemicResult:
     """The paper's metrics. Times are in cycles.
 
     ``residue`` is the fraction of nodes that the rumor missed, and ``traffic`` the number of updates sent per
-    node.
+    node. ``t_avg`` and ``t_last`` are the mean and the latest arrival time among the nodes that it reached.
     """
 
     residue: float
@@ -85,6 +88,7 @@ class PeerAddresses(Sequence[Address]):
         return len(self._all) - 1
 
     def __getitem__(self, number: int) -> Address:  # type: ignore[override]
+        # Skip this node's own position. Past the end, index out of range to raise ``IndexError``.
         return self._all[number + (number >= self._me)] if number < len(self) else self._all[len(self._all)]
 
     def __contains__(self, address: object) -> bool:

@@ -1,9 +1,9 @@
 """Runs seeds in parallel, in a local process pool or on a Dask cluster.
 
 Both are exposed as a ``concurrent.futures.Executor``. Runs are deterministic, so if a worker is lost, Dask
-can rerun its seeds elsewhere. It abandons a seed after losing more than
-``distributed.scheduler.allowed-failures`` workers (3) to it. All workers must have the same version of this
-package, or their results would describe a different program.
+can rerun its seeds elsewhere. Dask abandons a seed once more than ``distributed.scheduler.allowed-failures``
+workers (3) have died while running it. All workers must have the same version of this package, or their
+results would describe a different program.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,8 @@
-"""Lists and runs the named experiments of ``kvgossip sim members``, ``tallies`` and ``bootstrap``."""
+"""Lists and runs the named experiments of ``kvgossip sim members``, ``tallies`` and ``bootstrap``.
+
+These commands test SWIM membership, the data types (counters, sets and maps), and a new node's initial copy
+of the data, respectively. The dictionary keys are the names given on the command line.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -53,7 +53,10 @@ SETTINGS = {
     "batched": replace(_WAN_TUNING, rumor_coalesce_ms=60, fanout=3, own_fanout=0),
     "mail": replace(_WAN_TUNING, rumor_targets=RumorTargets.MAIL, rumor_coalesce_ms=280),
 }
-"""``default`` and ``batched`` forward rumors. ``mail`` (direct mail) meets the challenge's targets."""
+"""``default`` and ``batched`` forward rumors. ``mail`` (direct mail) meets the challenge's targets.
+
+With direct mail, the node that accepts a write sends it to every peer itself.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +123,7 @@ class _Broadcast:
 
     acked_us: int | None = None
     visible_at: dict[str, int] = field(default_factory=dict)
+    """When the broadcast first became readable on each node, in microseconds."""
     known_us: int | None = None
     absent_us: int = 0
     """The time of the last read that missed the broadcast after it was known."""
@@ -138,6 +142,7 @@ class _Observer(Checker):
         self.messages[contents.name] += 1
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
+        # The cluster calls this as soon as a row becomes readable, even if no client reads it.
         self.broadcasts[key].visible_at.setdefault(node, self._scheduler.now_us)
 
     def on_acked(self, operation: ClientWrite) -> None:
@@ -262,6 +267,7 @@ class _GameRunner:
         """Return the links to block so that each node reaches only its nearest neighbors, a majority."""
         order = self._shuffled_nodes()
         count = len(order)
+        # The number of neighbors on each side that, with the node itself, make a majority.
         reach = (count + 2) // 4
         return [
             (order[i].address, order[(i + step) % count].address)

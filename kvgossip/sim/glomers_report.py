@@ -1,4 +1,10 @@
-"""Lists the Gossip Glomers runs, and formats their scores as JSON and Markdown."""
+"""Lists the Gossip Glomers runs, and formats their scores as JSON and Markdown.
+
+Gossip Glomers is Fly.io's set of distributed systems challenges, and ``sim/glomers.py`` simulates its
+broadcast challenge. A ``Game`` is one run with a named preset of gossip settings, and the *nemesis* injects
+partitions. *Visible* latency lasts until every node has a broadcast, and *stable* latency until the last read
+that missed it.
+"""
 
 import json
 from collections.abc import Sequence

@@ -47,7 +47,7 @@ class MutantResult:
 
 
 def mutants_of(names: Sequence[str]) -> list[Mutant]:
-    """The mutants of these files or directories, or all if there are none. Raises ``MutantError``.
+    """The mutants of these files or directories, or all if none is named. Raises ``MutantError``.
 
     A name is relative to the working directory, or to the package as in the table.
     """
@@ -64,7 +64,7 @@ def mutants_of(names: Sequence[str]) -> list[Mutant]:
 def recorded_mutants(mutants: Sequence[Mutant], path: Path) -> list[Mutant]:
     """Give each mutant the checker and seed that the table in ``path`` records. Raises ``MutantError``.
 
-    A mutant without a recorded catch keeps those of its definition.
+    A mutant without a recorded catch keeps the checker and seed of its definition.
     """
     try:
         rows = {row["name"]: row for row in _TABLE_ROW.finditer(path.read_text())}
@@ -82,7 +82,8 @@ def is_programming_error(violation: Violation) -> bool:
     """Return True if a run ended with an exception that a stale name or signature causes.
 
     Cluster runs report every exception as a violation, so that a sweep can shrink the seed and continue. For
-    a mutant, such an exception proves nothing about the checkers. ``run_experiment`` lets it propagate.
+    a mutant, such an exception means that its replacement text no longer fits the code, and must not count as
+    a catch. Named experiments need no such test, because ``run_experiment`` lets these exceptions propagate.
     """
     return violation.invariant == "Invariants" and _PROGRAMMING_ERROR.match(violation.detail) is not None
 

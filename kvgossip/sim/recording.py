@@ -38,10 +38,13 @@ class Recording:
     seed: int
     duration: int = 0
     healed: int = 0
+    """When the last faults ended."""
     settled: int = 0
+    """When all nodes had converged after that."""
     broken: str = ""
     """The violation message, or empty if all invariants held."""
     trace: str = ""
+    """The hash of all events, which identifies the run."""
     nodes: list[str] = field(default_factory=list)
     kinds: list[str] = field(default_factory=list)
     frames: list[int] = field(default_factory=list)

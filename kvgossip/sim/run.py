@@ -6,6 +6,10 @@ are then healed, and the whole cluster must converge.
 
 A quarter of the seeds use the default settings. The rest randomize many of them, often far below the default.
 With at most fifty keys, only small limits exercise deep Merkle tree levels and chunked transfers.
+
+To *settle* is to converge after the faults have been healed. The checkers judge a run by two independent
+records: ``cluster.history``, of what clients observed, and ``cluster.oracle``, of what became durable.
+``has_history`` and ``HistoryWorkload`` concern something else, the store's version history of each key.
 """
 
 import traceback
@@ -121,11 +125,13 @@ FULL_GC_SHARE = 0.3
 """The fraction of runs that continue until all garbage has been collected."""
 FULL_GC_US_MAX = 900 * SECOND
 CHECKS_MAX = 3
+"""How many times the operator's convergence check is tried, with ``CHECK_US_MAX`` for each attempt."""
 CHECK_US_MAX = 3 * SECOND
 WATCHER_COUNT = 4
 SESSION_CLIENT_COUNT = 2
 READER_COUNT = 8
 WATCHED_US_MAX = 30 * SECOND
+"""The time limit for the watch clients to catch up at the end."""
 STEP_US = 250 * MS
 CLEANUP_STEP_US = 5 * SECOND
 """How often to poll for the end of history cleanup. Each poll scans all history records."""
@@ -161,6 +167,7 @@ class Simulation:
             self._tuning = replace(self._tuning, history_walk_interval_ms=WALK_INTERVAL_MS)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
+        # Some runs are hub-and-spoke: their branch zones reach each other only through a hub zone.
         hub = draw_hub_layout(self._rng("spokes")) if case.nodes is None and case.zones is None else None
         self._has_hub = hub is not None
         if hub is not None:
@@ -172,6 +179,7 @@ class Simulation:
         self._bursts = draw_bursts(self._rng("storms"))
         client_count = rng.randrange(4, 9)
         clients = tuple(range(client_count)) if case.clients is None else case.clients
+        # Round up, so that the clients together make at least ``WRITES_MIN`` writes.
         drawn = -(-WRITES_MIN // client_count) + rng.randrange(20)
         self._writes_each = drawn if case.writes_each is None else case.writes_each
         self._clients = clients
@@ -254,6 +262,7 @@ class Simulation:
         self._counter_clients.start()
         if self._history_workload is not None:
             self._history_workload.start()
+        # These clients test the return of a removed member, so they run only if a removal is scheduled.
         if any(window.kind is Fault.FORGET for window in self._windows):
             self._idle_key_clients.start()
         self._faults.schedule()
@@ -265,6 +274,7 @@ class Simulation:
     def _settle(self) -> None:
         """Heal the cluster, wait for it to converge, and check the final state."""
         self._faults.heal()
+        # Wiped nodes may have formed a cluster of their own, which only an operator's ``join`` can merge.
         self.cluster.joins_split_clusters = True
         self._session_clients.stop()
         self._counter_clients.stop()
@@ -286,6 +296,7 @@ class Simulation:
         self._check_final_state()
         if self._rng("space").random() < FULL_GC_SHARE:
             self._wait_for_gc()
+        # A case that was reduced on purpose, for example by shrinking, need not meet the minimums.
         if self._case == Case(self._case.seed, has_history=self._case.has_history):
             self._check_coverage()
 
@@ -354,6 +365,8 @@ class Simulation:
     def _garbage_at(self, node: SimNode) -> list[str]:
         """Describe a node's collectable rows, except those whose timestamp is ahead of any clock."""
         non_registers = self.cluster.oracle.disks[node.name].non_registers
+        # ``retirement`` is the status of tombstone GC. Non-registers, such as counters and sets, can be
+        # garbage without being tombstones.
         if not node.running.retirement().tombstone_count and not non_registers:
             return []
         now_us = self._scheduler.now_us
@@ -511,6 +524,7 @@ def _is_garbage(entry: Entry, wall_ms: int) -> bool:
 
 
 def _covers_a_value(operation: ClientWrite) -> bool:
+    """Return True for a delete that removed a value that its node had at invocation."""
     if not operation.is_delete or operation.before is None:
         return False
     return _is_covered(operation.before, operation)

@@ -1,6 +1,7 @@
 """Saves the results of a sweep as one JSON line per seed, so that it can resume if interrupted.
 
-Failing seeds are not saved, and therefore run again.
+A *sweep* is one ``kvgossip sim check`` over many random seeds. Failing seeds are not saved, and therefore run
+again.
 """
 
 import json
@@ -13,6 +14,7 @@ from kvgossip.sim.case import Case, Report
 from kvgossip.sim.world.fault import Fault
 
 _SPECIAL = ("case", "windows", "injected", "violation")
+"""The fields of ``Report`` that are not plain JSON values. They are saved separately or omitted."""
 
 
 class SavedResult(NamedTuple):

@@ -1,6 +1,11 @@
 """Aggregates the reports of many seeds, to show what a sweep has covered.
 
 ``Totals.summary`` returns JSON, from which ``page`` generates ``docs/simulation/seeds.md``.
+
+A *sweep* is one ``kvgossip sim check`` over many random seeds. Each run first heals a subset of its nodes,
+the *core*, and then the rest. For each phase, ``settled_s`` is the time until Merkle roots and node clocks
+agree, and ``reads_s`` the time until reads do. ``crossings`` is how often a write was sent into each other
+zone, ideally once.
 """
 
 from collections import Counter

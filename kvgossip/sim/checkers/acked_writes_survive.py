@@ -1,8 +1,10 @@
-"""Durability (P2): an acknowledged write survives a crash or power loss of its node.
+"""Durability: an acknowledged write survives a crash or power loss of its node.
 
 At each restart, the disk must contain every write that was acknowledged on it, or on the disk from which it
 was copied. At the end, all nodes must have every acknowledged write. The exception is a disk that an operator
 replaces: writes that no other disk had at that time are *erased*, and no longer expected.
+
+This is guarantee P2 in ``tests/FAULTS.md``.
 """
 
 from kvgossip.model.causality.node_clock import NodeClock
@@ -32,6 +34,7 @@ class AckedWritesSurvive(Checker):
 
     def _describe_loss(self, operation: ClientWrite, rows: dict[Key, Register]) -> str | None:
         """Return an error message unless ``rows`` contain ``operation`` or a write that replaced it."""
+        # Include garbage-collected tombstones, or a write that was deleted would look lost.
         row = self._oracle.with_collected(operation.key, rows.get(operation.key))
         if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             return f"holds {row} instead of {operation}"

@@ -1,8 +1,10 @@
-"""Availability (P7): a node serves reads and writes even when it can reach no other node.
+"""Availability: a node serves reads and writes even when it can reach no other node.
 
 No response may depend on a peer, so every write must complete within the disk's latency, regardless of the
-network. An operation is *excused* if its node was down, frozen or had a disk fault in the meantime. Reads are
-synchronous calls that cannot wait, so they need no check.
+network. An operation is *excused* (exempt from this check) if its node was down, frozen or had a disk fault
+in the meantime. Reads are synchronous calls that cannot wait, so they need no check.
+
+This is guarantee P7 in ``tests/FAULTS.md``.
 """
 
 from kvgossip.config import SIBLINGS_MAX
@@ -30,9 +32,11 @@ class AvailableAlone(Checker):
             return
         if operation.rejection is RejectReason.PRECONDITION_FAILED and operation.condition is not None:
             return  # PreconditionsHold checks whether this was justified
+        # ``before`` is what a read of the key returned when the write was sent. It omits uncommitted writes,
+        # so half the sibling limit is accepted as grounds for a rejection.
         siblings = operation.before.siblings if isinstance(operation.before, MvRegister) else ()
         if operation.rejection is RejectReason.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
-            return  # the other siblings may have been staged
+            return  # the other siblings may have been awaiting their commit
         raise self.fail(
             f"{operation} was rejected ({operation.rejection}), although nothing was wrong with its node"
         )

@@ -2,16 +2,17 @@
 
 Otherwise clients would find existing keys missing, and overwrite real values with defaults.
 
-A copy is complete if it satisfies a *baseline*: all the keys that some peer stored when this node started or
-began to bootstrap. A peer that is still bootstrapping provides no baseline. If it finishes in the meantime,
-it passes on the baseline that it satisfied, rather than the keys that it happens to store. A node with seeds
-in two clusters counts as part of the cluster that it joined.
+A copy is complete if it contains at least one *baseline*: the set of keys that some peer stored when this
+node started or began to bootstrap. A peer that is still bootstrapping provides no baseline. If that peer
+finishes first, this node may copy from it, and so inherits the baseline that the peer satisfied (not the keys
+that the peer happens to store). A node with seeds in two clusters (``undecided``) counts as part of the
+cluster that it joined. ``foreign_nodes`` are those outside the cluster under test.
 
 A node that has logged that it cannot reach a complete source may serve, but must keep reporting itself as
-incomplete. Whenever a node claims to be complete, it must have its ``RequiredKeys``. That applies even if it
-has given up or restarted, knows none of the sources, or never logged a bootstrap. Only removing a member
-relaxes the requirement. A damaged or restored disk is a valid source with the keys that it still has, because
-no node can know that there were more.
+incomplete. Whenever a node claims to be complete, it must have the keys that every possible source had
+(``RequiredKeys``, below). That applies even if it has given up or restarted, knows none of the sources, or
+never logged a bootstrap. Only removing a member relaxes the requirement. A damaged or restored disk is a
+valid source with the keys that it still has, because no node can know that there were more.
 """
 
 from kvgossip.model.ids import Key
@@ -57,6 +58,7 @@ class WholeBeforeServing(Checker):
         }
 
     def on_disk_replaced(self, node: str) -> None:
+        """Shrink the baselines that ``node`` provides to the keys on its new disk."""
         self._required.handle_replaced(node)
         self._damaged.discard(node)
         self._incomplete.discard(node)
@@ -90,6 +92,7 @@ class WholeBeforeServing(Checker):
             self._inherited_baselines.pop(node, None)
 
     def on_serving(self, node: str, known: set[str]) -> None:
+        """Check a node that has finished bootstrapping. ``known`` names its seeds and known members."""
         if node not in self._inherited_baselines:
             return
         undecided = self._oracle.undecided
@@ -108,6 +111,7 @@ class WholeBeforeServing(Checker):
         satisfied = [keys for keys in (*baselines, *unknown) if not self._missing(node, keys)]
         for inherited in self._inherited_baselines.values():
             inherited += satisfied
+        # Any baseline will do. The node is at fault only if it knew a source that is surely in its cluster.
         if not satisfied and not known.isdisjoint(peer_keys.keys() - undecided):
             fewest_missing = min((self._missing(node, keys) for keys in baselines), key=len)
             raise self.fail(

@@ -2,6 +2,9 @@
 
 This must hold even if they have the same name and secret, and one uses the address of a former member of the
 other. A third node may also have seeds in both.
+
+The checker traces each stored value to a cluster by its writer ID. *Foreign* nodes and writers belong to the
+second cluster. *Undecided* ones may legitimately join either cluster, so they are not checked.
 """
 
 from kvgossip.model.crdt.lww_register import LwwRegister

@@ -1,12 +1,14 @@
-"""Convergence (P1): once writes stop and the network heals, all nodes reach the same correct state.
+"""Convergence: once writes stop and the network heals, all nodes reach the same correct state.
 
 Nodes must have equal Merkle roots, equal entries (in case the root omits something) and equal node clocks.
-The clocks must cover every dot that was not erased with a disk.
+The clocks must cover every durable dot, except those whose only disk an operator replaced.
 
 The correct state is the merge of all acknowledged writes and any subset of those with an unknown outcome. For
 ``kv`` keys, that is the maximum. For ``mv`` keys, ``NoUnseenLoss`` checks that no sibling is missing, and
 ``WritesSupersede`` that no superseded one remains. No row may ever contain a write that was rejected or that
 no client made.
+
+This is guarantee P1 in ``tests/FAULTS.md``. ``on_settled`` runs once, at the end of the run.
 """
 
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -61,6 +63,7 @@ class Convergence(Checker):
         """Check that a client made this write, and that it was not rejected."""
         if self._oracle.expired_value(write) is not None:
             return  # ``LiveValuesStay`` checks that it had really expired
+        # A node itself turns a value into a tombstone if the value returns after its delete was collected.
         if self._oracle.is_recreated_tombstone(write):
             return
         if write.value is None:
@@ -82,7 +85,11 @@ class Convergence(Checker):
             raise self.fail(f"{node} holds {write} of {candidates[0]}, which was rejected")
 
     def _may_have_expired_early(self, operation: ClientWrite) -> bool:
-        """True for a PUT whose value may have expired before its first commit: its node was frozen."""
+        """True for a PUT whose value may have expired before its first commit: its node was frozen.
+
+        Such a PUT reaches the disk as a tombstone. ``is_excused`` means that the node had a fault, such as a
+        freeze, while the write was pending.
+        """
         value = operation.value
         return operation.is_excused and value is not None and value.is_expired(self._history.wall_ms())
 

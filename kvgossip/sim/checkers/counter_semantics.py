@@ -9,6 +9,10 @@ tombstone was garbage-collected.
 
 The check skips runs in which a disk lost rows, keys with an operation that was erased with its last disk, and
 counters whose tombstone was collected only on disks that have since been replaced.
+
+Below, a *reset* is any operation that cancels the operations that its node had seen: a PUT, a DELETE, or a
+*touch* (a change of the TTL without rewriting the value). A counter's value is its *base*, set by the winning
+PUT, plus the increments that no reset observed.
 """
 
 from collections.abc import Sequence
@@ -74,6 +78,7 @@ class ChangesAddUp(Checker):
             for change in changes
             if not any(reset is not change and _has_seen(reset, change, changes) for reset in resets)
         ]
+        # This row holds only the TTL of a whole set or map. Any of the concurrent touches may win.
         if is_collection_key(key):
             return [touch.value for touch in surviving]
         increments = [change.value for change in surviving if change.op is Op.ADD]

@@ -2,6 +2,9 @@
 
 The node learns this from a *delivery confirmation*, in which the origin of the write names the range of its
 replication log that its peers have acknowledged.
+
+The *origin* is the node that accepted the write. It pushes its own writes directly to its peers from that log
+(``protocol/gossip/replication_log.py``), so the peers need to forward them by gossip only if a push fails.
 """
 
 from collections import defaultdict
@@ -25,6 +28,8 @@ class AllHaveIt(Checker):
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
         response = contents.rumor_response
+        # Sequence numbers in this range acknowledge pushes from the log. Such a number is the log position
+        # just past the push, and ``was_new`` has one item for each write in the push.
         if response is not None and LOG_SEQUENCE_BASE <= response.sequence < REPLAY_SEQUENCE_BASE:
             self._acked_positions[to, node].update(
                 range(response.sequence - len(response.was_new), response.sequence)

@@ -4,6 +4,9 @@ Every response, read and frame is compared with the sender's disk at that time. 
 clock is compared with the disks of the nodes that issued its dots. A frame may contain a superseded entry,
 but never an uncommitted one. A dot must also identify the same write forever, even if disks are cloned or
 restored.
+
+Disk contents come from ``_oracle``, the simulator's own record of every durable batch
+(``sim/world/disk_oracle.py``). The *issuer* of a dot is the node that accepted the write from a client.
 """
 
 from collections.abc import Iterable
@@ -66,6 +69,8 @@ class DurableBeforeSeen(Checker):
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r} before its issuer does"
                     )
+                # A dot may change from a value to a tombstone in two cases: the value has expired, or it came
+                # back after its delete was garbage-collected and a node recreated the tombstone.
                 is_same = write.same_as(issued) or self._oracle.is_recreated_tombstone(write)
                 if not is_same and self._oracle.expired_value(write) is None:
                     raise self.fail(f"{write.dot} names {issued}, and at {durable.node} {write}")

@@ -17,10 +17,14 @@ class LiveValuesStay(Checker):
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.written):
+                # Expiry leaves a tombstone with the dot of the value. For such a tombstone, look up the
+                # value.
                 value = self._oracle.expired_value(write)
                 if value is not None and not value.is_expired(self._history.wall_ms()):
                     raise self.fail(f"{durable.node} took {value} of {change.key!r} for expired")
         for key, old in durable.removals:
+            # The row is gone, so this returns the key's collected tombstones. They must account for every
+            # write that the removed row held.
             row = self._oracle.row(durable.node, key)
             for write in writes_in(key, old.after_expiry(self._history.wall_ms())):
                 if not contains_or_supersedes(row, write.dot, write.stamp, write.value):

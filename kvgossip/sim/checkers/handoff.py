@@ -19,7 +19,9 @@ from kvgossip.sim.world.history import History
 @dataclass(slots=True)
 class _Leave:
     required: NodeClock
+    """The dots of all writes on the leaving node's disk when the leave began."""
     handed_off: NodeClock
+    """The dots that have been durable on some node that was not leaving. This must include ``required``."""
     also_leaving: set[str]
     """The nodes that were leaving, or had left, at some time during this leave."""
 

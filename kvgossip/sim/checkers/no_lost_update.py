@@ -1,10 +1,13 @@
-"""No lost updates (P4): only a client that has observed an ``mv`` value can overwrite it.
+"""No lost updates: only a client that has observed an ``mv`` value can overwrite it.
 
 Whenever a row changes, every value that it contained or claims to have seen must still be present, or must
 have been legitimately replaced (see ``sim/world/causality.py``).
 
 For ``kv`` keys, one total order decides which write is lost, and a row may only move up in it. This checker
 covers merges, and ``WritesSupersede`` covers local writes.
+
+This is guarantee P4 in ``tests/FAULTS.md``. An ``mv`` key is a multi-value register, and a ``kv`` key is a
+last-write-wins register. A row has *seen* a write if its version vector covers the write's dot.
 """
 
 from kvgossip.model.crdt.mv_register import MvRegister

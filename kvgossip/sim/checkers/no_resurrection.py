@@ -1,10 +1,13 @@
-"""No resurrection (P3): a value that an acknowledged delete covered never returns.
+"""No resurrection: a value that an acknowledged delete covered never returns.
 
 Once a node has applied a delete, it must never expose the deleted values again, whatever happens to its rows.
 The checker therefore keeps its own record of each node's deletes. At the end, no node may have such a value.
 
 The exception is a value that only a removed member had. Nodes that have garbage-collected the tombstone
 cannot distinguish it from a new write, so it counts as new.
+
+This is guarantee P3 in ``tests/FAULTS.md``. A delete *covers* the older writes of a last-write-wins key, or
+the siblings in its causal context for a multi-value (``mv``) key.
 """
 
 from collections import defaultdict
@@ -99,6 +102,7 @@ class NoResurrection(Checker):
         return any(not self._was_unseen(delete, dot) for dot in dots)
 
     def _was_unseen(self, delete: ClientWrite, dot: Dot) -> bool:
+        """Return True for the exception above: ``delete`` was collected by nodes that lacked ``dot``."""
         return self._oracle.was_unseen_at_gc(dot, DiskWrite(delete.dot, delete.key, delete.stamp, None, None))
 
 

@@ -1,8 +1,9 @@
 """A node clock covers a dot only if the node stores that write or one that superseded it.
 
-Everything that skips data based on a clock relies on this, such as ignoring known rumors and adopting a
-peer's clock. Each batch is checked only for its newly covered dots. That suffices because rows never lose
-writes (``NoUnseenLoss``).
+A node clock is a node-wide version vector: the dots of all writes that the node has applied. Everything that
+skips data based on a clock relies on this, such as ignoring known rumors and adopting a peer's clock. Each
+batch is checked only for its newly covered dots. That suffices because rows never lose writes
+(``NoUnseenLoss``).
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -23,6 +24,7 @@ class NodeClockIsHonest(Checker):
         if not durable.new_clock.includes(durable.old_clock):
             lost = newly_covered_dots(durable.new_clock, durable.old_clock)[0]
             raise self.fail(f"the clock of {durable.node} covered {lost} and no longer does")
+        # After data loss, a node rebuilds its clock from its rows, and the clock lags until that is done.
         is_complete = not self._oracle.disks[durable.node].is_rebuilding_clock
         for change in durable.changes if is_complete else ():
             for write in writes_in(change.key, change.written):

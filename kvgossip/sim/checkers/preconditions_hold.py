@@ -1,12 +1,14 @@
 """A conditional write succeeds if and only if its precondition holds when its node evaluates it.
 
-The node evaluates preconditions against staged state, and a replaced version never returns. Therefore:
+The node evaluates preconditions against its latest state, including uncommitted writes. A *version* is
+identified by its ETag, the digest of the row, and never returns once it has been replaced. Therefore:
 
 * Of several writes on one node that require the same version of a key, at most one succeeds.
 * A successful write that requires the key to be absent must have created it.
 * A write must not be rejected if the required version was on disk from invocation to response.
 
-A version that a merge brought only after the invocation does not count.
+If the required version arrived from a peer only after the invocation, a rejection is allowed, because the
+node may have evaluated the precondition first.
 """
 
 from kvgossip.node.interface.results import RejectReason
@@ -19,6 +21,7 @@ from kvgossip.sim.world.history import ClientWrite, History
 class PreconditionsHold(Checker):
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
+        # The write that succeeded for each (node, key, required ETag).
         self._replaced: dict[tuple[str, bytes, str], ClientWrite] = {}
 
     def on_disk_replaced(self, node: str) -> None:

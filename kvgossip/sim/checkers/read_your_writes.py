@@ -1,4 +1,9 @@
-"""Read-your-writes: a client with a session sees the effect of its own writes on every node."""
+"""Read-your-writes: a client with a session sees the effect of its own writes on every node.
+
+The read must return the client's last acknowledged write of the key, or something later. A write that every
+node is known to have seen is exempt, because it may since have been deleted and garbage-collected without a
+trace.
+"""
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, SessionRead

@@ -25,8 +25,10 @@ class StaleReadDetector:
             self._deleted[client, key] = _dots_of_values(before)
         if before.is_tombstone:  # after GC, new writes need not supersede the tombstone
             return any(dot in deleted for dot in _dots_of_values(entry))
+        # A sibling is stale if ``before`` had seen its dot and had already dropped it.
         if isinstance(before, MvRegister):
             return any(before.version_vector.covers(dot) and dot not in before.dots() for dot in entry.dots())
+        # A last-write-wins entry is stale if it would lose a merge with ``before``.
         after = entry.after_expiry(self._history.wall_ms())
         return merge_registers(before, after) != after
 

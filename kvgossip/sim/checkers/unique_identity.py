@@ -1,6 +1,9 @@
 """At the end, no two nodes share a replica ID or writer ID, even if disks were cloned.
 
 ``DurableBeforeSeen`` checks that no dot identifies two different writes.
+
+The replica ID identifies a node's data directory, and the writer ID is the actor in the dots that it issues.
+A clone starts with both IDs of the original on its disk, and must replace them.
 """
 
 from kvgossip.sim.world.checker import Checker, NodeState

@@ -28,6 +28,8 @@ class WatchersSeeAll(Checker):
     def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
         is_older = self._stale_reads.is_older(watcher, key, before, entry)
         earlier = [] if before is None else writes_in(key, before)
+        # An older write may follow if the earlier ones were deleted and garbage-collected by nodes that had
+        # not seen it, for example because only a removed member had it. It then counts as a new write.
         if is_older and not all(
             self._oracle.was_unseen_at_gc(dot, write) for dot in entry.dots() for write in earlier
         ):
@@ -57,5 +59,6 @@ class WatchersSeeAll(Checker):
                 entry = rows.get(key)
                 times_ms = (wall_ms, wall_ms - LAG_MS, wall_ms + LAG_MS, self._history.wall_ms())
                 live = [None if entry is None else entry.live(time_ms) for time_ms in times_ms]
+                # The watcher must match the node at one of these times. None and () both mean no live value.
                 if delivered not in live and (delivered or any(live)):
                     raise self.fail(f"{watcher} holds {delivered} of {key!r}, and {state.node} {entry}")

@@ -1,4 +1,8 @@
-"""Every replica that is reported as having a write really has its effect on disk."""
+"""Every replica that is reported as having a write really has its effect on disk.
+
+A client can ask which replicas (``copies``) have its write, or wait until enough do
+(``node/replication/write_acks.py``).
+"""
 
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.status import WriteAckReport
@@ -18,6 +22,11 @@ class CopiesAreReal(Checker):
         self._replaced.add(node)
 
     def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
+        """Check one report. ``holders`` maps each confirming replica ID to the nodes that use it.
+
+        A clone shares the ID of its original for a while, so one of those nodes suffices. A replica is
+        skipped if an operator has replaced its disk, because the confirmation may refer to the old disk.
+        """
         for replica, nodes in holders.items():
             clocks = [self._oracle.disks[node].clock for node in nodes]
             if clocks and self._replaced.isdisjoint(nodes) and not any(c.covers(copies.dot) for c in clocks):

@@ -1,12 +1,13 @@
 """A write is sent to each other zone only once, because links between zones are slow and costly.
 
-In steady state this is exact: a write is pushed to each other zone once, and never back to its own. The
-exception is a write that races with an anti-entropy round. Each other zone may then send it twice, once in
-that round and once in a push.
+In steady state, when the cluster has long been free of faults, this is exact: a write is pushed to each other
+zone once, and never back to its own. The exception is a write that races with an anti-entropy round. Each
+other zone may then send it twice, once in that round and once in a push.
 
 Under faults there is no bound, because a push is retried until it is acknowledged. Gossip must still stay
 within its zone: a node may push a key to another zone only if it wrote the key, received it by anti-entropy,
-or was asked to relay it to that zone.
+or was asked to *relay* it: to forward it to that zone on behalf of the sender
+(``protocol/cross_zone/router.py``).
 """
 
 from collections import Counter
@@ -37,6 +38,7 @@ class _SteadyWrite:
 class WritesCrossOnce(Checker):
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
+        # (node, key) if the node may push the key to any zone; (node, key, zone) if only to that zone.
         self._may_push: set[tuple[str, Key]] = set()
         self._may_relay: set[tuple[str, Key, str]] = set()
         self._steady: dict[Value, _SteadyWrite] = {}
@@ -83,6 +85,7 @@ class WritesCrossOnce(Checker):
 
     def _count_copy(self, write: _SteadyWrite, source: str, target: str, description: str) -> None:
         write.copies[source, target] += 1
+        # Without a race, the zone of the write may send one copy, and all other zones none.
         limit = RACED_COPIES_MAX if write.is_raced else int(source == write.zone)
         if write.copies[source, target] > limit:
             raise self.fail(

@@ -1,7 +1,7 @@
-"""Writes supersede what came before them (P5).
+"""Writes supersede what came before them (guarantee P5 in ``tests/FAULTS.md``).
 
-A ``kv`` write supersedes everything that its node has seen, regardless of wall clocks. An ``mv`` write
-supersedes exactly what its client has seen.
+A ``kv`` (last-write-wins) write supersedes everything that its node has seen, regardless of wall clocks. An
+``mv`` (multi-value) write supersedes exactly what its client has seen.
 
 Clients reuse the causal context from the response, so it is checked against the row. It must cover the write
 itself and the client's previous context, but no concurrent sibling.
@@ -24,6 +24,7 @@ from kvgossip.sim.world.registers import Register
 class WritesSupersede(Checker):
     def on_acked(self, operation: ClientWrite) -> None:
         assert operation.written is not None
+        # What a read of the key returned on this node when the write was sent.
         before = operation.before
         if isinstance(before, LwwRegister):
             rank = kv_rank(operation.dot, operation.stamp, operation.value)
@@ -38,8 +39,10 @@ class WritesSupersede(Checker):
         if not returned.covers(operation.dot):
             raise self.fail(f"the response to {operation} does not cover it: {returned}")
         sent = operation.context or VersionVector()
+        # A context may drop dots once its dot cloud (the dots beyond its gap-free part) is at the limit.
         if not returned.includes(sent) and len(returned.cloud) < CONTEXT_CLOUD_MAX:
             raise self.fail(f"the response to {operation} lacks some of the context sent: {returned}")
+        # A blind delete has no context, and must cover all the siblings that its node had.
         if operation.is_blind_delete and isinstance(before, MvRegister):
             if before.is_tombstone and self._oracle.is_collected(operation.key, before):
                 return  # the tombstone was read just as it was being collected

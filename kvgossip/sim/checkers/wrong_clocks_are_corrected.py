@@ -1,5 +1,9 @@
 """A node with a wrong wall clock follows the majority, and keeps its correction when peers fail.
 
+Nodes compare wall clocks with the peers that they hear from, and each clock counts as a *vote*. An outvoted
+node logs ``clock-wrong`` and is then *corrected*: it adds an offset to its clock, and saves a *hint* of that
+on disk for its next start. It logs ``clock-right`` when it drops the offset.
+
 A node may adopt another time only on a vote of at least three nodes, including itself. With fewer votes, a
 correction is allowed in two cases: the node was already corrected (since it started, or in an earlier run
 that left a hint on disk), or its clock has jumped and it keeps the time that it used before.
@@ -47,10 +51,13 @@ class WrongClocksAreCorrected(Checker):
         if event.name not in ("clock-wrong", "clock-right"):
             return
         is_wrong = event.name == "clock-wrong"
+        # ``heard`` counts the peers that voted, and the node itself is one more.
         if int(event.fields["heard"]) + 1 >= VOTES_MIN:
             self._corrected_samples.pop(node, None)
             self._corrected.discard(node)
         elif is_wrong and node not in self._corrected and not self._oracle.disks[node].has_clock_hint:
+            # This is allowed only if the node kept the time that it used before. The next sample decides, but
+            # a node without an earlier sample had no such time.
             if not any(sample.node == node for sample in self._last_samples):
                 raise self._no_quorum_violation(node, event)
             self._without_quorum[node] = event

@@ -1,7 +1,9 @@
 """Clients that increment counters and modify sets and maps on random nodes.
 
-Some keys have a TTL that is occasionally renewed, and some collections are dropped entirely. Their values
-depend on the clocks, so they are checked only for convergence and complete garbage collection.
+Most operations are recorded, so that ``sim/checkers/counter_semantics.py`` can verify the final values. The
+rest go to separate keys that expire, are *touched* (their TTL is changed without rewriting the value), or are
+dropped as a whole collection. The values of those keys depend on the clocks, so they are checked only for
+convergence and complete garbage collection.
 """
 
 from collections.abc import Callable
@@ -93,7 +95,11 @@ class CounterClients:
 def submit_recorded(
     cluster: Cluster, node: SimNode, key: Key, op: Op, value: int, replica: Replica, now: Now
 ) -> None:
-    """Submit an operation, and record it in the history with its dot and the current node clock."""
+    """Submit an operation, and record it in the history with its dot and the current node clock.
+
+    Both come from the replica's private state just before the write, because the node may crash before it
+    responds. The clock tells the checker which other operations this one had observed.
+    """
     group_commit = replica._group_commit
     operation = CounterOperation(key, op, value, group_commit.writer.next_dot(), group_commit.clock)
     cluster.history.counter_operations.append(operation)

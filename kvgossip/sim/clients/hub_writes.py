@@ -1,5 +1,8 @@
 """Checks replication in a hub-and-spoke topology, where branch zones can reach only the hub.
 
+A writer whose push to another branch goes unacknowledged must find a *relay*: a hub node that forwards the
+write for it (``protocol/cross_zone/router.py``).
+
 Each write must reach every branch promptly and only once, and no node may be suspected. This holds only
 without other faults, so it is checked in a separate phase at the end of a run with a hub.
 """
@@ -27,7 +30,8 @@ ARRIVAL_US = 500 * MS
 CROSSINGS_MAX = 16
 """A write may take ``ARRIVAL_US`` plus this many WAN delays.
 
-It takes 6 to detect the missing ack, 4 to find the relay, and 3 per hop if the entry must be fetched.
+The writer needs 6 one-way delays to detect the missing ack, 4 to find the relay, and 3 per hop if the entry
+must be fetched.
 """
 
 
@@ -67,6 +71,7 @@ class HubConnectsBranches(Checker):
         cluster, wan_link = self._cluster, self._cluster.network.wan_link
         assert wan_link is not None
         limit_us = ARRIVAL_US + CROSSINGS_MAX * wan_link.delay_us
+        # The writer's zone starts with one copy, so any push back into it is a duplicate.
         self._value, self._pushes = value, Counter([writer.zone])
         cluster.requests.write(writer, key, value, None, lambda _: None)
         cluster.scheduler.run_until(cluster.scheduler.now_us + limit_us)

@@ -5,11 +5,13 @@ first triggers anti-entropy on that node. After many rejections in a row it star
 writes that it saw may be lost. Clients also occasionally query which replicas have their last write.
 
 A busy client soon depends on a write that a partitioned node lacks, and is then always rejected there. There
-are therefore also *readers*, which occasionally read a single key. A reader may know nothing except that its
-value was deleted.
+are therefore also *readers*, which occasionally read a single key. A reader's session may depend on nothing
+but the delete of that key, which tests that a node that missed the delete does not serve the old value.
 
-A session is valid in only one cluster, and nodes with wiped disks may form another. Its GC horizon can have a
-higher number than the session's without including it. A client that such a node accepts starts a new session.
+A session token also refers, by number, to a GC horizon (``frontier``): the writes that every node is known to
+have seen. These numbers are comparable only within one cluster, and nodes with wiped disks may form a second
+one. Such a node can accept a session because its horizon has a higher number, although it lacks the session's
+writes. No guarantee applies across clusters, so the client then starts a new session.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,8 +41,10 @@ PAUSE_MS = 1_500
 READER_PAUSE_MS = 12_000
 WRITE_PROBABILITY = 0.2
 REFRESH_PROBABILITY = 0.3
+"""The probability that a rejected client triggers anti-entropy on the node."""
 ACK_QUERY_PROBABILITY = 0.5
 GOALS = (None, AckGoal(2), AckGoal(Quorum.MAJORITY), AckGoal(Quorum.ALL))
+"""How many replicas a query for the copies of a write waits for. None sets no goal."""
 WAIT_MS = 2_000
 REJECTIONS_MAX = 20
 """A client starts a new session after this many consecutive rejections."""
@@ -141,7 +145,10 @@ class SessionClients:
             self._schedule_next(client)
 
     def _is_foreign(self, gc_horizon: GcHorizon, replica: Replica) -> bool:
-        """Return True if ``replica`` lacks writes of ``gc_horizon`` and has another cluster's later one."""
+        """Return True if ``replica`` lacks writes of ``gc_horizon`` and is in another cluster.
+
+        Only a replica whose own horizon has a higher number can have accepted the session by mistake.
+        """
         if replica.frontier.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):
             return False
         return (
@@ -188,6 +195,7 @@ class SessionClients:
         assert replica is not None
         if replica.frontier.id > client.gc_horizon.id:
             client.gc_horizon = replica.frontier
+        # ``go_on`` returns the session extended by ``dots``, or the same object if nothing has changed.
         advanced = replica.go_on(session, dots)
         if advanced is not session or not client.token:
             client.token = encode_session(self._secret, advanced, replica.frontier)

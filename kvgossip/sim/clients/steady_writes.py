@@ -1,6 +1,9 @@
 """Sequential writes to a cluster that has been free of faults for a while.
 
 They measure the steady-state cost of replication, which writes during fault bursts cannot show.
+
+Runs with zones make these writes after they have converged, and ``sim/checkers/writes_cross_once.py`` counts
+how often each is sent between zones.
 """
 
 from collections.abc import Sequence

@@ -3,6 +3,11 @@
 A watcher polls at random intervals, so it is often several changes behind. When its node stops, it reconnects
 to any running node with its last token. Some watchers also switch nodes at random. *Sticky* watchers stay
 with their node as long as it runs, so only that node's events can correct their view.
+
+The token says which writes the watcher has received (``model/tokens/watch_token.py``). To stay short, it is
+encoded relative to the node's GC horizon (``frontier``) or to one of its ``checkpoints``, which are saved
+node clocks. A node that cannot resume from a token sends a *reset*, and the watcher rebuilds its view from
+scratch.
 """
 
 from collections.abc import Callable
@@ -30,6 +35,7 @@ TARGETS = (
     WatchTarget((Key(b"\1k1"), Key(b"\1k3"))),
     WatchTarget((Key(b"\2k2"),), is_key=True),
 )
+"""All ``kv`` keys, all ``mv`` keys, two ``kv`` prefixes, and one ``mv`` key. The first byte is the kind."""
 PAUSE_MS = 300
 COMPARE_PROBABILITY = 0.2
 """The probability that a caught-up watcher compares its view with its node's data."""
@@ -61,9 +67,9 @@ class _Watcher:
     """True if the connection broke although the node is still running."""
     offline_until_us: int = 0
     is_caught_up: bool = False
-    """True if no events were pending after the last step."""
+    """True if no events were pending after the last step (batch of events) that it read."""
     must_read: bool = False
-    """True if its node may have changed since that step."""
+    """True if the node's data may have changed since that step, so that ``is_caught_up`` is outdated."""
 
 
 class WatchClients:
@@ -171,6 +177,7 @@ class WatchClients:
                     self._compare(watcher, node.running)
                 return
             last = "" if step.reset_reason else watcher.token
+            # There is a token for resuming after each change, and one for resuming after the whole step.
             tokens, token = step.tokens(self._secret, node.running.frontier, last, node.running.checkpoints)
             if step.changes and not watcher.is_sticky and watcher.rng.random() < DISCONNECT_PROBABILITY:
                 count = watcher.rng.randrange(1, len(step.changes) + 1)

@@ -5,8 +5,8 @@ values that it had observed by then. It carries them from node to node, and send
 writes. It stops waiting for a response after one second, but the operation stays in flight.
 
 Sometimes a client writes several keys in one request, or sends two conditional writes that race for the same
-version. Sometimes a proxy duplicates a request. Most writes happen during fault bursts. Each client has its
-own random generator, and the seed determines the mix of operations.
+version. Sometimes a proxy duplicates a request. Most writes happen during *bursts*, the short periods in
+which faults begin. Each client has its own random generator, and the seed determines the mix of operations.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,10 +41,14 @@ class WorkloadProfile:
 
     deletes: float
     contexts: float
+    """An ``mv`` (multi-value) request carries the client's saved causal context."""
     conditions: float
+    """A write has an If-Match or If-None-Match precondition."""
     moves: float
+    """The client picks a node anew before an operation."""
     batches: float
     repeats: float
+    """A proxy duplicates the request."""
     pause_ms: int
 
 
@@ -61,7 +65,11 @@ def draw_profile(rng: Random) -> WorkloadProfile:
 
 
 class SavedContext(NamedTuple):
-    """A client's causal context, with the values that it had read or written when it received it."""
+    """A client's causal context, with the values that it had read or written when it received it.
+
+    ``observed`` holds (body, content type) pairs, which is ``value[:2]``. Nodes never see it. The checkers
+    use it to decide which siblings a write may replace, without trusting the context.
+    """
 
     context: VersionVector
     observed: ObservedValues
@@ -117,6 +125,7 @@ class Workload:
             for _ in range(background):
                 scheduler.at(client.rng.randrange(SECOND, WORK_US), partial(self._add_writes, client, 1))
             for i, burst in enumerate(self._bursts):
+                # Adding ``i`` distributes the remainder, so that the shares add up exactly.
                 share = (self._writes_each - background + i) // len(self._bursts)
                 scheduler.at(burst.start_us, partial(self._add_writes, client, share))
 
@@ -217,8 +226,9 @@ class Workload:
     def _make_value(self, rng: Random, kind: Kind) -> Value:
         """Return a random value. Most are unique, and a few are large, typed or have a TTL.
 
-        ``mv`` values get only short TTLs. A node whose clock is far ahead reports such a value as expired,
-        and a client that reads it there may then overwrite it unseen.
+        ``mv`` values get only short TTLs. A node whose clock is far ahead reports any value with a TTL as
+        expired, and a client that reads the key there may then overwrite the value unseen. With a long TTL,
+        the checkers would report that as a lost update.
         """
         self._value_count += 1
         body = b"%d" % self._value_count
@@ -233,6 +243,7 @@ class Workload:
         expires_ms = 0
         if rng.random() < 0.05:
             ttl_ms = rng.randrange(1, 5_000)
+            # A quarter of the ``kv`` TTLs are stretched to at most two minutes.
             ttl_ms *= 24 if kind is Kind.KV and ttl_ms % 4 == 0 else 1
             expires_ms = EPOCH_MS + self._cluster.scheduler.now_us // MS + ttl_ms
         return Value(body, content_type, expires_ms)

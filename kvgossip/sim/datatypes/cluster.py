@@ -16,6 +16,7 @@ from kvgossip.node.write_path.operations import Change
 from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
 
 TUNING = Tuning(expired_kept_ms=10_000, frontier_interval_ms=6_000, clock_drift_ms_max=500)
+"""Short retention and a frequent GC horizon (``frontier``), so that tombstones are collected quickly."""
 HEAL_MS = 2_000
 """The time within which all nodes converge after a partition heals."""
 DOWN_MS = 30_000
@@ -72,6 +73,7 @@ class ThreeNodeCluster(InstantCluster):
         deletion = RangeDelete(Scan(prefix), node.replica.clock)
         while not deletion.is_done:
             changes = deletion.plan(node.replica, self.wall_ms(node))
+            # A key is deleted only if it is unchanged since the plan, so test writes in that gap.
             if not is_element(prefix):  # the removal of an element is not conditional
                 interleave()
             if changes:
@@ -105,6 +107,7 @@ class ThreeNodeCluster(InstantCluster):
         self.isolated = frozenset()
         for _ in range(10):
             for node in self.nodes:
+                # Start anti-entropy now instead of waiting for its next round.
                 node.replica.refresh(self.now(node))
                 self.perform(node)
             self.deliver()

@@ -1,4 +1,9 @@
-"""Scenarios with delayed updates, skewed clocks and retries, which a partition alone cannot cause."""
+"""Scenarios with delayed updates, skewed clocks and retries, which a partition alone cannot cause.
+
+A *touch* changes a TTL without rewriting the value, and ``Touch(key, 0)`` clears the TTL. ``Write(key,
+None)`` is a delete. ``KEY`` is a plain key, and ``X`` and ``Y`` are fields of the map ``MAP``. A frame is
+delivered *late* by saving it when a partition drops it, and handing it to its receiver afterwards.
+"""
 
 from collections.abc import Callable
 
@@ -16,7 +21,7 @@ COLLECTED_MS = 120_000
 
 
 def late_touch(seed: int) -> None:
-    """A touch (TTL update) that was concurrent with a delete arrives after the tombstone was collected."""
+    """A touch that was concurrent with a delete arrives after the tombstone was collected."""
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, node_c = cluster.nodes
     cluster.change(node_a, Write(KEY, Value(b"text")))
@@ -120,7 +125,11 @@ def quick_touch(seed: int) -> None:
 
 
 def idempotent_retries(seed: int) -> None:
-    """A retry is ignored where its idempotency record is known, but counts across a partition."""
+    """A retry is ignored where its idempotency record is known, but counts across a partition.
+
+    The record is the replicated response to the first attempt. A node that has not received it applies the
+    increment again, so the total is 3 + 4 + 4.
+    """
     cluster = ThreeNodeCluster(seed)
     node_a, node_b, _ = cluster.nodes
     add = Increment(KEY, 3, idempotency_key=idempotency_record_key("order", KEY))

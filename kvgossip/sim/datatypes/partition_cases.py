@@ -1,6 +1,10 @@
 """Concurrent operations on both sides of a partition, and their expected result after the heal.
 
 The cases follow the table in docs/TYPES.md.
+
+A *touch* changes a TTL without rewriting the value, and a *drop* deletes a whole map. ``add`` increments a
+counter, and ``wait`` lets ``ttl_ms`` pass. ``SESSION`` and ``LOGOUT`` model a web session that is stored in a
+map with a TTL.
 """
 
 from collections.abc import Sequence
@@ -29,7 +33,11 @@ class Do(NamedTuple):
 
 
 class Case(NamedTuple):
-    """``expected`` is the value of ``key`` on all nodes, ``later_ms`` after the partition heals."""
+    """``expected`` is the value of ``key`` on all nodes, ``later_ms`` after the partition heals.
+
+    ``setup`` reaches all nodes before the partition. ``side_a`` runs before ``side_b``, so the steps of
+    ``side_b`` have later timestamps. An ``expected`` of None means that the key is absent.
+    """
 
     name: str
     key: Key

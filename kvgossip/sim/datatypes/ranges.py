@@ -35,6 +35,7 @@ def run(seed: int) -> dict[str, float]:
         if key not in live and not expires_ms:
             cluster.change(origin, Write(key, None))
     if is_element(keys[0]) and rng.random() < 0.5:
+        # Give the map itself a TTL, long enough to outlast the run.
         cluster.change(origin, Touch(MAP, cluster.wall_ms(origin) + 1_000 * TTL_MS))
     cluster.advance(2 * TTL_MS)
     for _ in range(4):
@@ -51,11 +52,17 @@ def run(seed: int) -> dict[str, float]:
 
 
 def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: set[Key]) -> None:
+    """Check one random scan.
+
+    ``allowed`` limits it to some prefixes, as a client's permissions would. With a ``separator``, keys that
+    agree up to the next separator are listed as one group, like common prefixes in S3.
+    """
     prefix, reverse = Key(namespace + rng.choice((b"", b"a", b"a/"))), rng.random() < 0.5
     allowed = rng.choice(([prefix], [prefix + b"/", prefix + b"1", prefix + b"x/"]))
     separator = b"" if is_element(prefix) else rng.choice((b"", b"/"))
     expected: dict[bytes, None] = {}
     for key in sorted((key for key in live if key.startswith(tuple(allowed))), reverse=reverse):
+        # No key contains 0xFF, so without a separator nothing is split off.
         name, slash, _ = key[len(prefix) :].partition(separator or b"\xff")
         expected[prefix + name + slash] = None
     actual: list[bytes] = []

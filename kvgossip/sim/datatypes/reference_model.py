@@ -2,6 +2,9 @@
 
 The reference model stores a value and an expiry time for each key and map field. Random requests go to random
 nodes, and after each one every node must return the same values as the model.
+
+``Write(key, None)`` is a delete, and a *touch* changes a TTL without rewriting the value. A map has a TTL of
+its own, in addition to those of its fields.
 """
 
 from dataclasses import dataclass, field
@@ -62,6 +65,7 @@ class ReferenceModel:
         match change:
             case Write(key, None):
                 table.pop(key, None)
+                # Deleting the last field deletes the map, and its TTL with it.
                 if stored is not None and key in FIELDS and not self.fields:
                     self.map_expires_ms = 0
             case Write(key, Value() as value):

@@ -7,6 +7,10 @@ has passed.
 
 Just before it rejoins, the node increments the counters that it still has. Those increments must count on top
 of the other nodes' values, but its old totals must not.
+
+``Write(key, None)`` is a delete. ``Touch`` changes a TTL without rewriting the value, and clears it if given
+0. A counter has one *shard* (a running total) per writer ID, so a restored node that keeps its ID adds to a
+shard that the others have already deleted.
 """
 
 from collections.abc import Callable
@@ -73,6 +77,7 @@ def run(seed: int) -> dict[str, float]:
     rng, cluster = scenario.rng, scenario.cluster
     *others, absent = cluster.nodes
     draw_initial = partial(_draw_initial, TTLS_MS if seed % 3 else (0,))
+    # ``absent`` is listed three times, so that most of the initial writes are its own.
     scenario.apply_random([*cluster.nodes, absent, absent], rng.randint(4, 12), draw_initial)
     cluster.heal()
     backup = absent.store.copy() if seed % 2 else None
@@ -116,7 +121,7 @@ def _draw_removal(rng: Random, now_ms: int) -> Change:
     target = MAP if key in FIELDS else key
     if roll < 0.5:
         return DropCollection(MAP) if roll < 0.15 and target == MAP else Write(key, None)
-    if roll < 0.7:  # the second kind of PUT expires, and is collected like a DELETE
+    if roll < 0.7:  # half of these PUTs expire soon, and are then collected like a DELETE
         return Write(key, Value(b"30", "", rng.choice((0, now_ms + 1_500))))
     return Touch(target, 0)
 

@@ -2,6 +2,9 @@
 
 One copy is the minimum. The count includes every entry in every frame between zones, whether gossip or
 anti-entropy sent it, until ``AFTER_MS`` after all nodes have it.
+
+Three situations are measured in turn: a new zone copies the existing data (``BOOTSTRAP``), nodes write
+without faults (``STEADY``), and the zones catch up after a partition (``HEAL``).
 """
 
 from collections.abc import Sequence
@@ -39,6 +42,7 @@ def tasks(zone_counts: Sequence[int], seeds: int) -> list[Task]:
 
 def run(setting: Setting, seed: int) -> Measurement:
     zone_count, size, key_count = (int(setting[name]) for name in ("zones", "nodes per zone", "keys"))
+    # Start one zone short, because ``measure_bootstrap`` adds the last.
     sites = _Sites(zone_count - 1, size, seed)
     bootstrap = sites.measure_bootstrap(key_count)
     steady = sites.measure_steady_state(min(key_count, STEADY_WRITES))

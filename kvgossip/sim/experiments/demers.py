@@ -5,6 +5,12 @@ with feedback and counter, Table 2 blind push with coin, and Table 3 pull with f
 footnote to Table 3 defines how the pulls of one cycle count. The paper gives k = 1..5 in the first two tables
 and k = 1..3 in the third.
 
+The variants differ in when a node stops spreading a rumor. With *feedback*, only contacts with nodes that
+already knew it count, and with *blind*, all do. With *counter*, the node stops after k such contacts, and
+with *coin*, with probability 1/k after each. *Residue* is the fraction of nodes that were never reached,
+*traffic* the number of updates sent per node, and ``t_avg`` and ``t_last`` the mean and latest arrival in
+cycles.
+
 A result agrees with the paper if it is within half a unit of the last published digit, 10% (5% for traffic),
 or three standard errors, whichever is largest.
 """
@@ -23,6 +29,7 @@ RUNS = 20
 """Runs are made in batches of this size until the standard error of the residue is small."""
 RUNS_UNPUBLISHED = 100
 ERROR_MAX = 0.05
+"""The target for the standard error of the residue, as a fraction of its mean."""
 
 
 @dataclass(frozen=True, slots=True)

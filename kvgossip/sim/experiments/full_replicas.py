@@ -7,6 +7,9 @@ spreads all rumors, with one key per seed.
 Anti-entropy frames are dropped, because they would repair whatever the rumor missed. So are comparisons of
 member tables, which differ until all nodes know each other. Probes and membership updates carry no data, and
 are postponed.
+
+The metrics are those of Demers et al. 1987: *residue* is the fraction of nodes that the rumor missed,
+*traffic* the number of pushes per node, and ``t_avg`` and ``t_last`` the mean and latest arrival in cycles.
 """
 
 from dataclasses import replace
@@ -31,7 +34,11 @@ ENTRY_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
 
 
 def gossip_only(tuning: Tuning) -> Tuning:
-    """``tuning`` for synchronous cycles, with everything but rumors postponed."""
+    """``tuning`` for synchronous cycles, with everything but rumors postponed.
+
+    The ``news_*`` settings control membership updates, ``exchange_*`` anti-entropy, and ``vitals_*`` load
+    reports.
+    """
     return replace(
         in_cycles(tuning),
         probe_interval_ms=NEVER_MS,
@@ -78,7 +85,7 @@ class FullReplicaCluster(InstantCluster):
             missing = still_missing
             reached.append(count - len(missing))
             if self._push_count == pushed_before:
-                break  # a hot rumor is pushed in every cycle
+                break  # a node that still spreads the rumor would have pushed it in this cycle
         assert self._dropped_count, "no frame of anti-entropy was dropped"
         return Measurement(
             {
@@ -124,5 +131,5 @@ def run_task(task: Task) -> ResultRow:
     fanout, rumor_k = int(setting["fanout"]), int(setting["loses interest after"])
     tuning = Tuning(fanout=fanout, own_fanout=0, rumor_k=rumor_k)
     cluster = FullReplicaCluster(int(setting["nodes"]), tuning, seeds.start)
-    outcomes = [cluster.run(f"r{seed:04}") for seed in seeds]  # as long as the key in sim/epidemic.py
+    outcomes = [cluster.run(f"r{seed:04}") for seed in seeds]  # same key length as sim/epidemic.py
     return make_row(setting, outcomes)

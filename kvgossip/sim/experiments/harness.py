@@ -92,7 +92,7 @@ class Harness:
         )
 
     def count(self, counter: str) -> int:
-        """The sum of a counter over all running nodes."""
+        """The sum of a status metric, such as ``rumors_sent``, over all running nodes."""
         statuses = [node.replica.status() for node in self.nodes if node.replica is not None]
         return sum(status.counters.get(counter, 0) for status in statuses)
 

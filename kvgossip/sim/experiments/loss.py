@@ -1,6 +1,8 @@
 """Measures how message loss affects the time for one write to reach all nodes.
 
-It also measures the fraction of nodes that gossip misses. Those receive the write by anti-entropy.
+It also measures the fraction of nodes that gossip misses (the *residue*). Those nodes receive the write by
+anti-entropy. *Traffic* is the number of rumors sent per node, and ``t_avg`` and ``t_last`` are the mean and
+the latest arrival time.
 """
 
 from collections.abc import Sequence
@@ -45,6 +47,7 @@ def run(setting: Setting, seed: int) -> Measurement:
         assert elapsed_ms < LIMIT_MS, f"seed {seed}: not converged"
     harness.run(max(RUMOR_MS - int(reached_ms[-1]), 0))
     assert harness.injected[Fault.LOSS] or not setting["loss, %"]
+    # The nodes that gossip reached are the origin (the 1) and those that got the entry from a rumor.
     return Measurement(
         {
             "residue of the rumor": 1 - (1 + harness.count("entries_by_rumor") - by_rumor_before) / count,

@@ -1,6 +1,9 @@
 """Measures how long a cluster takes to converge after a partition into two halves heals.
 
 During the partition, each half accepts one write per second on a random node.
+
+After the heal, the experiment tracks the (node, key) pairs that are still missing. ``t_50 %``, ``t_99 %`` and
+``t_last`` are the times until half, 99% and all of them have arrived.
 """
 
 from collections.abc import Sequence

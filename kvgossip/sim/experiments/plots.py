@@ -1,6 +1,10 @@
 """Plots experiment results: the mean as a line, inside a band that contains 90% of the seeds.
 
 matplotlib comes with the optional ``plots`` extra, so it is imported only when a plot is drawn.
+
+A result has one row per parameter ``setting``, with scalar metrics in ``figures`` and time series in
+``curves``. As in Demers et al. 1987, *residue* is the fraction of nodes that a rumor missed, and ``t_avg``
+and ``t_last`` are its mean and latest arrival times.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,6 +43,7 @@ def draw(result: Result, path: Path) -> None:
 
 
 def draw_spread(result: Result, axes: "Sequence[Axes]") -> None:
+    """Plot gossip that stops as in production (``shipped``), and that never stops (``endless``)."""
     fanout = int(result.rows[0].setting["fanout"])
     shipped = [row for row in result.rows if loses_interest(row.setting)]
     endless = [row for row in result.rows if not loses_interest(row.setting)]
@@ -140,7 +145,7 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
 
 
 def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
-    """Draw a bar for each median, with the band of its seeds."""
+    """Draw the median number of copies that enter a zone as bars, with the range of the seeds."""
     panel, names, width = axes[0], list(result.rows[0].figures), 0.8 / len(result.rows)
     for index, row in enumerate(result.rows):
         samples = [row.figures[name] for name in names]
@@ -186,7 +191,10 @@ def expected_rounds(nodes: int, fanout: int) -> float:
 
 
 def draw_curve(axes: "Axes", curve: Curve, color: str, label: str, *, floor: float = 0.0) -> None:
-    """Draw a curve and its band. On a logarithmic axis the band shows 0 as ``floor``; the line stops."""
+    """Draw a curve and its band. ``floor`` is for logarithmic axes, which cannot show 0.
+
+    If it is given, the band is clipped at ``floor``, and the line ends where the mean reaches 0.
+    """
     times = [index * curve.step for index in range(len(curve.mean))]
     low, high = ([max(value, floor) for value in part] for part in (curve.low, curve.high))
     mean = [value if value > 0 or floor == 0 else nan for value in curve.mean]

@@ -39,8 +39,9 @@ def page(results: Results, plot_directory: str) -> str:
     parts, included = [HEAD], set[str]()
     for names, section in SECTIONS:
         subject, *compared = names
+        # A comparison is shown only if the results that it refers to are already on the page.
         if subject in results and included.issuperset(compared):
-            with suppress(ResultError):  # it lacks the sizes that the section is about
+            with suppress(ResultError):  # the result lacks the cluster sizes that the section needs
                 parts.append(section(*(results[name] for name in names)))
                 parts += [] if subject in included else [_plot(results[subject], plot_directory)]
                 included.add(subject)

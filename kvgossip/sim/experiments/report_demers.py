@@ -1,4 +1,9 @@
-"""The report section that compares our results with Demers et al. 1987, and explains differences."""
+"""The report section that compares our results with Demers et al. 1987, and explains differences.
+
+``sim/experiments/demers.py`` runs the experiment and holds the published values. The *residue* (s) is the
+fraction of nodes that a rumor missed, *traffic* (m) the number of updates sent per node, and ``t_avg`` and
+``t_last`` the mean and latest arrival times. A larger k makes nodes spread a rumor for longer.
+"""
 
 from kvgossip.sim.experiments import demers
 from kvgossip.sim.experiments.markdown import format_number, table

@@ -1,4 +1,9 @@
-"""The report sections on partitions, cross-zone traffic, message loss and failure detection."""
+"""The report sections on partitions, cross-zone traffic, message loss and failure detection.
+
+Each function turns one stored result into Markdown for ``sim/experiments/report.py``. A row's ``figures`` are
+its metrics over all seeds, and ``high`` is their 95th percentile. ``t_last`` is the time until the last node
+has the data.
+"""
 
 from kvgossip.sim.experiments import cross_zone
 from kvgossip.sim.experiments.markdown import format_number, result_table

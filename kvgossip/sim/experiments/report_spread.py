@@ -1,4 +1,9 @@
-"""The report sections on rumor spread, its validation with full replicas, and common claims."""
+"""The report sections on rumor spread, its validation with full replicas, and common claims.
+
+Each function turns stored results into Markdown for ``sim/experiments/report.py``. A row's ``figures`` are
+its metrics over all seeds, and ``t_last`` is the round in which the last node was reached. In an *endless*
+run, nodes never stop forwarding the rumor.
+"""
 
 from itertools import pairwise
 from math import exp, inf
@@ -126,7 +131,7 @@ def _row(result: Result, *, nodes: int, is_endless: bool) -> ResultRow:
 def _max_deviation(row: ResultRow) -> float:
     """The greatest difference between the share of nodes that lack the rumor and its prediction.
 
-    The prediction follows from the number of updates that were sent so far.
+    After m updates per node have been sent to random targets, the predicted share is e^-m.
     """
     missing = row.curves["share that lacks it"].mean
     sent = row.curves["updates sent a node"].mean

@@ -4,6 +4,9 @@ Rounds are the synchronous cycles of ``sim/epidemic.py``. There are two variants
 forwarding ("loses interest") after ``rumor_k`` consecutive contacts with nodes that know the rumor, and
 anti-entropy reaches the rest. With ``NEVER``, nodes keep forwarding until all have the rumor. The literature
 counts rounds for that case.
+
+*Residue* is the fraction of nodes that the rumor missed, *traffic* the number of updates sent per node, and
+``t_avg`` and ``t_last`` the mean and latest arrival in rounds.
 """
 
 from collections.abc import Sequence
@@ -41,6 +44,7 @@ def loses_interest(setting: Setting) -> bool:
 def run(setting: Setting, seed: int) -> Measurement:
     count, interest = int(setting["nodes"]), setting[INTEREST]
     is_endless = not loses_interest(setting)
+    # "Never" is modeled by a ``rumor_k`` too high to be reached before all nodes have the rumor.
     tuning = in_cycles(
         Tuning(fanout=int(setting["fanout"]), rumor_k=2 * count if is_endless else int(interest))
     )

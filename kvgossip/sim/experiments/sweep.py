@@ -1,6 +1,7 @@
 """Sweeps: one experiment over many settings and seeds, in this process or in an ``Executor``.
 
-A run is a function of its setting and seed alone, so the order in which runs end changes nothing.
+A *setting* is one combination of parameters, such as the cluster size and fan-out. A run is a function of its
+setting and seed alone, so the order in which runs end changes nothing.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,6 +19,7 @@ class Measurement:
     metrics: dict[str, float]
     curves: dict[str, Sequence[float]] = field(default_factory=dict)
     curve_step: float = 1.0
+    """The time between two points of each of the ``curves``, in the unit of the plot's time axis."""
     wants_medians: bool = False
     """True if the metrics are reported as medians rather than means."""
 

@@ -1,8 +1,8 @@
 """Bursts: the short periods of a run in which most writes happen and faults begin.
 
-If they were spread evenly over five simulated minutes, faults would rarely coincide, and each write would
-reach every node before the next. A run therefore has a few bursts of several seconds, with time to recover
-between them. Some faults last much longer than their burst.
+If writes and faults were spread evenly over five simulated minutes, faults would rarely coincide, and each
+write would reach every node before the next. A run therefore has a few bursts of several seconds, with time
+to recover between them. Some faults last much longer than their burst.
 """
 
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ class Burst:
 
 
 def draw_bursts(rng: Random) -> tuple[Burst, ...]:
-    """Draw two to four bursts in order. The first begins early, and the last ends at the heal."""
+    """Draw two to four bursts in order. The first begins early, and the last ends at ``WORK_US``."""
     count = rng.randrange(2, 5)
     spacing_us = WORK_US // count
     bursts = []

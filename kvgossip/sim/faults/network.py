@@ -1,4 +1,9 @@
-"""Network faults: partitions, and lost, delayed, duplicated, reordered or malformed frames."""
+"""Network faults: partitions, and lost, delayed, duplicated, reordered or malformed frames.
+
+``sim/faults/plan.py`` calls an *injector* with a random generator and the fault's duration, and calls the
+returned action when that time is over. ``is_stopped`` returns True once all faults have been healed, after
+which delayed steps must do nothing.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -53,6 +58,7 @@ class NetworkFaults:
         return self._cluster.network.partition(self._links_of(*side))
 
     def _degrade(self, name: str, probabilities: tuple[float, ...], rng: Random, duration_us: int) -> Action:
+        """Set the per-frame probability ``name`` of ``NetworkQuality`` until the fault ends."""
         setattr(self._cluster.network.quality, name, rng.choice(probabilities))
         return partial(setattr, self._cluster.network.quality, name, 0.0)
 
@@ -124,6 +130,7 @@ class NetworkFaults:
         if self._is_stopped() or len(up) < 2:
             return
         source, target = rng.sample(up, 2)
+        # The target may log one rejection for this frame. An unexpected rejection fails the run.
         self._cluster.expected_events[target.name, event] += 1
         self._cluster.network.forge(source.address, target.address, data, fault)
 

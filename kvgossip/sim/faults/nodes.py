@@ -1,4 +1,12 @@
-"""Node faults: crashes, disk errors, wrong clocks, process pauses and cluster-wide restarts."""
+"""Node faults: crashes, disk errors, wrong clocks, process pauses and cluster-wide restarts.
+
+``sim/faults/plan.py`` calls an *injector* with a random generator and the fault's duration, and calls the
+returned action when that time is over. ``is_stopped`` returns True once all faults have been healed, after
+which delayed steps must do nothing.
+
+``Cluster.excuse`` exempts a node from the availability check while it has a fault. ``Cluster.injected``
+counts the faults that really took effect, and ``Cluster.check_clocks`` shows a changed clock to the checkers.
+"""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,8 +1,9 @@
 """A simulated operator, who performs administrative actions on nodes and data directories.
 
-The operator can wipe, damage, restore or clone a data directory, and add, retire or remove a node. The disk
-oracle and the checkers are notified, because data that is lost with a replaced disk is not a bug in the node
-(see ``sim/world/disk_oracle.py``).
+The operator can wipe, damage, restore or clone a data directory, and add a node, make one leave gracefully,
+or remove one that is down (``forget``). The disk oracle (the simulator's own record of what is durable) and
+the checkers are notified, because data that is lost with a replaced disk is not a bug in the node (see
+``sim/world/disk_oracle.py``).
 """
 
 from collections.abc import Callable, Sequence
@@ -103,10 +104,16 @@ class Operator:
         return undo
 
     def start_between_clusters(self, seeds: tuple[Address, ...], backup: Backup | None) -> SimNode:
-        """Start a new node, or one from a backup, whose ``seeds`` need not be of one cluster."""
+        """Start a new node, or one from a backup, whose ``seeds`` need not be of one cluster.
+
+        The node may legitimately join either cluster, so it is marked ``undecided``, and the checkers accept
+        both outcomes.
+        """
         node = self._make_node(backup.view if backup else None)
         if backup is not None:
             node.disk.store = backup.store
+            # Imitate a restored backup: delete the node's identity (None deletes a key), and flag the
+            # directory as restored.
             batch = Batch(
                 meta={**dict.fromkeys(META_NOT_IN_BACKUP), META_DISCOVERY: DiscoveryRecord.RESTORED.value}
             )
@@ -164,6 +171,11 @@ class Operator:
         self._cluster.requests.leave(node, stop)
 
     def _replace_disk(self, node: SimNode, view: DiskView | None, description: str) -> None:
+        """Tell the oracle and the checkers that the disk now holds ``view``, or nothing if it is None.
+
+        Acknowledged writes that are left on no disk are marked as *erased*, and are no longer expected to
+        survive.
+        """
         cluster = self._cluster
         node.disk.has_lost_rows = False
         cluster.log(node, description)

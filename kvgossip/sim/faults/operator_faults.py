@@ -2,6 +2,11 @@
 
 Half of the time, a node is isolated when it starts on its new directory. It then accepts writes before any
 peer can tell it that it is running on a copy.
+
+``sim/faults/plan.py`` calls an *injector* with a random generator and the fault's duration, and calls the
+returned action when that time is over. ``is_stopped`` returns True once all faults have been healed, after
+which delayed steps must do nothing. ``Cluster.excuse`` exempts a node from the availability check during a
+fault, and ``oracle.foreign_nodes`` names the nodes that are currently outside the cluster under test.
 """
 
 from collections.abc import Callable
@@ -22,6 +27,7 @@ from kvgossip.sim.world.scheduler import SECOND, Action
 
 NODES_MAX = 15
 TRIES = 5
+"""How many random draws may be used to find a node that is not a seed."""
 DELETED_SHARE = 0.5
 """The fraction of keys to delete after a member has been removed."""
 
@@ -98,6 +104,7 @@ class OperatorFaults:
         return self._network.isolate(twin, Fault.ISOLATE) if rng.random() < 0.5 else None
 
     def _take_over_address(self, rng: Random, duration_us: int) -> Action | None:
+        """Stop a node, and run the first node of an unrelated cluster at its address."""
         node = self._choose_non_seed(rng)
         if node is None:
             return None
@@ -108,8 +115,9 @@ class OperatorFaults:
     def _seed_between_clusters(self, rng: Random, duration_us: int) -> Action | None:
         """Start a second cluster, and then a node whose seeds could merge it with this one.
 
-        An empty node starts only once the second cluster has data and its seed here has joined this cluster.
-        Before that, a merge would be legitimate.
+        That node, the *bridge*, is either restored from a backup of this cluster with a seed in the second,
+        or empty with a seed in each. An empty bridge starts only once the second cluster has data and the
+        bridge's other seed has joined this cluster. Before that, a merge would be legitimate.
         """
         node = None
         for _ in range(TRIES):
@@ -151,6 +159,7 @@ class OperatorFaults:
         return end
 
     def _has_joined(self, address: Address) -> bool:
+        """Return True if the node has recorded on disk that its cluster discovery has ended (``SETTLED``)."""
         node = next(node for node in self._cluster.nodes if node.address == address)
         return node.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
 
@@ -262,7 +271,8 @@ class OperatorFaults:
         """Add one new node, or sometimes four at once.
 
         In half of those groups, the nodes also use each other as seeds, and are partitioned from the cluster
-        as soon as one of them learns that it has data.
+        as soon as one of them learns that the cluster has data, which shows in its health problems
+        (``troubles``). They must not mistake each other for complete copies.
         """
         count = rng.choice((1, 1, 1, 4))
         is_isolated = count > 1 and rng.random() < 0.5 and not self._cluster.oracle.foreign_nodes

@@ -1,9 +1,9 @@
 """The partial heal: a connected core of nodes must converge while all other nodes stay broken.
 
-This checks that convergence does not depend on failed nodes. After the last burst, some nodes are chosen as
-the core. All of them can reach one core node, the hub, but any other link within the core may be blocked. The
-remaining nodes are down, frozen, or partitioned from the core in one or both directions. Everything is healed
-once the core has converged.
+This checks that convergence does not depend on failed nodes. When the scheduled faults have ended, some nodes
+are chosen as the core. All of them can reach one core node, the hub, but any other link within the core may
+be blocked. The remaining nodes are down, frozen, or partitioned from the core in one or both directions.
+Everything is healed once the core has converged.
 
 The hub is a seed node, because nodes that do not know each other can meet only through a seed.
 """
@@ -20,6 +20,7 @@ from kvgossip.sim.world.scheduler import SECOND
 BLOCKED_SHARE = 0.5
 """The fraction of links within the core that are blocked. The hub's links never are."""
 EXCUSED_US = 600 * SECOND
+"""How long a broken node is exempt from the availability check. This outlasts the partial heal."""
 
 
 class PartialHeal:

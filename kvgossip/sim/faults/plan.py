@@ -4,6 +4,9 @@ This is swarm testing (Groce, Zhang, Eide, Chen, Regehr 2012): each run enables 
 because some kinds mask others. Each kind is active in a few time windows, and all remaining faults are healed
 together at the end. Each window has its own random generator, so removing one (``sim/shrink.py``) does not
 change the others.
+
+Windows begin within *bursts*, the few short periods in which most writes happen (``sim/faults/bursts.py``).
+``sim/world/fault.py`` describes the kinds of fault.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +31,11 @@ WINDOW_US = (300 * MS, 4 * SECOND)
 LONG_WINDOW_US = (10 * SECOND, 60 * SECOND)
 LONG_SHARE = 0.15
 FORGET_WINDOW_US = (30 * SECOND, 90 * SECOND)
-"""Long enough for a node to be marked down, and for the others to collect later tombstones."""
+"""Long enough for a node to be marked down, and for the others to collect later tombstones.
+
+``Fault.FORGET`` removes a down node from the cluster, and brings it back with its old data when the window
+ends.
+"""
 
 NETWORK_FAULTS = (
     Fault.LOSS,
@@ -113,7 +120,10 @@ def draw_windows(rng: Random, kinds: Sequence[Fault], bursts: Sequence[Burst]) -
 
 
 def draw_hub_window(rng: Random, number: int, bursts: Sequence[Burst]) -> Window:
-    """Draw a window that blocks the links between branches, from the start or the first burst."""
+    """Draw a window that blocks the links between branches, from the start or the first burst.
+
+    This is for hub-and-spoke runs, whose branch zones then reach only the hub zone until the workload ends.
+    """
     at_us = rng.choice((0, rng.randrange(bursts[0].start_us, bursts[0].end_us)))
     return Window(number, Fault.HUB, at_us, WORK_US)
 

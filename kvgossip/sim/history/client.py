@@ -1,8 +1,9 @@
 """A client that sets history policies, purges keys and reads version histories on random nodes.
 
-Policies replicate like any other write, so some writes happen on nodes that do not know them yet. In some
-runs the client later changes the limits or disables history. In others it starts late, possibly during a
-fault burst.
+A policy sets how long old versions are kept for the keys under a prefix, and how many. A purge erases the
+values in a key's history. Policies replicate like any other write, so some writes happen on nodes that do not
+know them yet. In some runs the client later changes the limits or disables history. In others it starts late,
+possibly during a fault burst.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,9 +23,12 @@ from kvgossip.sim.world.scheduler import MS
 
 HISTORY_CHECKERS = (HistoryIsComplete, ConflictsAreExact, HistoryIsBounded, PurgedValuesStayGone)
 WALK_INTERVAL_MS = 40_000
+"""The interval of the background history cleanup in these runs (``history_walk_interval_ms``)."""
 DAY_MS = 86_400_000
 KEEP_MS = (DAY_MS, DAY_MS, DAY_MS, 60_000, 10_000)
+"""The retention periods to draw from. Repeating an item makes it more likely."""
 VERSIONS = (1_000, 1_000, 8, 3)
+"""The limits on versions per key to draw from."""
 PAUSE_MS = 700
 PREFIXES = (Key(bytes([Kind.KV])), Key(bytes([Kind.MV]) + b"k"), Key(bytes([Kind.KV]) + b"k1"))
 
@@ -82,6 +86,8 @@ class HistoryWorkload:
         for desired in self._desired_policies.values():
             current = node.running.history_policies.by_prefix.get(desired.key)
             is_off = current is None or not current.retention.keep_ms
+            # Send the policy unless this node already has it: either history is off as desired (``keep_ms``
+            # is 0), or the retention period and the version limit both match.
             if not ((is_off and not desired.keep_ms) or (current and current.retention[:2] == desired[1:])):
                 requests.change(node, desired, lambda outcome: None)
         if rng.random() < self._purge_share:

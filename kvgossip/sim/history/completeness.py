@@ -1,5 +1,9 @@
 """Every acknowledged write whose node knew the history policy is in the history of every node.
 
+The version history keeps each version of a key in a replicated row, its *record*
+(``model/history/record.py``). A *policy* enables history for a key prefix, and sets a retention period and a
+version limit. Records beyond that limit are *trimmed* (deleted).
+
 The record becomes durable in the same commit as the write, and describes it accurately. At the end every node
 has the record, unless it was lost with its only disk, was trimmed or has expired.
 
@@ -30,7 +34,10 @@ from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 
 BATCHES = 3
-"""How many batches of policies to keep. A write may be staged two batches before it is durable."""
+"""For how many recent commits the checker remembers a node's policies.
+
+A node may accept a write two commits before the write is durable, so any of these policies may have applied.
+"""
 
 
 class HistoryIsComplete(Checker):
@@ -42,12 +49,16 @@ class HistoryIsComplete(Checker):
         self._policies: dict[str, deque[dict[bytes, int]]] = {}
         """For each node and recent batch, the retention period by prefix (0 if history is off)."""
         self._checked: set[Dot] = set()
-        """Changes that were already checked. A node with a replaced disk receives its own ones again."""
+        """The dots of the record changes that were already checked.
+
+        A node with a replaced disk gets its earlier changes back from peers, and they must not count as new.
+        """
         self._last_batch: dict[str, DurableBatch] = {}
         self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
         self._created_by: dict[Key, Dot] = {}
         self._expiries: defaultdict[Key, set[int]] = defaultdict(set)
         self._trimmed: set[Key] = set()
+        # The lowest version limit of any policy so far. No node may trim a key to fewer versions.
         self._versions_min = 1 << 32
         self._was_disabled = False
 
@@ -77,6 +88,7 @@ class HistoryIsComplete(Checker):
 
     def on_acked(self, operation: ClientWrite) -> None:
         node, key = operation.node, operation.key
+        # Require no record for a deduplicated retry, or if history was off during any recent commit.
         is_repeat = not self._oracle.is_local(self._last_batch[node], operation.dot)
         if is_repeat or not all(_keep_ms(policies, key) for policies in self._policies[node]):
             return
@@ -113,6 +125,8 @@ class HistoryIsComplete(Checker):
             return
         record, expires_ms = decode_record(row_key, row.value.body), row.value.expires_ms
         if record.source is Source.WRITE and record.account:
+            # ``Lineage.write`` puts the operation number in the field that normally names the client's
+            # account.
             operation = self._history.operations[int(record.account)]
             expected = record._replace(value=operation.value)
             if operation.key != key or record != (expected.purged() if record.is_purged else expected):

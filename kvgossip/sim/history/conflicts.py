@@ -1,5 +1,10 @@
 """The version history never falsely reports a lost write, and eventually reports all of them.
 
+A ``kv`` write is *lost* if last-write-wins discarded it in favor of a concurrent write, the *winner*. The
+*parent* of a write is the version that it replaced on its node, and its *ancestry* is the chain of parents.
+The newest write has the *winning ancestry*. For example, if B and then C both replace A on different nodes, B
+has lost to C. The true parents come from ``sim/history/lineage.py``.
+
 Every read of a history is checked for false reports. A report is valid only if the named winner is later and
 has a different value, and the loser is an ancestor of neither the winner nor the newest listed write.
 
@@ -51,6 +56,7 @@ class ConflictsAreExact(Checker):
             v: write for v, write in self._lineage.of_key(key).items() if self._oracle.was_durable(v.dot)
         }
         reported = {write.record.id: write for write in versions if write.record.source is Source.WRITE}
+        # The timestamp of the newest write without a history record. Only later writes can be judged.
         boundary = max((version.stamp for version in writes if version not in reported), default=0)
         ancestry = list(self._lineage.ancestry_of(key, max(writes, default=None)))
         replaced = {write.parent for write in writes.values()}
@@ -80,7 +86,11 @@ class ConflictsAreExact(Checker):
 
 
 def _may_have_gap(earlier: Record, later: Record) -> bool:
-    """Return True if records between these two may be missing, through expiry or a policy change."""
+    """Return True if records between these two may be missing, through expiry or a policy change.
+
+    ``later.floor`` is the timestamp up to which that write may have replaced versions that its node no longer
+    knew about.
+    """
     is_expired = stamp_ms(later.id.stamp) - later.retention.keep_ms >= stamp_ms(earlier.id.stamp)
     is_changed = (
         earlier.retention.policy_dot != later.retention.policy_dot and earlier.id.stamp <= later.floor

@@ -1,7 +1,10 @@
 """The version history eventually respects its limits, and a purge reaches every copy of a value.
 
-Both rely on background cleanup, so a healed cluster is given time for them. Reads, however, must never return
-a value that a purge on their node covers.
+The history keeps each version of a key in a *record*. A policy limits the age and number of records per key.
+A *purge* writes a replicated marker, which tells every node to erase the key's older values from its records.
+
+Limits and purges both rely on background cleanup, so a healed cluster is given time for them. Reads, however,
+must never return a value that a purge on their node covers.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,6 +25,7 @@ class CleanupChecker(Checker):
     """Fails at the end of a run if ``find_leftovers`` finds anything on any disk."""
 
     def find_leftovers(self, node: str) -> Iterator[str]:
+        """Describe each record on the disk of ``node`` that the cleanup has yet to deal with."""
         raise NotImplementedError
 
     def on_settled(self, states: list[NodeState]) -> None:
@@ -53,6 +57,7 @@ class HistoryIsBounded(CleanupChecker):
                     yield f"{len(versions)} versions of {key!r} under {policy}"
 
     def _is_replaced(self, node: str, key: Key, record: Record) -> bool:
+        """Return True if ``node`` can tell from the key's row that this version is no longer current."""
         row = self._oracle.row(node, key)
         if row is None:  # a counter
             return record.source is Source.SNAPSHOT
@@ -89,4 +94,5 @@ class PurgedValuesStayGone(CleanupChecker):
 
 
 def _is_exposed(record: Record, purged_before: Stamp) -> bool:
+    """Return True if ``record`` still has a value that the purge at ``purged_before`` should erase."""
     return record.value_stamp < purged_before and record.value is not None and bool(record.value.body)

@@ -1,6 +1,8 @@
 """Tracks the true parent of every ``kv`` write, as ground truth for the conflict checker.
 
-Parents come from the node's staged state, never from the history records under test.
+The *parent* of a write is the version of the key that it replaced on its node. It is read from the node's
+private state, including writes that are not committed yet, and never from the history records under test. The
+checker is in ``sim/history/conflicts.py``.
 """
 
 from collections import defaultdict
@@ -24,6 +26,7 @@ class TracedWrite(NamedTuple):
     operation: ClientWrite
     parent: VersionId | None
     had_row: bool
+    """False if the node had no row for the key, for example because its tombstone was collected."""
 
 
 class Lineage:
@@ -33,7 +36,11 @@ class Lineage:
     def write(
         self, replica: Replica, operations: Sequence[ClientWrite], writes: Sequence[Write], now: Now
     ) -> Ticket:
-        """Submit writes and record their parents. The account field carries the operation number."""
+        """Submit writes and record their parents. This replaces ``Requests.submit``.
+
+        Each write carries its operation number in place of an account name. The node copies that field into
+        the history record, which lets checkers match records to operations.
+        """
         group_commit, current = replica._group_commit, dict[Key, VersionId]()
         seen = group_commit.clock
         for key in [write.key for write in writes if write.key[0] == Kind.KV]:
@@ -45,6 +52,8 @@ class Lineage:
             write._replace(account=str(item.number)) for write, item in zip(writes, operations, strict=True)
         ]
         ticket = replica.write(tagged, now)
+        # The response comes only after the commit, but the dots are needed now. Read them from the
+        # uncommitted batch, whose last result belongs to this request unless it was rejected outright.
         result = dict(group_commit._open_batch.results[-1:]).get(ticket)
         outcomes = result.per_change if isinstance(result, WriteOutcomes) else ()
         for operation, outcome in zip(operations, outcomes, strict=False):

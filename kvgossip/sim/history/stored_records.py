@@ -1,4 +1,8 @@
-"""Reads version-history rows from the disk oracle's view of a disk."""
+"""Reads version-history rows from the disk oracle's view of a disk.
+
+The disk oracle (``sim/world/disk_oracle.py``) is the simulator's own copy of what is durable. Each version of
+a key is stored as a *record* in a row of its own (``model/history/record.py``).
+"""
 
 from collections import defaultdict
 from typing import NamedTuple

@@ -2,6 +2,10 @@
 
 Each experiment samples the cluster once per simulated second. To detect unbounded growth, it compares the
 last third of the run with the middle third.
+
+A node raises its *incarnation* number whenever it refutes a suspicion, so a flapping link must not make that
+number run away. The first paragraph of each experiment's docstring appears in the report
+(``sim/swim/report.py``).
 """
 
 from collections.abc import Callable
@@ -26,14 +30,16 @@ from kvgossip.sim.world.network import links_between
 
 MESSAGE_BYTES_MAX = 8 << 10
 GROWTH_MAX = 1.5
+"""The factor by which a metric's mean may grow from the middle third of a run to the last."""
 BYTES_SLACK = 250.0
-"""Allowed difference in bytes/s between those two periods, one of which may have more crashes."""
+"""Bytes/s allowed on top of ``GROWTH_MAX``, because the last third may happen to have more crashes."""
 LOAD_INTERVAL_MS = Tuning().vitals_interval_ms
 FLAP_MS = 3_000
 QUIET_MS = 5_000
 INITIAL_NODES = 10
 MASS_JOIN_MS_MAX = 20_000
 AGE_MS_MAX = 60_000
+"""How outdated a node's view of another node's load may be."""
 DOWNTIME_MS = (5_000, 40_000)
 """Minimum and maximum time before a stopped node restarts."""
 
@@ -163,6 +169,7 @@ def churn(
 
     def each_second() -> None:
         expected = nodes * percent / 100 / 60
+        # Round up or down at random, so that the mean number of stops per second is ``expected``.
         for _ in range(int(expected) + (rng.random() < expected % 1)):
             stop_node(rng.randrange(nodes))
 
@@ -225,6 +232,7 @@ def busy(seed: int, nodes: int = 10, seconds: int = 60) -> Metrics:
     cluster = MemberCluster(nodes, seed)
 
     def change_load(index: int) -> None:
+        # Report the current time as the key count, so that the age of each report can be read from it.
         cluster.set_load(cluster.nodes[index], Load(keys=cluster.now_ms))
         cluster.scheduler.after(LOAD_INTERVAL_MS * 1_000, partial(change_load, index))
 

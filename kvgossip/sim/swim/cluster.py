@@ -2,6 +2,10 @@
 
 The cluster starts in steady state: all member tables are complete and identical, and every member is
 confirmed to be running. The same seed always produces the same sequence of events.
+
+A member is *confirmed* once a node has evidence that it runs, as opposed to only a saved row. A *claim* is a
+statement about a member's state, such as alive or suspect, and a member's *generation* increases at each
+restart. A *frozen* node is paused, and its frames queue up until it is thawed.
 """
 
 from collections import Counter
@@ -24,7 +28,7 @@ SEED_COUNT = 3
 
 @dataclass(frozen=True, slots=True)
 class TableChange:
-    """A change in one node's table."""
+    """A change of ``subject`` in the member table of ``observer``, such as to "suspect" or "down"."""
 
     at_ms: int
     observer: ReplicaId
@@ -150,7 +154,7 @@ class MemberCluster:
         self._flush(node)
 
     def inject(self, source: Address, target: Address, data: bytes) -> None:
-        """Send a forged frame in the name of ``source``."""
+        """Send a frame in the name of ``source``, without counting it as that node's traffic."""
         self.network.send(source, target, data)
 
     # -- queries
@@ -184,6 +188,7 @@ class MemberCluster:
         return sum((node.sent_frames for node in self.nodes), Counter())
 
     def false_downs(self, since_ms: int = 0) -> list[TableChange]:
+        """Return the changes since ``since_ms`` in which a responsive node was marked down."""
         return [
             change for change in self.table_changes if change.at_ms >= since_ms and not change.is_accurate
         ]
@@ -231,6 +236,7 @@ class MemberCluster:
         )
 
     def _fire_timer(self, node: MemberNode, due_us: int) -> None:
+        # Scheduled events cannot be canceled, so a timer that has been replaced still fires.
         if node.timer_us != due_us:
             return
         node.timer_us = None

@@ -22,9 +22,13 @@ DETECT_MS_MAX = 10_000
 """Time limit for up to 100 nodes to mark a crashed node down. Detection time is O(log n)."""
 LARGE_DETECT_MS_MAX = 15_000
 SUSPECT_MS_MAX = 5_000
+"""Time limit from a crash to the first suspicion."""
 RETURN_MS_MAX = 5_000
+"""Time limit for the member tables to catch up after a frozen or isolated node returns."""
 HEAL_MS_MAX = 3_000
+"""Time limit for all nodes to see each other as alive after a partition heals."""
 JOIN_MS_MAX = 2_000
+"""Time limit for a new or restarted node to be seen as alive everywhere."""
 HEAL_GRACE_MS = 450
 """A node may be declared down this long after a heal, if the partition dropped its last ping."""
 TIMEOUT_MS = 30_000
@@ -165,6 +169,7 @@ def rejoin(seed: int, nodes: int = 8) -> Metrics:
     cluster = MemberCluster(nodes, seed)
     rng = cluster.rng
     cluster.network.quality.loss = rng.choice([0.0, 0.1, 0.3])
+    # Delay 2% of the frames, some by seconds, so that old updates arrive after newer ones.
     cluster.network.quality.tail = 0.02
     for step in range(12):
         cluster.run(rng.randrange(200, 6_000))

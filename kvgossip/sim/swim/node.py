@@ -2,6 +2,9 @@
 
 There is no ``Hello`` handshake. Any frame counts as a sign of life from the replica at the sender's address,
 and the first frame after a restart takes the place of the handshake.
+
+A *claim* is a statement about a member's state (alive, suspect, down and so on) at some generation and SWIM
+incarnation. The *generation* increases at each restart.
 """
 
 from collections import Counter
@@ -45,6 +48,8 @@ class MemberNode:
         self.sent_frames: Counter[str] = Counter()
         self._tuning = tuning
         self._outbox = Outbox()
+        # The replica at each address with which a handshake counts as done. All initial nodes share the first
+        # mapping, to save memory. The second holds this node's later changes.
         self._initial_replica_ids, self._replica_ids = replica_ids, dict[Address, ReplicaId]()
         self.membership = Membership(me, known, tuning=tuning, rng=rng, outbox=self._outbox, now_ms=now_ms)
         self.membership.set_seeds(seeds)
@@ -85,6 +90,7 @@ class MemberNode:
             yield to, data
 
     def take_changes(self) -> list[MemberChange]:
+        # Nothing is persisted here, so the list of dropped members is only drained.
         self.membership.table.take_dropped()
         return self.membership.table.take_changes()
 
@@ -108,6 +114,7 @@ class MemberNode:
         return None if peer is None else peer.claim.state
 
     def sees_alive(self, replica: ReplicaId, generation: Generation) -> bool:
+        """Return True if that generation is alive in this table, and not just known from a saved row."""
         peer = self.membership.table.peers.get(replica)
         return (
             peer is not None

@@ -2,6 +2,9 @@
 
 ``run_plan`` produces the JSON results. ``format_report`` and ``draw_plots`` turn them into the Markdown page
 and its plots, which are written to the same directory.
+
+In the JSON, ``kept`` is the number of seeds that passed, ``broken`` lists the failures, ``figures`` holds the
+metrics, and ``pictures`` the time series to plot.
 """
 
 import json
@@ -120,6 +123,7 @@ def format_report(results: dict[str, object]) -> str:
             minimum, middle, maximum = map(_format_number, values)
             lines.append(f"| {name} | {minimum} | **{middle}** | {maximum} |")
         lines.append("")
+        # Show an experiment's plot once, after the last of its tables.
         if (
             section in ("flap", "one_way", "churn")
             and row is [r for r in rows if r["experiment"] == section][-1]

@@ -1,8 +1,9 @@
 """Decides whether a value of a multi-value register was legitimately overwritten or was lost.
 
 Causal contexts and version vectors are under test, so they cannot serve as evidence. Instead, each operation
-records the values that its client had observed (``ClientWrite.observed``). An entry that has seen a value may
-drop it only if a client observed that value, directly or transitively, and then wrote.
+records the values that its client had observed (``ClientWrite.observed``). An entry has *seen* a value if its
+version vector covers the value's dot. It may then drop the value only if a client observed that value,
+directly or transitively, and then wrote.
 
 There are three exceptions: a delete without a context removes whatever its node stored, a value may expire,
 and a value may be replaced by an equal one. If the outcome of a write is unknown, both outcomes are allowed.
@@ -22,7 +23,10 @@ EXPIRY_SLACK_MS = 6_000
 
 
 class Causality:
-    """Detects lost updates in a run, using the client history and the disk oracle."""
+    """Detects lost updates in a run, using the client history and the disk oracle.
+
+    The disk oracle is the simulator's own record of what became durable (``sim/world/disk_oracle.py``).
+    """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         self._history = history
@@ -37,6 +41,7 @@ class Causality:
         """
         if value is None or not isinstance(entry, MvRegister):
             return False
+        # The value is still a sibling, or an equal value that expires no earlier has taken its place.
         if any(s.dot == dot or (s.value is not None and s.value.outlives(value)) for s in entry.siblings):
             return False
         if 0 < value.expires_ms <= self._history.wall_ms() + EXPIRY_SLACK_MS:
@@ -55,6 +60,7 @@ class Causality:
             return False
         if operation.is_blind_delete:
             return self._may_have_deleted(operation, dot, entry)
+        # ``observed`` identifies a value by its first two fields: body and content type.
         return value[:2] in operation.observed and self._may_be_applied(operation, entry)
 
     def _may_be_applied(self, operation: ClientWrite, entry: MvRegister) -> bool:
@@ -77,6 +83,8 @@ class Causality:
         if operation.written is not None:
             assert operation.written.context is not None
             return operation.written.context.covers(dot) and entry.version_vector.covers(operation.dot)
+        # Without a response, the delete's dot is unknown. Assume that ``entry`` includes the delete if it
+        # covers a dot of the deleting node that is newer than what the key had at invocation.
         before = (
             operation.before.version_vector if isinstance(operation.before, MvRegister) else VersionVector()
         )

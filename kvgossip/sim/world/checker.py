@@ -95,6 +95,7 @@ class SessionRead(NamedTuple):
     """The node's GC horizon. Writes within it may have been deleted and garbage-collected."""
 
     def may_be_collected(self, dots: Iterable[Dot]) -> bool:
+        """Return True if the GC horizon covers all ``dots``, so the node may keep no trace of them."""
         return self.gc_horizon is not None and self.gc_horizon.seen.covers_all(dots)
 
 
@@ -112,7 +113,9 @@ class BootstrapState:
 
     cluster_id: bytes
     has_joined_data: bool
+    """True if, since it started, the node has joined a cluster that already had data."""
     is_incomplete: bool
+    """True if the node knows that it has not yet copied all of the cluster's existing data."""
 
 
 class Checker:
@@ -134,7 +137,10 @@ class Checker:
     ) -> None:
         """A node skips forwarding writes of ``origin``, whose ``note`` confirmed their delivery.
 
-        ``live`` contains the nodes that it considers alive.
+        ``live`` contains the nodes that ``node`` considers alive.
+
+        ``origin`` is the node that accepted the writes. Its ``note`` says that its peers have acknowledged
+        them, so gossiping them further would be redundant.
         """
 
     def on_steady_write(self, node: str, value: Value) -> None:
@@ -156,7 +162,7 @@ class Checker:
         """A node has finished bootstrapping. ``known`` contains its seeds and its known members."""
 
     def on_bootstrap_state(self, node: str, state: BootstrapState) -> None:
-        """A node has started, changed its cluster, or become complete or incomplete."""
+        """A node has started, or a field of its ``BootstrapState`` has changed."""
 
     def on_leaving(self, node: str) -> None:
         """A node begins a graceful leave."""
@@ -194,7 +200,7 @@ class Checker:
         """A client with a session has read a key."""
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
-        """A client has read the history of a key. ``is_final``: the cluster has converged."""
+        """A client has read the history of a key. ``is_final`` is True after convergence."""
 
     def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
         """A node has reported which replicas store a write.

@@ -51,6 +51,7 @@ class SimClock:
     def simulated_time_us(self, monotonic_ms: int) -> int:
         """The first simulated moment at which the monotonic clock shows ``monotonic_ms``."""
         elapsed = (monotonic_ms * MS - self._base_us) * _MILLION
+        # The double negation rounds the division up, so that a timer never fires early.
         return self._since_us - (-elapsed // (_MILLION + self.skew_ppm))
 
     def _elapsed_us(self, now_us: int) -> int:

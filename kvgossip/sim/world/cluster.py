@@ -2,6 +2,11 @@
 
 It plays the role of the production runtime. After each input, it passes the replica's commits to the disk and
 its frames to the network, and sets a timer for its next deadline.
+
+A replica (``node/replica.py``) does no I/O itself. An *input* is a call of one of its methods, and an
+*effect* is something that it asks for in return, such as a send or a commit. The checkers compare what
+happens with two independent records: ``history``, of what clients observed, and ``oracle``, of what became
+durable.
 """
 
 from collections import Counter
@@ -37,9 +42,11 @@ from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
 
 ROWS_MAX = 100_000
+"""A scan limit that is high enough to read a whole simulated disk at once."""
 GRACE_US = 5 * SECOND
 """How long after a fault a node may still respond late. This exceeds the slowest sync."""
 CLONE_EVENTS = ("copy-found", "writer-renewed")
+"""Events by which a node reports that its replica ID or writer ID is also in use elsewhere."""
 FAULT_ONLY_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
 """Events that only an injected fault may cause. See ``Cluster.expected_events``."""
 CLOCK_EVENTS = ("clock-wrong", "clock-right")
@@ -67,7 +74,7 @@ class Cluster:
         self.copied: set[str] = set()
         """Nodes whose directory was replaced by a copy, or copied for another node."""
         self.cluster_id_by_horizon: dict[int, str] = {}
-        """Maps each GC horizon to the ID of the cluster in which it first took effect."""
+        """Maps the ID of each GC horizon (``frontier``) to the cluster in which it first took effect."""
         self.joins_split_clusters = False
         """If True, a simulated operator runs ``join`` whenever a node logs ``cluster-differs``."""
         self._by_address: dict[Address, SimNode] = {}
@@ -81,6 +88,7 @@ class Cluster:
             log=self.log,
             is_isolated=self._is_isolated,
         )
+        # When the last timer fired, and how many timers fired before it at that same instant.
         self._timers_at_once = (0, 0)
         self._broken_exchange_count = 0
 
@@ -125,6 +133,7 @@ class Cluster:
             self.requests.abandon(operation)
 
     def freeze(self, node: SimNode) -> None:
+        """Pause the process, as SIGSTOP would. Its inputs are queued until ``thaw``."""
         self.log(node, "freeze")
         node.is_frozen = True
 
@@ -195,7 +204,12 @@ class Cluster:
         self._set_timer(node, replica)
 
     def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
-        """Tell the checkers when a node becomes ready, complete or incomplete."""
+        """Tell the checkers when a node becomes ready, complete or incomplete.
+
+        A node is *incomplete* until it has copied the cluster's existing data. If it cannot reach a source,
+        it may stop waiting (``is_catching_up`` becomes False) and serve while still incomplete.
+        ``on_serving`` is called for both transitions: when the wait ends, and when the copy is complete.
+        """
         is_done = node.is_bootstrapping and not replica.is_catching_up
         node.is_bootstrapping = replica.is_catching_up
         state = replica.cluster_id, replica.has_joined_data, replica.is_incomplete
@@ -240,6 +254,7 @@ class Cluster:
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
 
     def _handle_visible(self, node: SimNode, replica: Replica, key: Key, dots: tuple[Dot, ...]) -> None:
+        """Check a key that has just changed as if a client had read it at the earliest possible moment."""
         self.log(node, f"shows {key!r} {' '.join(map(str, dots))}")
         entry = None if is_non_register(key) else replica.get(key)
         for checker in self.checkers if not is_non_register(key) else ():
@@ -260,6 +275,7 @@ class Cluster:
             checker.on_durable(durable)
 
     def _finish_commit(self, node: SimNode, start_count: int, batch: Batch, error: StoreError | None) -> None:
+        # Ignore the outcome of a commit that began before the node's last restart.
         if node.start_count != start_count:
             return
         if error is None:
@@ -279,6 +295,7 @@ class Cluster:
             self.scheduler.at(time_us, partial(self._fire_timer, node, time_us))
 
     def _fire_timer(self, node: SimNode, time_us: int) -> None:
+        # Scheduled events cannot be canceled, so a timer that has been replaced still fires.
         if node.timer_us != time_us:
             return
         node.timer_us = None
@@ -328,6 +345,11 @@ class Cluster:
         self.feed(receiver, partial(self._receive, sender, receiver, data))
 
     def _receive(self, sender: SimNode, receiver: SimNode, data: bytes, replica: Replica, now: Now) -> None:
+        """Apply a frame, and tell the checkers if it made the replica skip forwarding any rumors.
+
+        ``spared_count`` counts the rumors that were skipped because their origin confirmed that its peers
+        already have them.
+        """
         suppressed_count = replica.spared_count
         replica.receive(sender.address, data, now)
         if replica.spared_count > suppressed_count:

@@ -2,7 +2,8 @@
 
 As with TCP, both replicas get ``handle_connected`` when a connection opens. If a peer is unreachable, the
 sender gets ``handle_send_failed``: immediately if the connection is refused, or after a timeout during a
-partition. One call covers all pending frames, and closes the connection.
+partition. A single ``handle_send_failed`` stands for all frames pending to that peer, and closes the
+connection.
 """
 
 from collections.abc import Callable
@@ -67,6 +68,7 @@ class Connections:
 
 
 def _connection_id(first: SimNode, second: SimNode) -> tuple[Pair, tuple[int, int]]:
+    """Return the sorted names and their start counts, so that a restart invalidates the connection."""
     if first.name < second.name:
         return (first.name, second.name), (first.start_count, second.start_count)
     return (second.name, first.name), (second.start_count, first.start_count)

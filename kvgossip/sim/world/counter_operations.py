@@ -20,14 +20,17 @@ _LAST_REGISTER = int(Kind.MV)
 
 def is_non_register(key: Key) -> bool:
     """Return True for a counter, and for any key whose kind is neither ``kv`` nor ``mv``."""
+    # The first byte of a key is its ``Kind``, and the two register kinds have the lowest numbers.
     return key[0] > _LAST_REGISTER or key.startswith(COUNTER_PREFIX)
 
 
 class Op(Enum):
     ADD = "add"
+    """Increments a counter. Adding a member to a set is a ``PUT``."""
     PUT = "put"
     DELETE = "delete"
     TOUCH = "touch"
+    """Changes the TTL without rewriting the value."""
 
 
 @dataclass(slots=True, eq=False)
@@ -40,7 +43,7 @@ class CounterOperation:
     dot: Dot
     """The dot that the node assigned to the operation."""
     seen: NodeClock
-    """The node clock at that time, including staged writes."""
+    """The node clock at that time, including writes that were accepted but not yet committed."""
     rejection: RejectReason | None = None
     was_noop: bool = False
 

@@ -1,8 +1,8 @@
 """A simulated disk, on which commits take time, can fail, and may be lost in a crash.
 
 A commit passes through the states of a write-ahead log: *staged* in the process, *cached* by the operating
-system, *durable* after its sync, and only then *reported*. A batch can therefore be durable before the
-replica knows it, and a power loss can destroy a batch that would survive a kill:
+system, *durable* after its sync, and only then *reported* to the replica. A batch can therefore be durable
+before the replica knows it, and a power loss can destroy a batch that would survive a kill:
 
     state       kill        power loss
     staged      lost        lost
@@ -46,6 +46,7 @@ class _CommitState(Enum):
     DURABLE = 3
     IN_DOUBT = 4
     REJECTED = 5
+    """The commit failed without storing anything, or a crash has ended it."""
 
 
 @dataclass(slots=True)

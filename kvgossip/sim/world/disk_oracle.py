@@ -4,10 +4,15 @@ The oracle never queries a replica. It reads each batch as it becomes durable, s
 rows and node clock of every node. It also maps each dot to its write, and knows whether that write is durable
 on the node that issued it.
 
-When an operator replaces a disk (``replace``), writes that no other disk covers are *erased*.
+When an operator replaces a disk (``replace``), writes that no other disk covers are *erased*: they were lost
+through no fault of the store, so checkers stop expecting them.
 
 The oracle remembers tombstones that nodes have garbage-collected. Most checkers treat them as still present
 (``with_collected``), because deleted data must stay deleted.
+
+A *register* is a ``kv`` (last-write-wins) or ``mv`` (multi-value) key. Everything else, such as counters,
+sets and version history, is a *non-register* and is tracked separately. A node clock is the set of dots that
+a node has applied, and a disk *covers* a write if its node clock contains the write's dot.
 """
 
 from collections.abc import Iterable, Sequence
@@ -34,6 +39,7 @@ from kvgossip.store.interface import Batch
 CLOCK_RECORD, REST_RECORD = "clock", "clock-rest"
 """Metadata keys of the two parts of the node clock: recently changed writers, and the rest."""
 NEVER_MS = 1 << 60
+"""A time so far in the future that every value with a TTL has expired by then."""
 UNINDEXED_RECORD = "unindexed"
 """Metadata key that records which rows a node has not indexed yet."""
 HINT_RECORD = "clock-correction"
@@ -88,7 +94,7 @@ class DiskOracle:
         self.foreign_writers: set[ReplicaId] = set()
         """The ids under which other clusters write."""
         self.undecided: set[str] = set()
-        """Foreign nodes that may join either cluster."""
+        """Foreign nodes that know nodes of both clusters, and may legitimately join either."""
         self.undecided_writers: set[ReplicaId] = set()
         self.collected_tombstones: dict[Key, Register] = {}
         """The merge of all garbage-collected tombstones of each key."""
@@ -132,6 +138,7 @@ class DiskOracle:
         disk = self.disks[node]
         changes, removals, history = [], [], []
         for change in batch.changes:
+            # The Merkle root is the sum of all row digests, so it can be updated row by row.
             disk.root = (disk.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
             if is_non_register(change.key):
                 self._apply_non_register(disk, change.key, change.data, change.digest)
@@ -170,6 +177,7 @@ class DiskOracle:
             disk.clock = combine_clock_records(disk.clock_rest, decode_clock(data))
             own = {w: intervals for w, intervals in disk.clock.ranges.items() if self.is_issuer(node, w)}
             self._issued = self._issued.join(NodeClock(own))
+        # None means that the batch deletes the record: all rows are indexed, so the clock covers them again.
         if batch.meta.get(UNINDEXED_RECORD, b"") is None:
             disk.is_rebuilding_clock = False
         if HINT_RECORD in batch.meta:
@@ -198,6 +206,7 @@ class DiskOracle:
             self.counter_stamps.update((write.dot, write.stamp) for write in written)
 
     def _record_collected(self, removal: Removal, seen: NodeClock) -> None:
+        """Remember a removed row as a tombstone. ``seen`` is the clock of the node that removed it."""
         key, old = (
             removal.key,
             removal.old.after_expiry(NEVER_MS),
@@ -238,7 +247,9 @@ class DiskOracle:
     def was_unseen_at_gc(self, dot: Dot, earlier: DiskWrite) -> bool:
         """Return True if the nodes that collected the tombstone of ``earlier`` had not seen ``dot``.
 
-        In that case ``dot`` counts as the later write of the key, regardless of timestamps.
+        Such a write can come from a member that was removed and then returned. With the tombstone gone, nodes
+        cannot distinguish it from a new write, so it counts as later than ``earlier`` regardless of
+        timestamps.
         """
         for tombstone, seen in self._removed.get(earlier.key, ()):
             if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
@@ -263,7 +274,11 @@ class DiskOracle:
         )
 
     def _stripped_value(self, write: DiskWrite) -> Value | None:
-        """The value with which ``write`` was issued, if ``write`` no longer has it."""
+        """The value with which ``write`` was issued, if ``write`` no longer has it.
+
+        Expiry turns a value into a tombstone with the same dot and timestamp, and so does recreating a
+        collected delete. For any other write, the result is None.
+        """
         issued = self.writes.get(write.dot)
         if write.value is not None or issued is None:
             return None

@@ -1,4 +1,8 @@
-"""The disk oracle's model of a single disk, and of the writes stored on it."""
+"""The disk oracle's model of a single disk, and of the writes stored on it.
+
+The disk oracle (``sim/world/disk_oracle.py``) is the simulator's own record of what is durable. It updates
+one ``DiskView`` per node with every durable batch, so that checkers need not trust the replicas.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
@@ -30,6 +34,7 @@ class DiskWrite(NamedTuple):
 
     def same_as(self, other: "DiskWrite") -> bool:
         """True if both are the same write. False means that one dot names two writes."""
+        # Ignore ``version_vector``, which belongs to the whole row and grows with later merges.
         return self[:4] == other[:4]
 
 
@@ -49,6 +54,7 @@ class DiskView:
     """The digest of every row that was ever durable on this disk."""
     row_digests: dict[Key, int] = field(default_factory=dict)
     root: int = 0
+    """The current Merkle root, which is the sum of all row digests."""
     roots: set[int] = field(default_factory=lambda: {0})
     """The Merkle root of every state that was ever durable on this disk."""
     acked: set[int] = field(default_factory=set)

@@ -1,4 +1,9 @@
-"""Extracts the data that a frame reveals: entries, digests, node clocks, Merkle roots and dots."""
+"""Extracts the data that a frame reveals: entries, digests, node clocks, Merkle roots and dots.
+
+The simulated cluster passes the result to the checkers for every frame sent, so that they need not know each
+message type. An *offer* announces a large entry by its key, digest and dots instead of carrying the entry
+itself.
+"""
 
 from dataclasses import dataclass
 
@@ -27,6 +32,7 @@ class FrameContents:
     referenced_dots: tuple[Dot, ...] = ()
     """Dots that the sender only claims to exist."""
     rumor_response: messages.RumorAnswer | None = None
+    """The message itself, if the frame acknowledges a gossip push."""
     relay_to: tuple[str, ...] = ()
     """The zones to which the receiver is asked to forward the entries."""
 
@@ -36,6 +42,7 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
     message = decode(data)
     name = type(message).__name__
     match message:
+        # A gossip push, and the three other messages that can carry entries.
         case messages.RumorPush() | messages.Compared() | messages.Fetched() | messages.Give():
             entries = tuple(
                 (item.key, oracle.decode(item.key, item.data))
@@ -55,8 +62,10 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             return FrameContents(name, clocks=clocks, roots=(message.root,))
         case messages.ExchangeOpen() | messages.ExchangeOpened() | messages.RootAnswer():
             return FrameContents(name, roots=(message.root,))
+        # The response to a request for the node clock.
         case messages.ClockTold():
             return FrameContents(name, clocks=(decode_clock(message.clock),) if message.clock else ())
+        # The handshake names the latest dot that the sender knows for each end of the connection.
         case messages.Hello():
             return FrameContents(name, dots=_dots(message.sender), referenced_dots=_dots(message.receiver))
         case _:

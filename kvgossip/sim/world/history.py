@@ -58,7 +58,7 @@ class ClientWrite:
     observed: ObservedValues = frozenset()
     """The values of this key that the client had read or written when it obtained ``context``."""
     version_before: str | None = None
-    """The version on the node's disk at invocation."""
+    """The ETag (row digest) of the key on the node's disk at invocation."""
     outcome: WriteOutcome = WriteOutcome.PENDING
     completed_us: int | None = None
     written: Written | None = None
@@ -67,7 +67,10 @@ class ClientWrite:
     returned_context: VersionVector | None = None
     """The causal context that came with a rejection."""
     is_excused: bool = False
-    """True if the node was down, frozen, starting or had a disk fault while the write was pending."""
+    """True if the node was down, frozen, starting or had a disk fault while the write was pending.
+
+    The availability checker allows such a write to be slow or rejected.
+    """
     is_isolated: bool = False
     """True if the node could reach no other node at invocation."""
 
@@ -109,7 +112,7 @@ class History:
         self.wall_ms = wall_ms
         self.operations: list[ClientWrite] = []
         self.counter_operations: list[CounterOperation] = []
-        """The operations on non-register keys."""
+        """The operations on counters, sets and maps, which are checked separately."""
         self.read_count = 0
         self._by_key: defaultdict[Key, list[ClientWrite]] = defaultdict(list)
         self._by_dot: defaultdict[Dot, list[ClientWrite]] = defaultdict(list)
@@ -147,7 +150,7 @@ class History:
         return self._by_key.get(key, [])
 
     def of_dot(self, dot: Dot) -> list[ClientWrite]:
-        """The acknowledged operations that got ``dot``: more than one only if a write was repeated."""
+        """The acknowledged operations that got ``dot``: several only if a retry was deduplicated."""
         return self._by_dot.get(dot, [])
 
     def of_body(self, body: bytes) -> list[ClientWrite]:

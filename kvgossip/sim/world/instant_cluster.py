@@ -62,6 +62,7 @@ class InstantCluster:
         """Start a node on an empty store. If it ``joins``, the first node is its seed."""
         secret, name = self._secret, f"n{len(self.nodes)}"
         store = MemoryStore(secret.digest_seed)
+        # Store the same cluster identity on every node, so that even nodes without seeds form one cluster.
         identity = ClusterIdentity(bytes(ID_BYTES), secret.digest_seed)
         batch = Batch(meta={META_CLUSTER: ClusterRecord(secret.cluster, identity).encode()})
         store.prepare(batch)
@@ -89,6 +90,7 @@ class InstantCluster:
         while (deadline_ms := self._next_deadline_ms(end_ms + 1)) <= end_ms:
             self.now_ms = max(self.now_ms, deadline_ms)
             self.fire_timers()
+            # If a timer is still due after firing, move on by 1 ms (True counts as 1), so that the loop ends.
             self.now_ms += self.now_ms == deadline_ms and self._next_deadline_ms(end_ms + 1) <= deadline_ms
         self.now_ms = end_ms
 

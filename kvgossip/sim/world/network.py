@@ -5,7 +5,8 @@ silently drops all frames, including those in flight, like an iptables DROP rule
 each one is healed separately.
 
 Nodes may be placed in zones. All frames from one zone to another share a ``WanLink`` with its own delay and
-bandwidth. Bulk frames queue for it and control frames overtake them, as in the send queue of a real link.
+bandwidth. Bulk frames (replicated data) queue for that link, and control frames (such as probes) overtake
+them, as in the send queue of a real link.
 
 The ``NARROW_LINK`` fault throttles each link, or each WAN link between zones, and drops frames that would
 wait too long. When the fault ends, the queued frames are sent immediately.
@@ -118,7 +119,10 @@ class SimNetwork:
         self._sent_frames: deque[tuple[Address, Address, bytes]] = deque(maxlen=REPLAY_FRAMES_MAX)
 
     def send(self, source: Address, target: Address, data: bytes, *, is_bulk: bool = False) -> bool:
-        """Send a frame. Return False if a partition or full queue dropped it, which causes a timeout."""
+        """Send a frame. Return False if a partition or full queue dropped it, which causes a timeout.
+
+        Random loss returns True, because the sender is not meant to notice it.
+        """
         self.frame_count += 1
         self.byte_count += len(data)
         if self._is_dropped(source, target):
@@ -178,6 +182,8 @@ class SimNetwork:
     def _transmit(self, frame: _Frame) -> None:
         quality, rng = self.quality, self._rng
         source, target, data, _ = frame
+        # The version byte is followed by a MessagePack array header, 0x90 plus the number of elements. Up to
+        # 0x9E, that one-byte header has room for another field.
         if source in quality.newer_nodes and 0x90 <= data[1] < 0x9F:
             self._injected[Fault.FUTURE_VERSION] += 1
             data = _with_extra_field(data)
@@ -248,6 +254,8 @@ class SimNetwork:
             self._injected[Fault.REORDER] += 1
             return at_us + rng.randrange(50 * MS)
         source, target = frame.source, frame.target
+        # Keep the link in order: no frame overtakes an earlier one, except that a control frame may overtake
+        # bulk frames that are queued for the WAN link.
         is_queued = frame.is_bulk and zones is not None
         last_us = self._last_arrival_us
         at_us = max(

@@ -16,6 +16,7 @@ from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.scheduler import Action
 
 Input = Callable[[Replica, Now], None]
+"""A call into the replica, such as a received frame or a client request, given the node's time."""
 
 
 @dataclass(slots=True, eq=False)
@@ -48,14 +49,17 @@ class SimNode:
     pending: dict[int, ClientWrite] = field(default_factory=dict)
     """Operations that await a response, by operation number."""
     tickets: dict[Ticket, list[ClientWrite]] = field(default_factory=dict)
-    """The pending operations that the replica has accepted."""
+    """The pending operations that the replica has accepted, by the request ID that it returned."""
     on_next_commit: Action | None = None
     """Called once, when the next commit begins."""
     is_frozen: bool = False
     backlog: list[Input] = field(default_factory=list)
     """Inputs that arrived while the node was frozen."""
     excused_until_us: int = 0
-    """Until this time, the node may respond late or reject requests."""
+    """Until this time, the node may respond late or reject requests.
+
+    It is set by faults of the node itself, which the availability checker must not count as violations.
+    """
 
     @property
     def is_up(self) -> bool:
@@ -71,7 +75,10 @@ class SimNode:
         return self.clock.read(now_us)
 
     def open(self, now_us: int) -> Replica:
-        """Start the node from its disk, with a new start number and a new random generator."""
+        """Start the node from its disk, with a new start number and a new random generator.
+
+        The start number is a random ID that distinguishes this run of the process from earlier ones.
+        """
         assert self.replica is None
         self.start_count += 1
         self.clock.restart(now_us, self.rng.randrange(1 << 40))

@@ -19,6 +19,7 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
     reject reads, and are skipped.
     """
     serving = [node.replica for node in nodes if node.replica is not None and not node.is_bootstrapping]
+    # Nodes with equal Merkle roots store the same rows, so reading one of them is enough.
     by_root = {replica.status().root: replica for replica in serving}
     if len(by_root) <= 1:
         return True
@@ -28,6 +29,7 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
 
 
 def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
+    """Return the live values of all client keys and idempotency records (``Kind.RECEIPT``)."""
     values: dict[Key, list[bytes]] = {}
     for kind in (*CLIENT_KINDS, Kind.RECEIPT):
         scan = Scan(Key(bytes([kind])))

@@ -1,4 +1,12 @@
-"""Submits client requests to nodes, records writes in the history and notifies the checkers."""
+"""Submits client requests to nodes, records writes in the history and notifies the checkers.
+
+A replica returns a *ticket* (a request ID) for each request, and later emits a ``Done`` effect with that
+ticket and the result. This module matches the two, and calls the client's callback. Requests reach the
+replica through ``feed`` (``Cluster.feed``), which queues them while the node is frozen.
+
+``write`` and ``write_batch`` are for registers (``kv`` and ``mv`` keys), and are recorded in the history of
+client operations. ``change`` is for everything else, such as counters and sets, and records nothing.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -73,7 +81,11 @@ class Requests:
         condition: Condition | None = None,
         observed: ObservedValues = frozenset(),
     ) -> ClientWrite:
-        """Send a put, or a delete if ``value`` is None, to a running node. Calls ``on_response`` once."""
+        """Send a put, or a delete if ``value`` is None, to a running node. Calls ``on_response`` once.
+
+        ``observed`` holds the values that the client had seen when it obtained ``context``. Only the checkers
+        use it, to decide which siblings this write may replace.
+        """
         write = Write(key, value, context, condition or NO_CONDITION)
         return self.write_batch(node, [(write, observed)], on_response)[0]
 
@@ -102,6 +114,7 @@ class Requests:
         self._history.invoke(operation)
         stored_digest = self._oracle.disks[node.name].row_digests.get(write.key)
         operation.version_before = None if stored_digest is None else format_digest(stored_digest)
+        # An excused write may be slow or rejected, because its node has a fault or is still starting.
         operation.is_excused = now_us < node.excused_until_us or not node.is_started
         operation.is_isolated = self._is_isolated(node)
         self._log(node, f"invoke {operation.number} {write.key!r} context {write.context is not None}")
@@ -184,7 +197,10 @@ class Requests:
     def begin_change(
         self, node: SimNode, change: Change, on_changed: OnChanged, replica: Replica, now: Now
     ) -> None:
-        """Submit an operation on a non-register key directly to the replica, within ``Cluster.feed``."""
+        """Submit an operation on a non-register key directly to the replica, within ``Cluster.feed``.
+
+        Use this instead of ``change`` to inspect the replica at the very moment of submission.
+        """
 
         def unpack(result: WriteOutcomes) -> None:
             (outcome,) = result.per_change

@@ -1,11 +1,11 @@
 """Zones: where the nodes of a run are, and what connects the zones.
 
-About a third of the seeds have two or three zones. Every zone starts with at least one node, and many have
-only one. A node that is added later goes to any of three zones, so it may also be the first node of a new
-one. A node keeps its zone when it is restarted, wiped or restored.
+A zone models a data center. About a third of the simulated runs have two or three zones. Every zone starts
+with at least one node, and many have only one. A node that is added later goes to any of three zones, so it
+may also be the first node of a new one. A node keeps its zone when it is restarted, wiped or restored.
 
-About a tenth of the seeds have a hub and two to six branches instead, which cannot reach each other for most
-of the run.
+About a tenth of the runs have a hub zone and two to six branch zones instead. For most of such a run, the
+branches can reach the hub but not each other.
 """
 
 from collections.abc import Mapping
