@@ -71,6 +71,7 @@ class Permit:
 
     def require_key(self, action: Action, key: Key) -> None:
         """Check the permission for one key or element, without tracking it for revocation."""
+        # Permissions apply to names without the leading kind byte. An element has those of its set or map.
         name = (collection_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
         if not (
             self.permissions.may_write(name) if action is Action.WRITE else self.permissions.may_read(name)
@@ -90,7 +91,11 @@ class Permit:
         return [Write(*change[:4], name) if isinstance(change, Write) else change for change in changes]
 
     def readable_prefixes(self, prefix: bytes) -> list[bytes]:
-        """Return the sorted, disjoint prefixes under ``prefix`` that the account may read."""
+        """Return the sorted, disjoint prefixes under ``prefix`` that the account may read.
+
+        Where a granted prefix and the requested one overlap, the longer one (their ``max``) is the
+        intersection: a grant of ``app/`` and a request for ``a`` give ``app/``.
+        """
         allowed = self.permissions.readable
         return [
             max(prefix, granted)
@@ -129,7 +134,10 @@ UNRESTRICTED = Permit(None)
 
 
 class AccessControl:
-    """Issues the permits of one node. ``credentials`` are ``Bearer TOKEN``, or ``Basic`` with a password."""
+    """Issues the permits of one node. ``credentials`` are ``Bearer TOKEN``, or ``Basic`` with a password.
+
+    ``node.guard`` is the node's ``Authenticator``, or None if it has no accounts.
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -153,7 +161,11 @@ class AccessControl:
         return permit
 
     def authenticate_cached(self, credentials: str, address: str) -> Permit | None:
-        """Return a currently valid permit for single-key requests, or None if ``authenticate`` is needed."""
+        """Return a currently valid permit for single-key requests, or None if ``authenticate`` is needed.
+
+        This never waits, because it accepts only credentials that need no slow verification. The permit is
+        shared between requests, needs no ``release``, and is not notified of revocations.
+        """
         if self._node.guard is None:
             return UNRESTRICTED
         permit = self._cache.get((credentials, address))

@@ -13,7 +13,7 @@ def is_cacheable(node: Node, view: View) -> bool:
     """Return True for a ``kv`` view that stays valid until the key changes or its value expires.
 
     This excludes an expired value, which reappears if the clock is set back, and a counter with a TTL, whose
-    version depends on the time.
+    version depends on the time. Nothing is cached while the node is correcting its clock for skew.
     """
     entry, value = view.entry, view.value
     if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
@@ -25,8 +25,10 @@ def is_cacheable(node: Node, view: View) -> bool:
             and not all(shard.is_reset for shard in entry.shards)
         ):
             return False
+        # The counter has no TTL that affects live increments. Check the last PUT, to which they are added.
         entry = entry.register
     has_ttl = isinstance(entry, LwwRegister) and entry.value is not None and entry.value.expires_ms
+    # The stored value has a TTL but the visible one has none, so the stored value has expired.
     if has_ttl and not (value is not None and value.expires_ms):
         return False
     return value is None or len(value.body) <= VALUE_BYTES_MAX

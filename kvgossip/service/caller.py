@@ -2,6 +2,10 @@
 
 A front end creates a ``Caller``, awaits ``wait_until_servable``, and passes it to the operations. They check
 the permission for each key, and record the writes that they return in the session.
+
+A *session* is the set of writes that a client has made or read, which it carries between requests as a token.
+A node serves the client only once it has all of them, which gives read-your-writes and monotonic reads on any
+node. Tokens omit the writes within the GC horizon (``frontier``), which all members have.
 """
 
 import asyncio
@@ -53,7 +57,10 @@ class Caller:
         self.node = node
         self.permit = permit
         self.allows_partial = False
-        """True if the caller accepts results from an incomplete copy (``service/completeness.py``)."""
+        """True if the caller accepts results from a node that has not copied all of its cluster's data.
+
+        See ``service/completeness.py``.
+        """
         self.has_session = session is not None
         self._client_token = session
         self._session = _NO_SESSION if session is None else session.session
@@ -118,12 +125,18 @@ class Caller:
         return encode_session(self.node.secret, self._session, self.node.replica.frontier)
 
     def _update_session(self) -> None:
+        """Merge the pending dots into the session. ``go_on`` returns the session extended by them."""
         self._session, self._pending_dots = (
             self.node.replica.go_on(self._session, self._pending_dots or ()),
             None,
         )
 
     async def _wait_for_session(self, client_token: SessionToken, wait_s: float) -> None:
+        """Wait until this node has the session's writes, or raise ``OperationError``.
+
+        A watch on no keys serves as the wake-up signal: resumed from the session's clock, it delivers its
+        first step when the node has caught up. ``refresh`` requests anti-entropy.
+        """
         node, observed, loop = self.node, client_token.session.observed, asyncio.get_running_loop()
         deadline_s, anti_entropy_at_s = loop.time() + wait_s, loop.time() + ANTI_ENTROPY_AFTER_S
         subscription = node.key_feed.subscribe(
@@ -158,6 +171,7 @@ class Caller:
         started_s = loop.time()
         while True:
             age_ms, waited_s = node.replica.staleness_ms(node.now()), loop.time() - started_s
+            # Data from after the request arrived is always fresh enough, even for a limit of 0.
             if age_ms is not None and age_ms <= 1_000 * max(staleness_s, waited_s):
                 return
             check_ready(node)

@@ -7,8 +7,9 @@ anything.
 
 A node can become incomplete while it serves, so long operations check before each step.
 
-A new site that has never reached the old one does not know that it is incomplete. A watch token from the old
-site is evidence of that, so such a watch is rejected instead of reset.
+New nodes that have only reached each other, for example in a new data center, do not know that they are
+incomplete. A watch token from the existing nodes shows that more data exists. Such a watch is rejected,
+because a reset would make its client discard keys that the new nodes have merely not copied.
 """
 
 from kvgossip.errors import KvGossipError
@@ -99,6 +100,7 @@ def depends_on_value(change: Change) -> bool:
             return removes_observed or condition != NO_CONDITION
         case Increment():  # the TTL applies only if the counter is new
             return bool(change.expires_ms) or change.condition != NO_CONDITION
+        # A touch changes a TTL without rewriting the value.
         case Touch():  # a collection has no value of its own; touching an empty one yields ``NoChange``
             return not is_collection_key(change.key)
     return False
@@ -111,7 +113,9 @@ def _is_from_unknown_writers(node: Node, token: str) -> bool:
     def find_base(base_id: int) -> NodeClock:
         nonlocal has_foreign_base
         base = replica.find_frontier(base_id)
-        # A GC horizon's ID starts with its number. An earlier horizon may be one that this node forgot.
+        # A token is encoded relative to a base, usually a GC horizon (``frontier``), whose ID has the
+        # horizon's number in its upper 32 bits. An unknown horizon with a lower number than the local one
+        # proves nothing, since this node may have had it and discarded it.
         has_foreign_base = base is None and base_id >> 32 >= replica.frontier.number
         return NodeClock() if base is None else base
 

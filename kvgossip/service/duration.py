@@ -13,6 +13,7 @@ def parse_duration_ms(text: str) -> int | None:
     if not _DURATION.fullmatch(text):
         return None
     parts = _PART.findall(text if text[-1].isalpha() else f"{text}s")
+    # Exact integer arithmetic: "1.5s" is 15 * 1000 / 10, and ``-(-a // b)`` divides rounding up.
     return sum(
         -(-int(integer + fraction) * _UNITS_MS[unit] // 10 ** len(fraction))
         for integer, fraction, unit in parts

@@ -1,9 +1,10 @@
 """``Idempotency-Key`` for batches, so that a retry applies each increment only once.
 
 A batch is streamed, so it cannot be recognized as a retry before its first lines take effect, and the first
-attempt may have stopped anywhere. Each increment therefore gets its own idempotency record, identified by the
-header, its counter, and its position among that counter's increments in the batch. The first one has the same
-record as a single ``POST ?add`` with that header (``model/idempotency_record.py``).
+attempt may have stopped anywhere. Each increment therefore gets its own idempotency record (a row with its
+result, which a retry returns), identified by the header, the counter's key, and its position among that
+counter's increments in the batch. A counter's first increment has the same record as a single ``POST ?add``
+with that header (``model/idempotency_record.py``).
 
 An increment that follows a put or delete of its counter in the same batch gets no record. A retry repeats the
 put or delete, which resets the counter, so skipping the increment would lose it.
@@ -20,6 +21,7 @@ from kvgossip.service.validation import IDEMPOTENCY_KEY
 KEYS_MAX = 100_000
 """How many distinct keys are tracked for one batch. That takes about 10 MB until the batch ends."""
 _RESET = -1
+"""Stands in for the count of a key that this batch has put or deleted."""
 
 
 class BatchIdempotency:

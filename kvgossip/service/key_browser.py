@@ -1,8 +1,8 @@
 """One listing of all data types, with a substring search, for the web UI's key browser.
 
 A page reads a bounded number of rows and bytes, so it may be short or empty although more keys follow: only a
-null cursor ends the listing. It has no values. Since the size of a set or map is not stored, its elements are
-counted, up to a limit.
+null cursor ends the listing. A page describes keys, but does not include their values. Since the size of a
+set or map is not stored, its elements are counted, up to a limit.
 """
 
 from dataclasses import dataclass
@@ -27,7 +27,11 @@ Item = dict[str, str | int]
 
 @dataclass(frozen=True, slots=True)
 class KeyFilter:
-    """Selects the keys of a listing. ``search`` is case-folded."""
+    """Selects the keys of a listing. ``search`` is case-folded.
+
+    Names with one of the ``separators`` after the prefix are grouped into folders. ``only_conflicts`` selects
+    keys with several siblings.
+    """
 
     kinds: tuple[Kind, ...]
     prefix: bytes
@@ -47,7 +51,11 @@ class KeyFilter:
 
 
 class Page(NamedTuple):
-    """One page of the listing. The field names are JSON keys of the public API."""
+    """One page of the listing. The field names are JSON keys of the public API.
+
+    ``scanned`` counts the names examined, including those filtered out. ``next_key`` is the name at which
+    ``cursor`` continues.
+    """
 
     items: list[Item]
     scanned: int

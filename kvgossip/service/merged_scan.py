@@ -1,9 +1,11 @@
 """A scan over the rows of several kinds at once, ordered by name, then kind, then element.
 
-The store keeps each kind in a separate range, so this merges one sorted scan per kind. Rows are not decoded,
-which makes a search by name cheap. The scan yields to the event loop before each read, and each read is
-bounded in rows and bytes. As in ``node/read_path/scan.py``, it visits only readable keys and is not a
-snapshot. Its position is a single key, which stays valid across writes and on every node.
+A *kind* is a data type, and the first byte of a storage key. The name follows, and for an element of a set or
+map, a zero byte and the element's name. The store keeps each kind in a separate range, so this merges one
+sorted scan per kind. Rows are not decoded, which makes a search by name cheap. The scan yields to the event
+loop before each read, and each read is bounded in rows and bytes. As in ``node/read_path/scan.py``, it visits
+only readable keys and is not a snapshot. Its position is a single key, which stays valid across writes and on
+every node.
 """
 
 import asyncio
@@ -68,6 +70,7 @@ class MergedScan:
         """Continue at the row with the key ``position``, or where it would be."""
         name = _name_in(position)
         for kind, scan in self._scans.items():
+            # For the same name, lower kinds have already been returned and higher kinds have not.
             scan.seek(position if kind == position[0] else _bound(kind, name, is_after=kind < position[0]))
 
 
@@ -101,5 +104,6 @@ def _name_in(key: Key) -> bytes:
 def _bound(kind: Kind, name: bytes, *, is_after: bool) -> Key:
     """The least key of ``kind`` whose name is at least ``name``, or greater if ``is_after``."""
     if kind in COLLECTIONS and (is_after or 0 in name):
+        # All elements start with the name and 0x00, so the name and 0x01 is just past them.
         return Key(bytes([kind]) + name.partition(b"\0")[0] + b"\1")
     return Key(bytes([kind]) + name + (b"\0" if is_after else b""))

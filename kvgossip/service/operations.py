@@ -1,7 +1,12 @@
 """Reads and writes of single keys and elements.
 
-Each checks the caller's permission, does the work, and records the result in the caller's session. Reads are
-plain functions, and the ``begin`` functions take a callback, so the most frequent requests need no task.
+Each operation checks the caller's permission, does the work, and records the result in the caller's session.
+Reads are plain functions, and the ``begin`` functions take a callback, so the most frequent requests need no
+task.
+
+A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
+one that it has not received, so ``check_complete`` rejects whatever depends on that
+(``service/completeness.py``). ``can_report_absence`` is the same test as a bool.
 """
 
 import asyncio
@@ -34,7 +39,7 @@ REPLACED_BYTES_MAX = 16 << 20
 """A commit reads all rows that it replaces without yielding, so their total size is limited."""
 
 WriteOutcome = Written | NoChange | KvGossipError
-"""``NoChange`` means that there was nothing to delete or touch."""
+"""``NoChange`` means that there was nothing to delete or to touch (change the TTL of)."""
 
 
 def read(caller: Caller, key: Key) -> View:
@@ -101,6 +106,7 @@ def begin_writes(
         return
 
     def finish(outcomes: list[WriteOutcome]) -> None:
+        # On an incomplete node, "nothing to change" may only mean that the key has not been copied yet.
         reply([incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes])
 
     submit = _submit_checked if any(map(depends_on_value, changes)) else _submit
@@ -120,6 +126,7 @@ def _submit_checked(
         )
 
     def finish(commit: Result | KvGossipError) -> None:
+        # A transaction reports a successful commit as ``NoChange``. Any other result fails all its changes.
         results = staged if isinstance(commit, NoChange) else [commit] * len(changes)
         reply(
             [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
@@ -166,8 +173,10 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
     groups = await _group_into_commits(caller, writes)
     rejection = caller.node.replica.refusal_of_values()
     if rejection is not None and any(write.value is not None for write in writes):
-        # Reject the entire request, or only its removals would be stored.
+        # A full disk rejects values but accepts deletes. Reject the entire request, because otherwise only
+        # its removals would be stored.
         raise rejection_error(caller, writes[0].key, rejection)
+    # An incomplete node checks all writes before it stores the first, yielding to other requests in between.
     for pending in () if can_report_absence(caller) else caller.permit.authorize(writes):
         if error := find_write_error(caller, pending):
             raise error
@@ -207,6 +216,7 @@ async def _group_into_commits(caller: Caller, writes: Sequence[Write]) -> list[S
 
     A small request can name a thousand fields of 1 MiB each, which one commit would read at once.
     """
+    # No sizes need to be read for a few writes, or for set members, which have no values.
     if len(writes) * ENTRY_BYTES_MAX <= REPLACED_BYTES_MAX or writes[0].key[0] == Kind.SET:
         return [writes]
     groups: list[Sequence[Write]] = []

@@ -34,6 +34,12 @@ ResultEncoder = Callable[[View | Written | NoChange | Exception], tuple[R, int]]
 
 
 class _Slot(Generic[R]):
+    """One operation and, once it is done, its result.
+
+    ``change`` is None for a read. ``size`` is what the slot counts toward the memory limit: first the bytes
+    of the request, and then those of the result.
+    """
+
     __slots__ = ("change", "encode", "is_done", "key", "result", "size")
     result: R
 
@@ -61,7 +67,8 @@ class Pipeline(Generic[R]):
     async def add(self, operation: Key | Change | Exception, encode: ResultEncoder[R], size: int = 0) -> None:
         """Queue a read of a key, a change of about ``size`` bytes, or an error to report in its place.
 
-        An unauthorized change also fails the adjacent ones, so check each with ``require_key`` first.
+        An unauthorized change also fails the changes that are submitted with it, so check each with
+        ``require_key`` first.
         """
         while len(self._slots) >= IN_FLIGHT_MAX or self._bytes >= BYTES_IN_FLIGHT_MAX:
             await (self.flush() if self._run else self._wait_for_progress())
@@ -74,6 +81,7 @@ class Pipeline(Generic[R]):
             if isinstance(operation, bytes)
             else _Slot(operation.key, operation, encode, size)
         )
+        # A switch between reads and writes ends the run.
         if self._run and (slot.change is None) is not (self._run[0].change is None):
             await self.flush()
         self._slots.append(slot)

@@ -1,6 +1,13 @@
 """Operations on ranges of keys or elements: pages, counts, sums and deletion.
 
 They work in bounded steps, between which other requests run, so none of them is a snapshot.
+
+An *element* is a set member or a map field. Its key is the collection's key, a zero byte, and its own name. A
+cursor is a format byte and the key at which to continue, in base64url.
+
+A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
+one that it has not received, so ``check_complete`` rejects whatever depends on that
+(``service/completeness.py``).
 """
 
 import asyncio
@@ -197,6 +204,8 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
                 isinstance(outcome, Written) and outcome.is_unrecorded for outcome in outcomes
             )
             for outcome in outcomes:
+                # A failed precondition means that the key was rewritten meanwhile. It is kept, which is no
+                # error.
                 has_changed = (
                     isinstance(outcome, OperationError) and outcome.reason is Reason.PRECONDITION_FAILED
                 )
@@ -216,6 +225,7 @@ def decode_cursor(text: str, *, reverse: bool) -> Key:
         position = Key(urlsafe_b64decode(text[:_CURSOR_CHARS_MAX] + "=" * (-len(text) % 4))[1:])
     except ValueError:
         position = Key(b"")
+    # Encoding it again checks the format, the direction and the length at once.
     if encode_cursor(position, reverse=reverse) != text:
         raise OperationError(
             Reason.BAD_CURSOR,

@@ -1,4 +1,8 @@
-"""Decodes and caches clients' session tokens (``model/tokens/session_token.py``)."""
+"""Decodes and caches clients' session tokens (``model/tokens/session_token.py``).
+
+A token lists the writes that its client has made or read. A node serves the client only if it has them all,
+which gives read-your-writes and monotonic reads on any node.
+"""
 
 from dataclasses import dataclass
 from functools import reduce
@@ -22,7 +26,11 @@ class SessionToken:
     """The last local node clock that was found to cover the session."""
 
     def is_satisfied_by(self, replica: Replica) -> bool:
-        """True if ``replica`` returns nothing older than the client has seen."""
+        """True if ``replica`` returns nothing older than the client has seen.
+
+        Node clocks are immutable, so a successful check is not repeated while the clock is the same object.
+        ``frontier`` is the GC horizon, which stands in for the old writes that a token omits.
+        """
         clock = replica.clock
         if self.satisfied_at is not clock and self.session.is_satisfied_by(clock, replica.frontier):
             self.satisfied_at = clock

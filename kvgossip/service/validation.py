@@ -62,7 +62,7 @@ def increment(
 
 
 def touch(key: Key, expires_ms: int, condition: Condition = NO_CONDITION) -> Touch:
-    """Build a change that resets the TTL of a key, a set or a map. An expiry of 0 clears it."""
+    """Build a touch, which changes only the TTL of a key, set or map. An expiry of 0 clears the TTL."""
     if is_collection_key(key) and condition is not NO_CONDITION:
         detail = "a whole set or map has no ETag; remove If-Match and If-None-Match"
         raise OperationError(Reason.BAD_PRECONDITION, detail)

@@ -1,4 +1,8 @@
-"""Detects that a different release of the standalone client was installed over the server."""
+"""Detects that a different release of the standalone client was installed over the server.
+
+Both distributions install ``kvgossip/__init__.py``, so the one installed last sets ``__version__``. Only the
+server ships this file, so ``RELEASE`` is always the server's version.
+"""
 
 import kvgossip
 

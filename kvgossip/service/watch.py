@@ -1,6 +1,9 @@
 """A watch for one client: the current keys, then every change, each with a token to resume from.
 
 ``node/watches/cursor.py`` decides which keys the client has not seen. This module turns them into events.
+
+A token encodes the client's *position*, the writes that it has seen. To stay short, it is relative to the GC
+horizon (``frontier``) or to a saved node clock (``checkpoints``); see ``model/tokens/watch_token.py``.
 """
 
 from collections.abc import Iterable
@@ -25,9 +28,10 @@ HEARTBEAT_S = 15.0
 class WatchEvent(NamedTuple):
     """An event of a watch.
 
-    With a ``view``, ``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew``. Otherwise it is
-    ``present`` (the client has caught up), ``mark`` (a heartbeat) or ``reset`` (the client must discard its
-    state because of ``reason``).
+    With a ``view``, ``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew``. ``conflict``
+    means that the key has several siblings, and ``renew`` is a touch: a change of the TTL without rewriting
+    the value. Otherwise it is ``present`` (the client has caught up), ``mark`` (a heartbeat) or ``reset``
+    (the client must discard its state because of ``reason``).
     """
 
     name: str
@@ -59,7 +63,8 @@ def elements_target(caller: Caller, collection: Key, prefix: bytes) -> WatchTarg
 class Watcher:
     """One watch, which must be closed. ``only_new`` leaves out the current keys, unless there is a token.
 
-    Raises ``OperationError`` if the node is not ready or incomplete, and ``TokenError``.
+    Raises ``OperationError`` if the node is not ready or is *incomplete* (it has not copied all of its
+    cluster's data), and ``TokenError`` for an invalid token.
     """
 
     def __init__(
@@ -119,6 +124,7 @@ class Watcher:
 
     def heartbeat(self) -> WatchEvent:
         """Return a heartbeat. If the client is caught up, advance its token so that it does not go stale."""
+        # ``checkpoint`` returns the current position, or None while there is more to deliver.
         position, node = self._subscription.checkpoint(), self._caller.node
         if position is not None and can_report_absence(self._caller):
             self.is_caught_up = True
@@ -155,11 +161,14 @@ class Watcher:
             expiry = entry.expiry
             if 0 < expiry.at_ms <= wall_ms:
                 return WatchEvent("expire", token, view, expiry.cutoff(wall_ms))
+            # Writes older than ``before`` are gone. A delete of the whole set or map sets it to its own
+            # timestamp.
             is_dropped = expiry.before == expiry.stamp and not has_expired
             if is_dropped:
                 return WatchEvent("delete", token, view, expiry.cutoff(wall_ms))
             return WatchEvent("renew", token, view) if self._reports_renewals and not has_expired else None
         if entry is None:
+            # The removal of the row that held a set's or map's TTL changes nothing for readers.
             is_collection = key[0] > Kind.MV and not is_element(key)
             return None if is_collection else WatchEvent("delete", token, view)
         if view.value is not None:

@@ -72,6 +72,7 @@ class ClusterTime:
     def _median_time_ms(self, now: Now) -> int | None:
         """Return the median of the members' clocks, or None if no majority is reachable."""
         live = [peer.member.replica for peer in self._table.live()]
+        # A majority of the members that have not left must be live. The 1 on each side is this node.
         if 2 * (1 + len(live)) > 1 + len(self._table.expected_members()) and self._has_found_cluster():
             offsets_ms = [self._clock.offsets.offset_ms(replica) for replica in live]
             peer_times_ms = [now.wall_ms + offset_ms for offset_ms in offsets_ms if offset_ms is not None]

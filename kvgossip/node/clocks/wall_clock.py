@@ -2,7 +2,9 @@
 
 HLC timestamps, TTLs and preconditions all use this time, and the node's status reports the same correction.
 The correction is persisted as a hint for the next start. It is written only when it begins, ends or changes
-by more than the drift limit, not after every vote.
+by more than the drift limit, not after every *vote*, the comparison of the local clock with the times that
+live peers have reported (``protocol/clock_skew.py``). The drift limit, ``drift_ms_max``, is the skew that the
+cluster tolerates.
 """
 
 from collections.abc import Collection

@@ -1,15 +1,19 @@
 """Decides when the cluster agrees on a new GC horizon, and which member leads the round.
 
-If there are tombstones, the live member with the lowest replica ID leads. If it makes no progress because it
-cannot reach some member, the next one starts a round too. Every member that has not left must respond
-(``protocol/gc_agreement.py``), so a member that is down blocks tombstone GC until it returns or is forgotten.
+The GC horizon (``frontier`` in message and setting names) is the set of writes that every member has seen,
+whose tombstones may be removed (``model/gc/horizon.py``). If there are tombstones, the live member with the
+lowest replica ID leads. If it makes no progress because it cannot reach some member, the member with the next
+higher ID starts a round too. Every member that has not left must respond (``protocol/gc_agreement.py``), so a
+member that is down blocks tombstone GC until it returns or an operator removes it with ``kvgossip forget``.
 Expired values are still replaced by tombstones in the meantime.
 
 There are two reasons to start a round without tombstones:
 
-* This node is behind the GC horizon. It usually catches up before its turn to lead, but it needs a new
-  horizon if all nodes that had the later one are permanently gone.
-* Many new writers have appeared. Watch and session tokens list every writer that the horizon lacks.
+* This node is *behind*: it knows of a horizon that includes writes that it lacks. It usually catches up
+  before its turn to lead, but it needs a new horizon if all nodes that had those writes are permanently
+  gone.
+* Many new writers have appeared. Watch and session tokens list every writer that the horizon lacks, so a new
+  horizon makes them shorter.
 
 A bootstrapping node does not lead until it has learned of a horizon. It may know only other new nodes, and
 their horizon would have a higher number than the cluster's without including it. Session guarantees rely on
@@ -58,7 +62,7 @@ NEW_DOT_INTERVALS_MAX = 32
 
 
 def has_disk_problem(peer: TrackedMember) -> bool:
-    """Return True if a member reports that it cannot write. It then misses writes and blocks GC."""
+    """Return True if a member's health problems (``troubles``) keep it from writing, which blocks GC."""
     return not _DISK_PROBLEMS.isdisjoint(peer.member.troubles)
 
 
@@ -97,7 +101,10 @@ class GcCoordinator:
         tuning: Tuning,
         now_ms: int,
     ) -> None:
-        """``read_cleared_ms`` returns ``TombstoneCollector.cleared_ms``."""
+        """``read_cleared_ms`` returns ``TombstoneCollector.cleared_ms``.
+
+        That is the expiry time up to which this node has removed the elements of expired sets and maps.
+        """
         self._table = table
         self._horizon_state = horizon_state
         self._group_commit = group_commit
@@ -127,7 +134,12 @@ class GcCoordinator:
     # -- inputs
 
     def receive(self, sender: Address, message: messages.GcMessage, now: Now) -> None:
-        """Handle a message of the GC agreement protocol. Raises ``EncodingError``."""
+        """Handle a message of the GC agreement protocol. Raises ``EncodingError``.
+
+        The leader collects the members' node clocks (request ``ClockAsk``, response ``ClockTold``) and
+        proposes their union (``FrontierDraft``). Each member confirms once it has all those writes
+        (``FrontierCovered``). ``FrontierShare`` announces the agreed horizon.
+        """
         self._now = now
         match message:
             case messages.ClockAsk():
@@ -236,7 +248,11 @@ class GcCoordinator:
         return local - agreed
 
     def _has_collectable_expiry(self, after_ms: int, wall_ms: int) -> bool:
-        """Return True if an expired counter or collection left its grace period between the two times."""
+        """Return True if an expired counter or collection left its grace period between the two times.
+
+        Expired data stays on disk for that period. ``has_extended_types`` is False only if this node has
+        never stored a counter, set or map.
+        """
         if not self._group_commit.has_extended_types:
             return False
         first_ms, last_ms = max(after_ms - self._expiry_grace_ms, 0), wall_ms - self._expiry_grace_ms
@@ -247,7 +263,7 @@ class GcCoordinator:
         )
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
-        """Build the GC horizon, including the time up to which expiries can no longer be renewed."""
+        """Build the GC horizon, including the time up to which expired TTLs can no longer be extended."""
         number, seen, until, cleared_ms = agreed
         expired_ms = self._horizon_state.effective.expired_ms
         if self._group_commit.has_extended_types:
@@ -284,6 +300,8 @@ class GcCoordinator:
         hlc = self._group_commit.hlc
         hlc.reset_if_ahead(now)
         last, current = hlc.committed, stamp_at(now.wall_ms)
+        # Persist a new timestamp if the committed one came from a fast clock and will not be honored, or if a
+        # tombstone or a collectable expiry lies between it and the present.
         if hlc.is_ahead(last, now) or (
             last < current
             and (

@@ -2,13 +2,15 @@
 
 Each writer's shard holds a running total (``model/crdt/counter_shards.py``). A writer that missed a DELETE
 continues from its old total, and only the tombstone records how much of that total the DELETE observed. A
-forgotten, departed or restored node can do this after the tombstone is gone. A node that collects the row
-therefore keeps the *reset point* of each shard: the last deleted increment and the total at that time. It
-applies the reset to any incoming shard that continues past that point, and the corrected shard then
-replicates normally.
+node that was removed from the cluster, has left it, or was restored from a backup can do this after the
+tombstone is gone. A node that collects the row therefore keeps the *reset point* of each shard: the last
+deleted increment and the total at that time. It applies the reset to any incoming shard that continues past
+that point, and the corrected shard then replicates normally. For example, a writer counts to 5, misses the
+DELETE, and adds 1. Its shard says 6, and the reset point subtracts 5, so the counter reads 1.
 
-A shard that ends before the reset point is advanced to it, as the tombstone would have done. Only the first
-shard to arrive is corrected, so later increments of that writer would otherwise escape the reset.
+A shard that ends before the reset point is advanced to it, as the tombstone would have done. This is needed
+because ``apply`` skips writers that already have a shard in the local row. If the old shard were stored
+without the reset, that writer's later shards would never get it.
 
 Reset points are local. They are not in the Merkle tree, need no agreement, and never block the GC horizon.
 
@@ -58,6 +60,7 @@ class CounterResets:
                 continue  # the shard expired without ever being reset
             index = _bucket_index(key_hash, shard.writer)
             bucket, reset_point = self._bucket(index), (shard.reset, shard.reset_total)
+            # Keep the later point. Popping and reinserting it makes it the newest in the bucket.
             bucket[key_hash, shard.writer] = max(
                 bucket.pop((key_hash, shard.writer), reset_point), reset_point
             )
@@ -82,6 +85,11 @@ class CounterResets:
         return entry if shards == entry.shards else CounterEntry(entry.register, shards, entry.expiry)
 
     def _apply_to_shard(self, key: Key, shard: CounterShard) -> CounterShard:
+        """Apply the stored reset point, unless the shard already has that reset or a later one.
+
+        ``shard.last`` is the dot counter of the writer's latest increment, and ``shard.reset`` that of its
+        latest deleted increment.
+        """
         key_hash = _hash_key(key)
         reset, total = self._bucket(_bucket_index(key_hash, shard.writer)).get(
             (key_hash, shard.writer), (0, 0)

@@ -1,9 +1,10 @@
 """Tracks the GC horizon in effect on this node, and the latest one that the node knows of.
 
-A node adopts a horizon once its committed node clock covers all writes in it. Until then the node is
-*behind*: it may hold values that all other nodes have deleted and garbage-collected. Such a node initiates
-its own anti-entropy exchanges and declares that it is behind, so that the peer checks its entries for stale
-rows (``model/gc/resurrection.py``).
+A GC horizon (``frontier`` on disk) is an agreed set of writes that every member has seen, whose tombstones
+may be removed (``model/gc/horizon.py``). A node adopts a horizon once its committed node clock covers all
+writes in it. Until then the node is *behind*: it may hold values that all other nodes have deleted and
+garbage-collected. Such a node initiates its own anti-entropy exchanges and declares that it is behind, so
+that the peer checks its entries for such values, called *stale rows* (``model/gc/resurrection.py``).
 
 While the node is dropping these stale rows, some are gone and others remain. A client that has read this
 state can continue its session only on a node that has the later horizon, and a watch cannot resume here until
@@ -47,6 +48,7 @@ class GcHorizonState:
         self._is_reset_pending = lost_rows
         """True until the reset of the horizon after data loss is durable."""
         if lost_rows:
+            # ``is_behind`` compares by identity, so equal horizons must be the same object.
             self.effective = self.latest if self.latest == INITIAL_HORIZON else INITIAL_HORIZON
             group_commit.reset_node_clock()
         group_commit.hlc.set_gc_floor(self.latest.until)
@@ -64,10 +66,12 @@ class GcHorizonState:
 
     @property
     def number(self) -> int:
+        """The sequence number of the latest known horizon, which may not be in effect yet."""
         return self.latest.number
 
     @property
     def until(self) -> Stamp:
+        """The HLC timestamp up to which the effective horizon allows tombstones to be collected."""
         return self.effective.until
 
     @property
@@ -95,6 +99,7 @@ class GcHorizonState:
         if gc_horizon.id > self.latest.id:
             self.latest = gc_horizon
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
+            # Keep future local writes later than every tombstone that this horizon collects.
             self._group_commit.hlc.set_gc_floor(gc_horizon.until)
             self._group_commit.hlc.raise_to(gc_horizon.until)
             self._adopt_if_covered()

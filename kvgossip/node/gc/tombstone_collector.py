@@ -1,20 +1,24 @@
 """Removes expired values and collectable tombstones in the background.
 
-The store indexes rows by GC deadline (``model/gc/deadline.py``), so no full scan is needed. Due rows are
-processed in small steps, between which the node does its other work.
+The *GC horizon* is the agreed set of writes that every member has seen. The store indexes rows by GC
+deadline, the time at which they need attention (``model/gc/deadline.py``), so no full scan is needed. That
+index has three consecutive ranges: expiring values (from 1), expiring counters, sets and maps (from
+``SHARED_EXPIRY_BIT``), and tombstones (from ``TOMBSTONE_BIT``). Due rows are processed in small steps,
+between which the node does its other work.
 
 * A periodic sweep replaces each expired value by a tombstone with the same dot and timestamp. That tombstone
   wins a merge with the value, so each node can sweep independently, even during a partition, and no peer
   brings the value back.
 * Tombstones and fully expired counters are removed once the effective GC horizon covers them
   (``node/gc/horizon_state.py``). The deleted totals of a counter are kept (``node/gc/counter_resets.py``).
-* When the expiry of a set or map becomes *final* (no node can renew it any more), its elements become
+* When the expiry of a set or map becomes *final* (no node can extend the TTL any more), its elements become
   tombstones and are collected too. Its expiry row is removed one horizon later, when no member has such
   elements left (``model/gc/horizon.py``).
 * A merge can store a *late* row: one that is already collectable. Nodes that have collected it reject it, so
   Merkle roots differ while it exists. It is removed after ``LATE_ROW_DELAY_MS``.
-* A node that has no cluster time, for example after a restart, misses its peers' sweeps. It detects this with
-  its own clock, and fetches their tombstones through anti-entropy.
+* Sweeps use *cluster time*, the median of the members' clocks (``node/clocks/cluster_time.py``). A node that
+  has no cluster time, for example after a restart, misses its peers' sweeps. It detects this with its own
+  clock, and fetches their tombstones through anti-entropy.
 
 Data directories of release 0.1.0 have no GC index. Their first start scans all rows to build it, and sweeps
 expired values on the way. Nothing else is removed until that scan finishes.
@@ -76,6 +80,7 @@ class _IndexScan:
         self.first = first
         self.last = last
         self.after: Key | None = None
+        """The last key processed at the deadline ``first``, since many rows can share a deadline."""
 
 
 @dataclass(slots=True)
@@ -114,7 +119,8 @@ class TombstoneCollector:
         """Create the collector. Values that expired up to ``expired_ms`` have already been swept.
 
         ``request_exchange`` takes the monotonic time and schedules anti-entropy with any peer.
-        ``on_collected`` is called with a row that is being removed and the uncorrected time.
+        ``on_collected`` is called with a row that is being removed and the time without clock-skew
+        correction.
         """
         self._on_collected = on_collected
         self._request_exchange = request_exchange
@@ -132,7 +138,10 @@ class TombstoneCollector:
         self._scans: list[_IndexScan] = []
         self._collection_sweeps: deque[_CollectionSweep] = deque()
         self._scanned_horizon_id = INITIAL_HORIZON.id
-        """The horizon for which the last tombstone scan was started. The scan may still be running."""
+        """The horizon for which the last tombstone scan was started.
+
+        The scan may still be running. Setting this back to the initial horizon's ID forces another scan.
+        """
         self._pause_horizon_id = INITIAL_HORIZON.id
         """The horizon for which ``_pauses_exchanges`` was last computed."""
         self._pause_until_ms = 0
@@ -156,8 +165,9 @@ class TombstoneCollector:
         """True while anti-entropy should wait, because all nodes are removing the same rows.
 
         An exchange would report all those rows as differences. The pause starts as soon as a horizon with
-        expired collections takes effect: a forgotten node may hold elements whose expiry row all other nodes
-        have removed, and they would accept these elements as repairs.
+        expired collections takes effect: a node that an operator has removed from the cluster (``kvgossip
+        forget``) may hold elements whose expiry row all other nodes have removed, and they would accept these
+        elements as repairs.
         """
         is_about_to_collect = self._pause_horizon_id != self._horizon_state.effective_id and bool(
             self._horizon_state.effective.cleared_ms
@@ -189,6 +199,7 @@ class TombstoneCollector:
     # -- inputs
 
     def handle_timer(self, now: Now) -> None:
+        """Queue the scans that are due, run one step, and decide whether anti-entropy stays paused."""
         if self._admission.is_closed or self._was_discarded:
             return
         now_ms = now.monotonic_ms
@@ -232,6 +243,7 @@ class TombstoneCollector:
             self._pauses_exchanges = now_ms < self._pause_until_ms
 
     def handle_committed(self, committed: PendingBatch) -> None:
+        """Note whether the commit has stored a late row."""
         can_collect = self._horizon_state.can_collect
         self.has_late_rows = self.has_late_rows or any(
             row.gc_deadline >= SHARED_EXPIRY_BIT and row.entry is not None and can_collect(row.entry)
@@ -296,7 +308,9 @@ class TombstoneCollector:
     def _sweep_cutoff_ms(self, at_ms: int) -> int:
         """Return the expiry time up to which the last sweep before ``at_ms`` removes values.
 
-        All nodes sweep at the same times, so that their data differs as briefly as possible.
+        All nodes sweep at the same times, so that their data differs as briefly as possible. Those times are
+        the multiples of twice the grace period, and each sweep spares the values that expired within the last
+        grace period.
         """
         return at_ms - at_ms % (2 * self._expiry_grace_ms) - self._expiry_grace_ms
 

@@ -1,6 +1,9 @@
 """The history policies of a node, and the operator's changes: setting a policy, and purging a key.
 
-The table holds the committed policies, so a policy applies on each node from the commit that stores it there.
+A *policy* is a replicated row that says how long and how many versions are kept for the keys under a prefix.
+The longest matching prefix wins. A purge writes a *purge marker*, a row that erases the values of all older
+versions of one key (``model/history/policy.py``). The table holds the committed policies, so a policy applies
+on each node from the commit that stores it there.
 """
 
 from collections.abc import Mapping
@@ -74,7 +77,8 @@ class PolicyTable:
     def _encode_change(self, change: SetPolicy, now: Now) -> bytes | None:
         """Encode the policy row, or return None if the row should be deleted.
 
-        Disabling history below a shorter prefix that has it enabled requires an explicit row.
+        A ``keep_ms`` of 0 disables history. If ``app/`` has history, disabling it for ``app/tmp/`` requires
+        an explicit row, because those keys would otherwise inherit the policy of ``app/``.
         """
         if not change.keep_ms:
             is_covered = self.policies.find(Key(change.key[:-1])) is not None
@@ -82,6 +86,8 @@ class PolicyTable:
         old = self.policies.find(change.key)
         if old is None:
             return encode_policy(change.keep_ms, change.versions_max, now.wall_ms)
+        # Versions that were replaced before an extension still expire after the shorter period. The policy
+        # keeps that period and the time of the extension, so that readers know how far back it is complete.
         extended_ms, shorter_ms, keep_ms = old.extended_ms, old.previous_keep_ms, old.retention.keep_ms
         if change.keep_ms > keep_ms:
             extended_ms, shorter_ms = now.wall_ms, min(shorter_ms or keep_ms, keep_ms)

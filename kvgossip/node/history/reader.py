@@ -2,6 +2,12 @@
 
 The cost depends only on the number of records of that key. The reader returns the newest versions up to the
 policy's limit and blanks purged values, even if the background cleaner has not yet removed them from disk.
+
+A *record* is the row that stores one version (``model/history/record.py``), and its *parents* are the
+versions that it replaced. It is either the original, committed with the write (``Source.WRITE``), or
+*backfilled* later for a version that had none. A *snapshot* records the value that increments or TTL changes
+have produced since the last PUT. A *purge* erases the values of a key's earlier versions, but keeps their
+metadata.
 """
 
 from enum import Enum
@@ -34,6 +40,7 @@ from kvgossip.node.read_path.view import RowSource, View, read_view
 INLINE_BYTES_MAX = 4 << 10
 """A reader keeps values up to this size in memory. For larger values it keeps only a digest."""
 _NO_RETENTION = Retention(0, VERSIONS_MAX, Dot(ReplicaId(0), 0))
+"""A placeholder for records that are derived from the current entry and never stored."""
 
 
 class VersionState(Enum):
@@ -52,6 +59,7 @@ class Version(NamedTuple):
     size: int
     state: VersionState
     lost_to: Dot | None = None
+    """The write that won, if ``state`` is ``LOST``."""
 
 
 class HistoryReader:
@@ -78,11 +86,13 @@ class HistoryReader:
         self._sizes: dict[VersionId, int] = {}
 
     def step(self) -> None:
+        """Read the next records, newest first. The loop variable ``_end`` is also the scan's cursor."""
         rows = self._rows.scan(self._start, self._end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=True)
         self.is_done = not rows
         for self._end, entry, _ in rows:
             version, value = version_of(self._end)[0], as_register(entry).live(self._wall_ms)
             if self.is_full and version not in self._records and version not in self._siblings:
+                # Beyond the version limit, continue only while an older current sibling may still follow.
                 self.is_done = version < min(self._siblings, default=VersionId(STAMP_MAX, version.dot))
                 if self.is_done:
                     return
@@ -105,6 +115,7 @@ class HistoryReader:
             if record.id not in self._records and (record.value is not None or self.has_records):
                 self._add(record)
         records = [self._records[version] for version in sorted(self._records, reverse=True)]
+        # A snapshot is last in ``current``, and supersedes the PUT on which it is based.
         current_ids = {record.id for record in current[-1 if snapshot else 0 :]}
         replaced = {parent.id for record in records for parent in record.parents}
         versions = []
@@ -119,6 +130,7 @@ class HistoryReader:
             if record.id in current_ids or (record is records[0] and _is_newer_than_entry(record, entry)):
                 state = VersionState.CURRENT
             elif record.id not in replaced and self.key[0] == Kind.KV:
+                # No record names this version as its parent, so its successor's record is missing.
                 state = VersionState.UNKNOWN if record.source is Source.WRITE else VersionState.REPLACED
             versions.append(Version(record, self._sizes[record.id], state))
         return versions
@@ -152,6 +164,7 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
     if stored is not None:
         candidates = [decode_record(row_key, stored.body)]
     else:
+        # A version without a record can only be read from the key's current entry.
         current = rows.get(key)
         candidates = [
             *writes_in(current, _NO_RETENTION),

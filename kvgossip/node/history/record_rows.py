@@ -1,4 +1,9 @@
-"""Reads and writes history rows (records, policies and purge markers), including uncommitted ones."""
+"""Reads and writes history rows (records, policies and purge markers), including uncommitted ones.
+
+All three are LWW registers (``model/history/``). A *record* is one version of a key, a *policy* enables
+history for a prefix, and a *purge marker* erases the values of all versions of a key that are older than the
+marker.
+"""
 
 from typing import NamedTuple
 
@@ -50,7 +55,10 @@ class RecordRows:
     def put(
         self, row: HistoryRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
     ) -> LwwRegister | None:
-        """Replace a row, or delete it if ``value`` is None. Return None if timestamps are exhausted."""
+        """Replace a row, or delete it if ``value`` is None. Return None if timestamps are exhausted.
+
+        The new timestamp is later than both the row's and ``above``.
+        """
         stamp = self._next_stamp(row, now, above)
         return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
 
@@ -58,7 +66,11 @@ class RecordRows:
         self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
     def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
-        """Change a record's expiry with a touch, which never undoes a concurrent purge or trim."""
+        """Change a record's expiry with a touch: a change of the TTL without rewriting the value.
+
+        Rewriting the record could win against a concurrent purge or removal on another node, and bring the
+        value back.
+        """
         assert row.entry is not None
         dot, stamp = self._group_commit.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
         self._stage(row, row.entry.with_touch(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
@@ -74,6 +86,7 @@ class RecordRows:
             return None
         if row.entry is not None:
             summary = group_commit.summary_of(row.key, row.entry, group_commit.digest_of(row.key, row.data))
+        # The last dot is the new one: that of the touch if there is one, and otherwise that of the write.
         group_commit.stage_own_dot(entry.dots()[-1])
         group_commit.stage_entry(
             row.key,

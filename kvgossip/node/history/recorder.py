@@ -1,8 +1,9 @@
 """Stages the history record of a PUT or DELETE in the same commit as the write.
 
-The write also starts the retention period of the versions that it replaces, and backfills a record
-(``Source.LATE``) for each version that has none. Even the first overwrite after history was enabled can
-therefore be undone.
+A *record* is the row that stores one version of a key, and its *parents* are the versions that it replaced
+(``model/history/record.py``). The write also starts the retention period of the versions that it replaces,
+and backfills a record (``Source.LATE``) for each version that has none. Even the first overwrite after
+history was enabled can therefore be undone.
 
 If a key's tombstone was garbage-collected, no row identifies the parent of the next write. The parent is then
 the newest record whose write this node has seen. To make that reliable, a version that is collected without a
@@ -74,7 +75,10 @@ class HistoryRecorder:
     def stage_write(
         self, write: Write, now: Now, prefetched: PrefetchedRows
     ) -> Written | NoChange | Rejected:
-        """Stage a write, and its record if a policy covers the key. Raises ``CorruptRowError``."""
+        """Stage a write, and its record if a policy covers the key. Raises ``CorruptRowError``.
+
+        A write that issues no new dot is the retry of an earlier write, and gets no second record.
+        """
         group_commit, policy = self._group_commit, self._table.policies.find(write.key)
         replaced, issued_count = group_commit.find(write.key, prefetched), group_commit.writer.issued_count
         is_being_collected = replaced is None and group_commit.has_staged(write.key)
@@ -122,7 +126,12 @@ class HistoryRecorder:
         *,
         is_being_collected: bool,
     ) -> None:
-        """Stage ``record``, linked to its parents: the versions in ``replaced`` that it supersedes."""
+        """Stage ``record``, linked to its parents: the versions in ``replaced`` that it supersedes.
+
+        If increments or TTL changes have altered the old value since its PUT, the result is recorded too, as
+        a *snapshot*. ``depth`` estimates how many records the key has had, so that trimming needs no count.
+        ``is_being_collected`` means that the removal of the key's old row is not committed yet.
+        """
         retention = record.retention
         old = None if replaced is None else decode_entry(key, replaced)
         versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)
@@ -137,26 +146,33 @@ class HistoryRecorder:
             )
             parents += found
         for version in versions if snapshot is None else (*versions, snapshot):
+            # Retention counts from when the value stopped being visible: now, unless it was deleted or
+            # expired.
             was_inactive = snapshot is None and (
                 version.value is None or version.value.is_expired(now.wall_ms)
             )
             stopped_ms = value_ends_ms(version) if was_inactive else stamp_ms(record.id.stamp)
             depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, latest_ms, now))
             parents.append(Parent(version.id, version.value is not None and not was_inactive))
+        # Keep the fields up to ``account``, and fill in ``parents``, ``floor`` and ``depth``.
         record = Record(*record[:6], tuple(parents), floor, depth + max(len(parents), 1))
+        # This is 0 for a value without a TTL, whose record does not expire while it is current.
         end_ms = value_ends_ms(record)
         row = HistoryRow(record_key(key, record.id, Source.WRITE))
         self._rows.put_record(row, record, end_ms and end_ms + retention.keep_ms, now)
         self._effects.count("history_records")
         batch = max(retention.versions_max // TRIM_BATCH_DIVISOR, 1)
+        # Over the limit, request a trim each time the depth crosses a multiple of ``batch``.
         if record.depth > retention.versions_max and record.depth // batch > depth // batch:
             self._request_cleanup(key)
 
     def _supersede(self, key: Key, version: Record, expires_ms: int, latest_ms: int, now: Now) -> int:
         """Set the expiry of a replaced version's record, backfilling it if needed. Return its depth.
 
-        A swept value looks like a delete at the time of its write, and only its record has the real expiry. A
-        record therefore keeps a later expiry, up to ``latest_ms``.
+        GC replaces an expired value by a tombstone with the timestamp of the original write. An
+        ``expires_ms`` derived from that tombstone is too early, and only the record has the real expiry. A
+        record therefore keeps a later expiry, up to ``latest_ms``, a full retention period after the new
+        write.
         """
         sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
         for source in sources:
@@ -175,7 +191,12 @@ class HistoryRecorder:
     def _find_collected_parent(
         self, key: Key, record: Record, policy: Policy, *, is_being_collected: bool
     ) -> tuple[list[Parent], Stamp, int]:
-        """For a write to a key without a row, return its parents, ``Record.floor`` and the parent's depth."""
+        """For a write to a key without a row, return its parents, ``Record.floor`` and the parent's depth.
+
+        The *floor* is the timestamp up to which the write may also have replaced versions that this node no
+        longer knows, because both their tombstones and their records are gone. If the search gives up early,
+        the floor is where it stopped.
+        """
         start, end = record_bounds(key)[0], record_key(key, record.id, Source.WRITE)
         complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
         floor = min(self._horizon_state.latest.until, complete_since)

@@ -1,13 +1,17 @@
 """Enforces history retention in small background steps, for the cases that the recorder misses.
 
-Cleaning a key scans its records from newest to oldest. It removes records beyond the version limit, blanks
-purged ones, and starts the retention period of those that are no longer current, such as the loser of a
-conflict. Once history is disabled, that includes the current version.
+A *record* is the row that stores one version of a key. The recorder (``node/history/recorder.py``) handles
+only the versions that a local write replaces. Cleaning a key scans its records from newest to oldest. It
+removes records beyond the version limit, blanks purged ones, and starts the retention period of those that
+are no longer current, such as the loser of a conflict. Once history is disabled, the retention period of the
+current version starts too. The period is started with a *touch*: a change of the record's TTL without
+rewriting its value.
 
-A key is cleaned when the recorder requests it, when a purge marker is committed, and when a record from a
-peer needs it. Records from peers are checked after a few seconds, with a different delay on each node, so
-usually only one node writes anything. The queues are in memory, and a periodic scan of all records catches
-work that was lost to a restart or a full queue.
+A key is cleaned when the recorder requests it, when a purge marker (a row that orders the values of the key's
+older versions to be erased) is committed, and when a record from a peer needs it. Records from peers are
+checked after a few seconds, with a different delay on each node, so usually only one node writes anything.
+The queues are in memory, and a periodic scan of all records catches work that was lost to a restart or a full
+queue.
 """
 
 from collections import deque
@@ -48,7 +52,8 @@ STEP_MS = 10
 STEP_COST = 256
 """The work budget of a step, which amounts to a few milliseconds.
 
-Scanning four records costs one unit, and so does reading ``BYTES_PER_COST`` bytes.
+Scanning four records costs one unit, and so does reading ``BYTES_PER_COST`` bytes. Writing a record costs
+``WRITE_COST``, and the lookups for one page of a key's records cost ``KEY_COST``.
 """
 BYTES_PER_COST = 4 << 10
 WRITE_COST = 3
@@ -56,6 +61,7 @@ KEY_COST = 8
 SCAN_ROWS = 64
 QUEUE_MAX = 20_000
 ARRIVAL_DELAY_MS = (1_000, 5_000)
+"""The range from which each node derives its delay for checking records from peers."""
 FIRST_SCAN_MS = 60_000
 RETRY_MS = 1_000
 
@@ -72,6 +78,7 @@ class _KeyCursor:
     """If False, stop at the first record that was trimmed earlier. A hot key has very many of them."""
     kept_count: int = 0
     last_kept: bytes = b""
+    """The version that was counted last. A version can have two records, which count as one."""
     versions_max: int = 0
     """0 until the newest record has been read."""
     is_history_disabled: bool = False
@@ -103,6 +110,7 @@ class HistoryCleaner:
         self._requested: dict[Key, bool] = {}
         """The keys to clean, each with its ``is_thorough`` flag."""
         self._committed: list[Key] = []
+        """Newly committed records from peers, which ``react`` moves to ``_arrived``."""
         self._arrived: deque[tuple[int, Key]] = deque()
         """Records from peers, each with the time at which to check it."""
         self._cursor: _KeyCursor | None = None
@@ -133,6 +141,7 @@ class HistoryCleaner:
             elif key[0] == _PURGE:
                 self.request(Key(key[1:]), is_thorough=True)
             elif key[0] == _POLICY and row.should_gossip:
+                # A policy change can affect any key under its prefix, so start the full scan now.
                 self._next_scan_ms, self.has_work = 0, True
 
     def react(self, now: Now) -> None:
@@ -158,6 +167,7 @@ class HistoryCleaner:
                 pass
         except (CorruptRowError, EncodingError) as error:  # the next scan retries
             self._effects.log_corrupt_row(CorruptRowError(str(error)))
+            # Skip the key that was being cleaned. If there was none, abandon the full scan.
             self._scan_position, self._cursor = self._scan_position if self._cursor else None, None
             self._next_step_ms = now_ms + RETRY_MS
 
@@ -209,7 +219,11 @@ class HistoryCleaner:
                 self.request(key)
 
     def _clean(self, cursor: _KeyCursor, now: Now) -> None:
-        """Process the next records of a key. Most need no change and are not even decoded."""
+        """Process the next records of a key. Most need no change and are not even decoded.
+
+        Byte 1 of an encoded record has its flags. A tombstone was trimmed earlier. A touched record's
+        retention period has already begun, so unless it is trimmed, only a purge can still change it.
+        """
         key, start = cursor.key, record_bounds(cursor.key)[0]
         rows = self._store.scan(start, cursor.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True)
         self._cost += KEY_COST + len(rows) // 4 + sum([len(data) for _, data in rows]) // BYTES_PER_COST
@@ -236,7 +250,8 @@ class HistoryCleaner:
     def _read_limits(self, cursor: _KeyCursor, newest: HistoryRow) -> None:
         """Use the local policy's limits, or the newest record's if this node has not seen its policy.
 
-        In that case the local policy may be outdated or missing.
+        Each record carries the limits and the dot of the policy under which it was written. If this node has
+        not applied that dot, its own policy is outdated or missing.
         """
         assert newest.value is not None
         retention = decode_record(newest.key, newest.value.body).retention
@@ -248,7 +263,7 @@ class HistoryCleaner:
 
     def _trim(self, cursor: _KeyCursor, prefetched: PrefetchedRows, current: Entry | None, now: Now) -> bool:
         """Remove the record at ``cursor.end`` and return True if it exceeds the limit. Otherwise count it."""
-        version = cursor.end[:-1]  # equal for a backfilled record and the original
+        version = cursor.end[:-1]  # without the ``Source`` byte, in which the records of one version differ
         if version == cursor.last_kept:
             return False
         if cursor.kept_count >= cursor.versions_max and self._is_superseded(cursor.end, current):
@@ -286,6 +301,7 @@ class HistoryCleaner:
 
     def _is_superseded(self, row_key: Key, current: Entry | None) -> bool:
         version, source = version_of(row_key)
+        # A snapshot (the result of increments or touches) is stored only when a write replaces it.
         if source is Source.SNAPSHOT:
             return True
         return is_superseded(version, current, is_seen=self._group_commit.has_applied((version.dot,)))
@@ -297,7 +313,11 @@ class HistoryCleaner:
 
 
 def _needs_expiry(stored: Value, record: Record, until_ms: int) -> bool:
-    """Return True if a record still has its original expiry and would outlast ``until_ms``."""
+    """Return True if a record still has its original expiry and would outlast ``until_ms``.
+
+    The original expiry is ``keep_ms`` after the version's own end (its expiry, or the time of a delete), or 0
+    (never) for a value without a TTL.
+    """
     end_ms = value_ends_ms(record)
     has_original_expiry = stored.expires_ms == (
         end_ms and min(end_ms + record.retention.keep_ms, STAMP_MS_MAX)

@@ -1,4 +1,8 @@
-"""The sans-I/O boundary: each input carries the current time, and each output is an effect."""
+"""The sans-I/O boundary: each input carries the current time, and each output is an effect.
+
+The replica performs no writes or network I/O itself. It returns effects, which its *driver* (``runtime/`` or
+``sim/``) carries out.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -84,7 +88,7 @@ class Replicated:
 
 
 class ArrivalPath(Enum):
-    """How an entry reached a node."""
+    """How an entry reached a node: from a client, by gossip (``RUMOR``) or by anti-entropy (``EXCHANGE``)."""
 
     CLIENT = "client"
     RUMOR = "rumor"
@@ -115,8 +119,8 @@ class Event:
 class MemberEvent(Event):
     """A membership change. ``name`` is ``member-`` followed by the kind of the ``MemberChange``.
 
-    ``standing`` is the member's SWIM state and incarnation. It and ``member`` are snapshots from the time of
-    the change, and may be outdated by now.
+    ``standing`` is the claim about the member: its SWIM state and incarnation. It and ``member`` are
+    snapshots from the time of the change, and may be outdated by now.
     """
 
     member: Member

@@ -18,6 +18,7 @@ class NodeProfile:
 
     name: str
     peer: Address
+    """The address at which other nodes reach this one. ``api`` is the address for clients."""
     api: str
     seeds: tuple[Address, ...] = ()
     tuning: Tuning = field(default_factory=Tuning)
@@ -31,7 +32,10 @@ class NodeProfile:
     announces_arrivals: bool = False
     """Emit ``Arrived`` events for all updates. Used for experiments."""
     serves_incomplete: bool = False
-    """True if watches may be reset from an incomplete copy."""
+    """True if the node serves clients before it has copied all of the cluster's data.
+
+    A watch may then tell its client to discard its state and reload it from that incomplete copy.
+    """
     wait_for_seeds_ms: int = 0
     """How long an empty node stays unready while a seed does not respond. 0 without configured seeds."""
 

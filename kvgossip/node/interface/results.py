@@ -29,13 +29,13 @@ class Written(NamedTuple):
     counter_value: int | None = None
     """The counter's value after an increment, or None for any other write."""
     expires_ms: int = 0
-    """The expiry time of the key, set or map after an increment or a touch. 0 means never."""
+    """The expiry time of the key, set or map after an increment or a touch (TTL change). 0 means never."""
     is_unrecorded: bool = False
     """True if a history policy covers the key, but the write could not be recorded."""
 
 
 class NoChange(NamedTuple):
-    """There was nothing to delete or to renew, so nothing was written."""
+    """There was nothing to delete or to touch, so nothing was written."""
 
 
 class RejectReason(Enum):
@@ -45,15 +45,24 @@ class RejectReason(Enum):
     ENTRY_TOO_LARGE = "entry-too-large"
     DISK_FULL = "disk-full"
     DISK_FAILED = "disk-failed"
+    """The disk rejected the commit although it is not full. A later write may succeed."""
     OUTCOME_UNKNOWN = "outcome-unknown"
+    """The commit failed in such a way that the write may or may not be on disk."""
     READ_ONLY = "read-only"
+    """The node accepts no writes until it restarts, as after a commit with an unknown outcome."""
     OVERLOADED = "overloaded"
+    """Too many bytes are already waiting for the disk."""
     STAMPS_EXHAUSTED = "stamps-exhausted"
+    """The entry already has the highest possible HLC timestamp, so no write can supersede it."""
     PRECONDITION_FAILED = "precondition-failed"
     NOT_A_NUMBER = "not-a-number"
+    """An increment found a value that is not an integer."""
     OUT_OF_RANGE = "out-of-range"
+    """An increment would overflow the counter."""
     KEY_REUSED = "key-reused"
+    """The idempotency key of an increment was already used with a different amount."""
     OLD_MEMBER = "old-member"
+    """Some member runs an older release that does not support this kind of write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +79,7 @@ class Rejected:
 
 
 WriteOutcome = Written | NoChange | Rejected | CorruptRowError | EncodingError
-"""The result of one change. A corrupt row fails only the change that touches it."""
+"""The result of one change. A corrupt row fails only the change that needs that row."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,10 @@ from kvgossip.protocol.swim.member_table import TrackedMember
 
 @dataclass(frozen=True, slots=True)
 class EntryCounts:
-    """The totals from the scrubber's last full scan. They are not a snapshot, and are minutes old."""
+    """The totals from the last full scan by the scrubber, which verifies all rows in the background.
+
+    They are not a snapshot, and are minutes old.
+    """
 
     key_count: int = 0
     """Keys with at least one value, including expired values."""
@@ -33,6 +36,7 @@ class ReplicaStatus:
     software: str
     replica: ReplicaId
     generation: Generation
+    """The number of starts of the data directory. ``start_number`` tells apart runs of cloned directories."""
     start_number: StartNumber
     root: str
     """The Merkle root, as 32 hexadecimal digits.
@@ -42,6 +46,7 @@ class ReplicaStatus:
     entry_count: int
     """The number of rows, including tombstones."""
     clock: NodeClock
+    """The dots of all writes that this node has applied."""
     is_started: bool
     """False until the new generation is durable. Until then the node does not talk to its peers."""
     read_only_because: str | None
@@ -49,6 +54,7 @@ class ReplicaStatus:
     clock_correction_ms: int
     """The offset added to the wall clock because it disagrees with most peers. Usually 0."""
     hot_rumor_count: int
+    """The updates that this node is still spreading by gossip."""
     entry_counts: EntryCounts | None
     """None until the scrubber has finished its first scan."""
     counters: dict[str, int]
@@ -59,7 +65,9 @@ class LagReason(StrEnum):
     """Why a node is behind."""
 
     BOOTSTRAP = "bootstrap"
+    """The node is making its initial copy of the cluster's data."""
     RESTORE = "restore"
+    """The node was restored from a backup and is fetching the later writes."""
     REPLICATION = "replication"
     """The node has missed writes, or they replicate more slowly than clients make them."""
 
@@ -111,6 +119,7 @@ class MemberRoot:
     root: str | None
     entry_count: int
     clock_hash: str
+    """The hash of the member's node clock, the set of writes that it has applied."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,10 @@
 """Plans the deletion of all keys with a prefix, or of an entire set or map, as ordinary deletes.
 
 Only data that the node had when the request began is deleted. Every later write survives, on whichever node
-it was made. The node clock decides this, not the wall clock: a write is later if its dot counter is higher
-than any that the node had seen from its writer. The delete of a ``kv`` key is conditional on the version that
-was read, and the delete of an ``mv`` key covers only the siblings that were read, so a write between the read
-and the delete survives too.
+it was made. The node clock (the set of dots that the node has applied) decides this, not the wall clock: a
+write is later if its dot counter is higher than any that the node had seen from its writer. The delete of a
+``kv`` key is conditional on the version that was read, and the delete of an ``mv`` key covers only the
+siblings that were read, so a write between the read and the delete survives too.
 
 A set or map with a TTL is first expired as a unit, which also removes earlier elements that this node has not
 seen. A node that has lost rows rebuilds its node clock at startup. Until that finishes, it may delete too
@@ -41,7 +41,10 @@ class RangeDelete:
         self.has_dropped = False
         """True once the set or map has been expired as a unit."""
         self.seen_dots: list[Dot] = []
-        """The writes that the last ``plan`` has read. Earlier deletes among them are part of the result."""
+        """The writes that the last ``plan`` has read, for the client's session.
+
+        They include existing tombstones, because the client relies on those keys being gone too.
+        """
         self._scan = scan
         self._clock = clock
         self._is_collection = self._must_drop = is_element(scan.prefix)
@@ -79,6 +82,7 @@ class RangeDelete:
         elif self._is_collection:
             self.deleted += sum(are_written)
         else:
+            # Read the keys again: a delete can succeed and still leave a newer sibling of an ``mv`` key.
             views = read_views(rows, [change.key for change in changes], wall_ms)
             for view, is_written in zip(views, are_written, strict=True):
                 if isinstance(view, View) and view.value is not None:
@@ -87,6 +91,7 @@ class RangeDelete:
                     self.deleted += is_written
 
     def _plan_key(self, view: View) -> None:
+        """Plan a conditional delete of a ``kv`` key, or a delete of the earlier siblings of an ``mv`` key."""
         assert view.entry is not None  # a scan returns live keys
         if not self._predates_request([sibling.dot for sibling in view.siblings] or view.entry.value_dots()):
             self.kept += 1
@@ -102,6 +107,7 @@ class RangeDelete:
             is_live, dots = peek_element(key, data, expiry, wall_ms)
             self.seen_dots += dots
             if not is_live:
+                # An element that was live until this request expired the collection counts as deleted.
                 self.deleted += (
                     self.has_dropped and peek_element(key, data, self._expiry_before_drop, wall_ms)[0]
                 )
@@ -112,6 +118,7 @@ class RangeDelete:
         return planned
 
     def _predates_request(self, dots: Sequence[Dot]) -> bool:
+        """Return True if at least one of these writes was made before the deletion began."""
         return any(dot.counter <= self._clock.max_counter(dot.writer) for dot in dots)
 
     def _clip_to_request(self, version_vector: VersionVector) -> VersionVector:

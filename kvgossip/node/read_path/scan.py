@@ -28,14 +28,17 @@ class ScanStep(NamedTuple):
     views: list[View]
     """The live keys in order. Each group is represented by its first key."""
     dots: list[Dot]
-    """The writes that the step has seen, deletes included."""
+    """The writes that the step has seen, deletes included, for the client's session token."""
 
 
 class Scan:
-    """The keys that start with ``prefix``, which includes the kind, and are within ``start <= key < end``.
+    """The keys that start with ``prefix``, and are within ``start <= key < end``.
 
-    ``allowed`` limits it to the keys that start with one of these prefixes, which are sorted and disjoint.
-    With a ``separator``, all keys that agree up to its first occurrence after the prefix form one *group*.
+    Keys and prefixes begin with a byte for their kind (data type). ``allowed`` limits the scan to the keys
+    that start with one of these prefixes, which are sorted and disjoint. With a ``separator``, all keys that
+    agree up to its first occurrence after the prefix form one *group*. Like a common prefix in an S3 listing,
+    a group is returned once: with ``/``, the keys ``a/1`` and ``a/2`` form the group ``a/``.
+    ``only_conflicts`` selects keys with several siblings.
     """
 
     def __init__(
@@ -50,6 +53,8 @@ class Scan:
         only_conflicts: bool = False,
     ) -> None:
         self.prefix = prefix
+        # ``low <= key < high`` is still unread. A forward scan raises ``low``, and a reverse scan lowers
+        # ``high``.
         self.low = Key(max(prefix, start))
         self.high = Key(upper_bound(prefix) if end is None else min(end, upper_bound(prefix)))
         self.reverse = reverse
@@ -70,6 +75,7 @@ class Scan:
 
     @property
     def is_done(self) -> bool:
+        """True if nothing is left. Check it before each step, as it also discards finished ranges."""
         ranges = self._ranges
         while ranges and max(ranges[0][0], self.low) >= min(ranges[0][1], self.high):
             ranges.popleft()

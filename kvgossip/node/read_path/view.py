@@ -1,8 +1,8 @@
 """Computes what a read returns, for every data type.
 
-The stored entry alone is not enough. Values expire, a counter is the sum of its shards, and an element of a
-set or map depends on the TTL of its collection, which is a separate row. ``view_of`` applies these rules for
-every reader, and ``response_content_type`` chooses the content type of the result.
+The stored entry alone is not enough. Values expire, a counter is the sum of its per-writer shards, and an
+element of a set or map depends on the TTL of its collection, which is a separate row. ``view_of`` applies
+these rules for every reader, and ``response_content_type`` chooses the content type of the result.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,11 +24,17 @@ from kvgossip.model.ids import Key, Kind, collection_of, is_element
 from kvgossip.node.write_path.committed_rows import RowError
 
 _MV = int(Kind.MV)
+"""A key's first byte is its ``Kind``. Among client keys, ``key[0] > _MV`` means a set or map."""
 _new = tuple.__new__
+"""Builds a named tuple from all of its fields in order, three times as fast as its constructor."""
 
 
 class RowSource(Protocol):
-    """The read methods of a ``Replica``. All but ``read_many`` raise ``CorruptRowError``."""
+    """The read methods of a ``Replica``. All but ``read_many`` raise ``CorruptRowError``.
+
+    ``get`` returns a decoded entry. ``read``, ``read_many`` and ``scan`` add its version (ETag), and
+    ``scan_bytes`` leaves the entries encoded.
+    """
 
     def get(self, key: Key) -> Entry | None: ...
 
@@ -69,6 +75,7 @@ class View(NamedTuple):
 
     @property
     def is_counter(self) -> bool:
+        """True if the value is an integer with increments that no PUT or DELETE has overwritten."""
         shards = self.entry.shards if isinstance(self.entry, CounterEntry) else ()
         is_number = self.value is not None and parse_integer(self.value) is not None
         return is_number and any(not shard.is_reset for shard in shards)
@@ -115,6 +122,8 @@ def view_of(
         return _new(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
     if isinstance(entry, CollectionExpiry):
         return View(key, None, "", entry.stamp, entry.expiry.dot, entry)
+    # If only part of an entry expires, the result changes but the stored bytes do not, so the version must
+    # take the time into account.
     if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # expiry cannot alter a lone value's version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
@@ -124,6 +133,7 @@ def view_of(
     if isinstance(entry, CounterEntry):
         dot, stamp = entry.last_write
         return View(key, entry.live(wall_ms), version, stamp, dot, entry)
+    # An ``mv`` key: report its latest live sibling or, if there is none, its latest deleted or expired one.
     live = entry.live(wall_ms)
     candidates = live or entry.siblings
     if not candidates:

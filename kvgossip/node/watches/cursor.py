@@ -7,15 +7,21 @@ A watch first scans its keys. Changes behind the scan cursor are queued and deli
 queue is empty, the client has the node's state, and receives a token (``model/tokens/watch_token.py``) with
 which it can resume on any node:
 
-* **If the node has seen less than the client,** or is dropping stale rows after missing a GC horizon, it
-  could deliver an older state or omit a delete. The watch waits for the node to catch up, and resets if that
-  takes too long.
+* **If the node has seen less than the client,** or is still dropping *stale rows* (values that the cluster
+  deleted and garbage-collected while the node was away), it could deliver an older state or omit a delete.
+  The watch waits for the node to catch up, and resets if that takes too long.
 * **If the node has garbage-collected a delete or expiry that the client has not seen,** the watch resets.
 * **Otherwise** the client receives the changes that its token does not cover. They are found among the
   recently changed keys (``node/watches/recent_changes.py``) or by a full scan.
 
-A *reset* tells the client to discard its state, and why. An incomplete node postpones a reset until its copy
-is complete, because the client would lose every key that the node has not copied yet.
+A *reset* tells the client to discard its state, and why. A node that is still copying the cluster's data
+postpones a reset until its copy is complete, because the client would lose every key that the node has not
+copied yet.
+
+A token has these fields. The client has all changes up to the node clock ``clock``, and all expiries up to
+``wall_ms``. If ``after`` is set, the first scan is unfinished, and that holds only for the keys below
+``after``. ``required`` covers further writes that the client may have seen, which a node must have before it
+resumes the watch. ``expires_ms`` is the latest expiry time of any delivered value.
 """
 
 from collections.abc import Callable, Sequence
@@ -68,7 +74,7 @@ class ChangeReason(IntEnum):
     MAYBE_CHANGED = 3
     """The client may already have the current state, so the entry is checked against its token."""
     RENEWED = 4
-    """Only the TTL has changed. This is delivered only if the target includes renewals."""
+    """A touch: the TTL changed but the value did not. Delivered only if ``includes_renewals`` is set."""
 
 
 class WatchTarget(NamedTuple):
@@ -133,7 +139,10 @@ class WatchStep(NamedTuple):
     ) -> tuple[list[str], str]:
         """Return the encoded token for each change, and the token after the whole step.
 
-        ``last_token`` is the token that the client had before the step.
+        ``last_token`` is the token that the client had before the step. A client may disconnect after any
+        change. Changes in key order each get their own position. Otherwise only the last change advances the
+        token, so an interrupted step is repeated. ``gc_horizon`` and ``checkpoints`` supply the base clocks
+        relative to which tokens are encoded.
         """
         interim = (
             last_token
@@ -163,7 +172,7 @@ class WatchSource:
     recent: RecentChanges
     drift_ms_max: int
     swept_until_ms: Callable[[int], int]
-    """Given the wall time, returns the latest expiry time of a value that may have been swept."""
+    """Given the wall time, returns the latest expiry time of a value that GC may have removed."""
     find_expired: Callable[[int, int, Kind], Sequence[Key]]
     """Returns a bounded number of keys with a value that expired between two times.
 
@@ -207,6 +216,7 @@ class Watch:
         self._on_update = on_update
         self._is_idle = False
         self._resume_token = token
+        """Set while the watch has yet to resume from this token."""
         self._catch_up_deadline_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._reset_reason = ""
         """The reset to announce in the next step, if any."""
@@ -215,6 +225,8 @@ class Watch:
         self._scanned_prefixes = 0
         """How many of the target's prefixes the scan has finished."""
         self._cursor = target.prefixes[0] if target.prefixes else Key(b"")
+        # The changed keys of the current round. New changes wait in ``_pending``, so that a round always
+        # ends.
         self._delivering: dict[Key, ChangeReason] = {}
         self._pending: dict[Key, ChangeReason] = {}
         """The keys that have changed since ``_delivering`` was filled."""
@@ -226,6 +238,7 @@ class Watch:
         self._unreadable: set[Key] = set()
         """Keys with corrupt rows. The token does not advance until a repair changes them."""
         self._is_token_due = False
+        """True if the client must get a step with a new token, even if that step has no changes."""
         self._expires_ms = 0
         self._last_token: WatchToken | None = None
         if token is None:
@@ -337,8 +350,9 @@ class Watch:
     def _advance_token(self) -> WatchToken | None:
         """Return the client's position, advancing it if a consistent point has been reached.
 
-        Between such points the token keeps the last one, but requires the node on which the client resumes to
-        have all writes that were delivered since.
+        A point is consistent when a round of changes has been delivered in full. Between such points the
+        token keeps the previous position, but requires the node on which the client resumes to have all
+        writes that were delivered since.
         """
         after, start_token = self._cursor if self._is_scanning else None, self._start_token
         is_rescanning = (  # a token at the cursor would lose the client's state of the keys beyond it
@@ -368,6 +382,9 @@ class Watch:
             self._restart(RESET_TOMBSTONES_COLLECTED if is_dropping_stale_rows else RESET_NODE_BEHIND)
             return True
         self._resume_token = None
+        # The client may have missed any expiry after ``since_ms``, allowing for skew between the nodes'
+        # clocks. It must reset if GC may have removed a tombstone or an expired value that it was not told
+        # about.
         gc_horizon, since_ms = source.horizon_state.effective, token.wall_ms - source.drift_ms_max
         if not token.clock.includes(gc_horizon.seen):
             self._restart(RESET_TOMBSTONES_COLLECTED)
@@ -402,6 +419,7 @@ class Watch:
             for key in keys:
                 if self.target.matches(key) and (token.after is None or key < token.after):
                     self._delivering[key] = reason
+        # Continue an unfinished first scan. 0xff is above all keys, and so leaves nothing to scan.
         self._scan_from(Key(b"\xff") if token.after is None else token.after)
 
     def _deliver_changes(self, wall_ms: int) -> list[KeyUpdate]:
@@ -451,6 +469,8 @@ class Watch:
         changes = []
         for key, entry, version in rows:
             self._source.track_expiry(key, entry)
+            # Where the client already has state, send what it missed, including deletes. Elsewhere send live
+            # keys.
             if self._is_unseen(entry, wall_ms) if was_delivered else entry.live(wall_ms):
                 changes.append(self._deliver(key, entry, version, wall_ms, has_expired=False))
         if rows:

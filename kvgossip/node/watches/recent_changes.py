@@ -1,7 +1,8 @@
 """An index of recently changed keys, so that a watch can resume without a full scan.
 
-Changes are numbered in this node's commit order, and periodic checkpoints record the node clock. If a
-client's clock includes a checkpoint, only keys that changed after that checkpoint can be new to the client.
+Changes are numbered in this node's commit order, and periodic *checkpoints* record the node clock (the set of
+writes applied so far). If a client's clock includes a checkpoint, only keys that changed after that
+checkpoint can be new to the client.
 
 Keys are kept in two generations. When the newer one is full, the older one is dropped entirely, which is
 cheaper than evicting one key per change.
@@ -60,9 +61,11 @@ class RecentChanges:
         )
         if previous_clock is not None and is_due:
             if len(checkpoints) >= CHECKPOINTS_MAX:
+                # Drop every second checkpoint of the older half, but keep the oldest.
                 del checkpoints[1 : CHECKPOINTS_MAX // 2 : 2]
             checkpoints.append((count, previous_clock))
         for key in keys:
+            # Reinsert the key, so that the dict stays ordered by sequence number.
             if key in newer:
                 del newer[key]
             newer[key] = count
@@ -79,6 +82,7 @@ class RecentChanges:
 
     def since(self, clock: NodeClock) -> list[Key] | None:
         """Return all keys that may have changed since ``clock``, or None if the history is too short."""
+        # Checkpoint clocks only grow, so a binary search finds the first one that ``clock`` does not include.
         after = bisect_left(self._checkpoints, True, key=lambda checkpoint: not clock.includes(checkpoint[1]))
         if not after:
             return None

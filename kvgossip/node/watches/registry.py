@@ -7,6 +7,11 @@ The store's GC index has the earliest expiry time of each key (``model/gc/deadli
 watches, it is polled twice a second for expired values. The later expiry times of an ``mv`` key are tracked
 in memory, once a watch reads the key or the key changes. While the GC index is being built, all expiry times
 are tracked that way.
+
+A client resumes a watch with a *token* that lists the writes that it has seen
+(``model/tokens/watch_token.py``). To stay short, a token lists only the difference from a base clock: a GC
+horizon (the writes that all members have seen) or a *checkpoint* (a saved node clock,
+``model/tokens/checkpoints.py``).
 """
 
 from collections import Counter
@@ -61,7 +66,11 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
+        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``.
+
+        It returns the expiry time up to which GC may have removed values. ``may_reset`` returns False while
+        this node's data is too incomplete for a client to reload its state from it.
+        """
         self._store = store
         self._group_commit = group_commit
         self._horizon_state = horizon_state
@@ -83,10 +92,12 @@ class WatchRegistry:
             may_reset,
         )
         self._by_key: dict[Key, dict[Watch, None]] = {}
+        """Dicts with None values serve as sets with a deterministic order."""
         self._by_prefix: dict[Key, dict[Watch, None]] = {}
         self._prefix_lengths: Counter[int] = Counter()
         self._watches: dict[Watch, None] = {}
         self._behind: dict[Watch, None] = {}
+        """Watches that wait for this node to catch up. Every commit and poll wakes them to check again."""
         self._next_poll_ms = 0
         self._poll_position: tuple[int, Key | None] = (0, None)
         """The position in the GC index up to which the watches have been notified."""
@@ -144,6 +155,8 @@ class WatchRegistry:
         """Notify the watches of the rows in a batch that has become readable."""
         rows, previous_clock = committed.rows, self._last_clock
         self._last_clock = self._group_commit.committed_clock
+        # Report local writes, changes from peers, touches (``is_renewal``: only the TTL changed), and ``mv``
+        # keys from which GC removed an expired sibling. Other GC work is invisible to clients.
         changed = [
             key
             for key, row in rows.items()
@@ -194,6 +207,7 @@ class WatchRegistry:
 
     def find_base_clock(self, horizon_id: int) -> NodeClock | None:
         """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown."""
+        # Checkpoints have negative IDs.
         if horizon_id < 0:
             return self.checkpoints.find(horizon_id, self._group_commit.committed_clock)
         self._remember_horizon()
@@ -223,6 +237,7 @@ class WatchRegistry:
     def _poll_expired(self, wall_ms: int) -> bool:
         """Notify watches of the next values that expired by ``wall_ms``. Return True if none remain."""
         polled_ms, last = self._poll_position
+        # Continue within the same millisecond if the last poll stopped at the key ``last``.
         first_ms = polled_ms + (last is None)
         if last is None and first_ms <= wall_ms:
             self._poll_expired_collections(first_ms, wall_ms)
@@ -257,6 +272,7 @@ class WatchRegistry:
     def _track_expiry(self, key: Key, entry: Entry | None) -> None:
         """Remember the expiry times of an entry that are not in the GC index."""
         times = sorted({time_ms for time_ms in expiries(entry) if time_ms}) if entry is not None else []
+        # A complete index already has the earliest time, so skip that one.
         for time_ms in times[self._has_gc_index() :]:
             if len(self._unindexed_expiries) < UNINDEXED_EXPIRIES_MAX:
                 self._unindexed_expiries.add((time_ms, key))
@@ -282,8 +298,8 @@ class WatchRegistry:
     def _find_expired(self, after_ms: int, until_ms: int, kind: Kind) -> Sequence[Key]:
         """Return keys that expired between two times. Each scan stops just above ``PENDING_KEYS_MAX``.
 
-        An ``mv`` key is indexed by its earliest expiry until that value is swept, so all earlier deadlines
-        count.
+        An ``mv`` key is indexed by its earliest expiry until GC removes that value. Another sibling may have
+        expired since, so for ``Kind.MV`` the scan includes all deadlines before ``after_ms``.
         """
         until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
         if until_ms <= after_ms:

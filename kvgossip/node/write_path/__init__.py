@@ -8,7 +8,7 @@ only after that batch is durable. ``node/write_dispatch.py`` is the entry point,
 * ``register_writes.py``: PUT and DELETE on LWW and multi-value registers.
 * ``group_commit.py``, ``staged_row.py``, ``merge_job.py``: the pending batches and their contents.
 * ``writer_id.py``, ``hlc_source.py``: the sources of dots and timestamps.
-* ``counter_writes.py``, ``key_state.py``: counters, elements of sets and maps, and TTL resets.
+* ``counter_writes.py``, ``key_state.py``: counters, elements of sets and maps, and touches (TTL changes).
 * ``collection_expiry.py``, ``scan_hints.py``: the TTL of a set or map.
 * ``transaction.py``: several reads and writes in one commit.
 * ``clock_record.py``, ``gc_index.py``: metadata that is committed with the rows.

@@ -7,8 +7,8 @@ persists the node's identity, keeps failing.
 If the disk rejects a later commit, writes are still admitted, because any of them may be the first to succeed
 again. Until one does, the node reports itself as read-only.
 
-While the disk is full, a client's value is rejected before it is staged. Otherwise the deletes in the same
-batch would fail with it, and nothing could free space.
+While the disk is full, a client's value is rejected before it is staged (added to the next commit). Otherwise
+the deletes in the same batch would fail with it, and nothing could free space.
 """
 
 from kvgossip.node.interface.results import Rejected, RejectReason
@@ -25,7 +25,7 @@ class Admission:
         self._last_rejection: Rejected | None = None
         """Why the last commit failed, or None if it succeeded."""
         self.is_started = False
-        """True once the first commit, which persists the new generation, is durable."""
+        """True once the first commit, which persists the new generation (restart count), is durable."""
 
     # -- inputs
 

@@ -1,8 +1,9 @@
 """Persists the node clock as a base record and a delta, so that a commit writes only the changes.
 
-A node clock has an entry for every writer that ever existed. The base (``clock-rest``) is a snapshot of all
-of them, and the delta (``clock``) has the writers that have changed since. The delta wins for a writer that
-is in both. The base is rewritten periodically to keep the delta small.
+A node clock, the set of dots that the node has applied, has an entry for every writer that ever existed. The
+base (``clock-rest``) is a snapshot of all of them, and the delta (``clock``) has the writers that have
+changed since. The delta wins for a writer that is in both. The base is rewritten periodically to keep the
+delta small.
 
 Release 0.1.0 wrote only ``clock``.
 """
@@ -40,6 +41,7 @@ class ClockRecord:
         self.clock = read_clock(store.get_meta)
         """The node clock that was stored at startup."""
         self._changed: set[ReplicaId] = set() if delta is None else set(decode_clock(delta).ranges)
+        # The writer entries in all deltas since the base was written. Each delta repeats all of ``_changed``.
         self._written_count = 0
         self._needs_full_write = store.get_meta(META_CLOCK_BASE) is None
 

@@ -1,4 +1,13 @@
-"""Writes the expiry row of a set or map: sets or clears its TTL, or drops the collection."""
+"""Writes the expiry row of a set or map: sets or clears its TTL, or drops the collection.
+
+Each element is a row, and one more row holds the expiry of the whole collection (``model/crdt/expiry.py``).
+That row has the expiry time ``at_ms``, and a timestamp ``before`` below which all writes have already
+expired. A *touch* (``stage_renewal``) changes ``at_ms``. A *drop* raises ``before`` to the present, which
+deletes all elements with a single write.
+
+As in Redis, an empty collection does not exist and cannot be given a TTL. No element count is stored, so
+``has_elements`` has to search the rows for a live element.
+"""
 
 from itertools import chain
 
@@ -101,6 +110,7 @@ def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
 
 def _check_element(key: Key, data: bytes, cutoff: Stamp, now: Now) -> tuple[bool, int]:
     """Return whether an element is live, and the cost of the check in ``SCAN_BUDGET_ROWS``."""
+    # An element with a single write and no TTL of its own can be checked without decoding it.
     sibling = peek_sibling(data)
     if sibling is not None:
         _, stamp, has_value = sibling

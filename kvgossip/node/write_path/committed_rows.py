@@ -1,4 +1,12 @@
-"""Reads rows from a store, as decoded entries for clients or as wire items for peers."""
+"""Reads rows from a store, as decoded entries for clients or as wire items for peers.
+
+``get`` returns a decoded entry. ``read`` and ``scan`` add its *version*, the digest that clients see as an
+ETag. ``load`` returns what is sent to a peer: the encoded entry or, if that is large, an *offer* with its
+digest and size, from which the peer decides whether to fetch it in chunks (``protocol/chunk_fetcher.py``).
+
+A *touch* changes a TTL without rewriting the value. It is stored in the entry but must not change the
+version, so the version is computed from the encoding without the touch.
+"""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -16,10 +24,11 @@ from kvgossip.wire.messages import InlineEntry, Offer
 RowError = CorruptRowError | EncodingError
 """The errors for a row that the disk cannot read or that does not decode."""
 _new = tuple.__new__
+"""Builds a named tuple three times as fast as its constructor."""
 
 
 def _decode_with_version(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
-    """Return an entry and its version. A TTL reset does not change the version."""
+    """Return an entry and its version. A touch does not change the version."""
     entry = decode_entry(key, data)
     return entry, entry_version(seed, key, encode_without_touch(entry, data))
 
@@ -55,12 +64,18 @@ class RowReader:
         if data is None:
             return None
         entry = decode_entry(key, data)
+        # Byte 0 is the format and byte 1 has the flags. Only a counter or a flagged entry can contain a
+        # touch.
         if data[0] == COUNTER_FORMAT or data[1] & TOUCH_FLAG:  # rare, and cheap to detect
             data = encode_without_touch(entry, data)
         return entry, entry_version(seed, key, data)
 
     def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]:
-        """Read several entries and versions in one batch. A key that fails yields its error."""
+        """Read several entries and versions in one batch. A key that fails yields its error.
+
+        This is ``read``, inlined for speed. If the batch fails, the keys are reread one by one to find the
+        corrupt ones.
+        """
         seed = self._store.digest_seed
         try:
             return [
@@ -98,6 +113,7 @@ class RowReader:
     def scan_bytes(
         self, start: Key, end: Key, *, rows_max: int, bytes_max: int
     ) -> Sequence[tuple[Key, bytes]]:
+        """Like a forward ``scan``, but return the entries undecoded and without versions."""
         return self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max)
 
     def load(self, key: Key, inline_bytes_max: int) -> InlineEntry | Offer | None:

@@ -1,8 +1,11 @@
-"""Stages writes to counters and collection elements (PUT, DELETE, increment), and TTL resets.
+"""Stages writes to counters and collection elements (PUT, DELETE, increment), and touches.
 
-``model/crdt/mutations.py`` computes the new entries. This module stages them and maintains the expiry of the
-enclosing set or map: a write whose HLC timestamp is already past the expiry pushes it back, and removing the
-last element clears it.
+``model/crdt/mutations.py`` computes the new entries. This module stages them (adds them to the next commit)
+and maintains the expiry of the enclosing set or map: a write whose HLC timestamp is already past the expiry
+postpones the expiry, and removing the last element clears the TTL.
+
+A *touch* changes a TTL without rewriting the value (``is_renewal`` in the code). A counter has one *shard*, a
+running total, per writer.
 """
 
 from kvgossip.errors import CorruptRowError, EncodingError
@@ -50,6 +53,7 @@ def stage_put(
     expiry, collection = state.expiry, state.collection or key
     has_ttl = expiry is not None and now.wall_ms < expiry.at_ms
     if value is not None:
+        # The next check of whether the collection is empty starts at this live element.
         group_commit.scan_hints.record_position(collection, key)
     if value is None and has_ttl and not _may_have_elements(group_commit, collection, now):
         stage_collection_expiry(group_commit, collection, 0, now)
@@ -59,7 +63,11 @@ def stage_put(
 def stage_increment(
     group_commit: GroupCommit, increment: Increment, now: Now, effects: EffectQueue
 ) -> Written | Rejected:
-    """Increment a counter, or replay the result of a retried increment. Raises ``CorruptRowError``."""
+    """Increment a counter, or replay the result of a retried increment. Raises ``CorruptRowError``.
+
+    If the request has an idempotency key, the result is stored in a row of its own in the same commit. A
+    retry finds that row (``record_state``) and returns the stored result.
+    """
     record_state = (
         None if increment.idempotency_key is None else KeyState(group_commit, increment.idempotency_key, now)
     )
@@ -132,7 +140,9 @@ def _shard_count(entry: Register | CounterEntry | None) -> int:
 def _extend_expiry_past_write(group_commit: GroupCommit, state: KeyState) -> KeyState:
     """Ensure that the collection expires after the next write's timestamp. Return the new state.
 
-    This is needed because a node's HLC can be ahead of its wall clock.
+    This is needed because a node's HLC can be ahead of its wall clock. An expiry removes only writes with
+    earlier timestamps, so the new element would otherwise outlive its collection. Writing the same expiry
+    time again is enough, as ``stage_collection_expiry`` raises it above the HLC.
     """
     if state.collection is None or state.expiry is None or not state.is_hlc_past_expiry:
         return state

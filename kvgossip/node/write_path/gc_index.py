@@ -1,8 +1,8 @@
 """Tracks whether the store's index of GC deadlines (``model/gc/deadline.py``) covers all rows.
 
-Every row is indexed when it is written. But release 0.1.0 wrote no index, and a node that has lost rows does
-not trust its index. In these cases ``node/gc/tombstone_collector.py`` rebuilds it with a full scan, whose
-position is persisted here.
+A row's GC deadline is the time at which the garbage collector must next examine it. Every row is indexed when
+it is written. But release 0.1.0 wrote no index, and a node that has lost rows does not trust its index. In
+these cases ``node/gc/tombstone_collector.py`` rebuilds it with a full scan, whose position is persisted here.
 """
 
 from collections.abc import Callable

@@ -1,15 +1,19 @@
 """Group commit: batches staged writes, and gives the write path a view that includes them.
 
 While one batch is in flight to the disk, new writes collect in the open batch. That batch is then committed
-atomically with the node clock and the last HLC timestamp. The write path sees staged rows, but readers see
-only committed ones. Any result that depends on staged rows, even a rejection, is delivered only when their
-batch is durable.
+atomically with the node clock and the last HLC timestamp. A change is *staged* while it is in either batch.
+The write path sees staged rows, but readers see only committed ones. Any result that depends on staged rows,
+even a rejection, is delivered only when their batch is durable.
 
 If a commit definitely fails, both batches are discarded, because later rows were built on earlier ones, and
 the node clock reverts to the committed one. If the outcome is unknown, the node accepts no more writes.
 
 Invariants: at most one batch is in flight. ``committed_clock`` covers only committed rows, and ``clock`` also
 covers staged rows.
+
+The *node clock* is the set of dots whose writes this node has applied. A row's *summary* is its digest,
+timestamp and GC deadline (when the garbage collector must next examine it). Staging a row needs the summary
+of the row that it replaces, so that the store can update its Merkle tree and its index of GC deadlines.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -42,7 +46,7 @@ from kvgossip.wire.messages import InlineEntry
 META_STAMP = "stamp"
 META_TYPES = "types"
 """Exists once the directory has stored an *extended type*, which release 0.2.0 cannot read: a counter, a
-touch (TTL reset), a set or a map.
+touch (a change of the TTL without rewriting the value), a set or a map.
 """
 
 META_HISTORY = "history"
@@ -78,6 +82,7 @@ class PendingBatch:
     meta: dict[str, bytes | None] = field(default_factory=dict)
     leaf_corrections: list[LeafCorrection] = field(default_factory=list)
     results: list[tuple[Ticket, Result]] = field(default_factory=list)
+    """Responses to clients. ``jobs`` are the merged peer messages, which also wait for this commit."""
     jobs: list[MergeJob] = field(default_factory=list)
     bytes_count: int = 0
 
@@ -192,6 +197,7 @@ class GroupCommit:
     def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
         """Build the summary of an entry that has already been read. Cheaper than ``find_summary``."""
         if not self.gc_index.is_complete:
+            # The row may not be indexed yet, so its stored deadline cannot be derived from the entry.
             return self.find_summary(key, {}) or RowSummary(digest, entry.stamp)
         return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
 
@@ -276,12 +282,15 @@ class GroupCommit:
         The caller stages the entry's dots separately. ``replaced`` is the summary of the row that ``find``
         returned, and ``old_size`` its size if known. ``keeps_data`` means that the entry is unchanged and
         only needs its GC deadline indexed. ``superseded`` lists the dots that the entry has replaced,
-        according to its sender.
+        according to its sender. ``source`` is that peer, or None for a local change. ``is_renewal`` marks a
+        touch.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
         old_digest, old_gc_deadline = old_fields(replaced)
         if previous is not None:
+            # The key changes twice in one batch. The store sees a single change, from the state before the
+            # batch to the newest entry.
             old_digest = previous.old_digest
             old_gc_deadline = previous.old_gc_deadline
             old_size = previous.old_size
@@ -317,7 +326,7 @@ class GroupCommit:
     ) -> int | None:
         """The fast path of ``stage_entry``, for a peer's ``kv`` value that is newer than the stored row.
 
-        The value must have no touch (TTL reset). Return its digest. For any other entry, or a key that is
+        The value must have no touch. Return its digest. For any other entry, or a key that is
         already staged or not in ``summaries``, stage nothing and return None.
         """
         (key, data), value, pending = inline, entry.value, self._open_batch
@@ -326,6 +335,7 @@ class GroupCommit:
         summary = summaries.get(key, _UNKNOWN_SUMMARY)
         if summary is None:
             old_digest, old_gc_deadline = None, NEVER
+        # A timestamp of 0 is unknown, so only a full merge can tell which entry wins.
         elif 0 < summary.stamp < entry.stamp:
             old_digest, old_gc_deadline = summary.digest, summary.gc_deadline
         else:
@@ -340,8 +350,8 @@ class GroupCommit:
     def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
         """Remove a row without leaving a tombstone. ``replaced`` must come from ``find_summary``.
 
-        ``source`` is the peer that identified the row as stale. It is None if the row has no live value, in
-        which case watches need no notification.
+        ``source`` is the peer that identified the row as stale: deleted elsewhere, with the tombstone already
+        collected. It is None if the row has no live value, in which case watches need no notification.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -373,7 +383,11 @@ class GroupCommit:
             pending.dots.add(dot)
 
     def stage_many_dots(self, dots: list[Dot]) -> None:
-        """Like ``stage_dots``, but cheaper if most of the dots exceed the clock's interval limit."""
+        """Like ``stage_dots``, but cheaper if most of the dots exceed the clock's interval limit.
+
+        The clock stores a bounded number of counter intervals per writer. Dots that would not fit are
+        filtered out first.
+        """
         self.stage_dots(self._open_batch.clock.recordable_dots(dots))
 
     def stage_clock(self, clock: NodeClock) -> None:
@@ -434,7 +448,10 @@ class GroupCommit:
         return self._store.get_meta(name)
 
     def handle_reseeded(self) -> None:
-        """Rehash the open batch after the store has changed its digest seed. No batch may be in flight."""
+        """Rehash the open batch after the store has changed its digest seed. No batch may be in flight.
+
+        The seed keys all hashes and digests, and changes when two clusters merge.
+        """
         self.digest_seed, self._clock_hash_cache = self._store.digest_seed, None
         for key, row in self._open_batch.rows.items():
             row.hash = self.hash_of(key)

@@ -1,9 +1,10 @@
 """The node's hybrid logical clock (``model/causality/hlc.py``), which timestamps local writes.
 
 Each timestamp is later than all that the node has used or seen. The exception is a timestamp that is *ahead*:
-further in the future than the drift limit, so that it must come from a wrong clock. A remote one does not
-advance the HLC. If the local clock was wrong, the HLC is reset once that becomes apparent, but never to
-before the time up to which other nodes have collected tombstones, unless that time is itself ahead.
+further in the future than the drift limit, so that it must come from a wrong clock. A remote timestamp that
+is ahead does not advance the HLC. If the local clock was wrong, the HLC is reset once that becomes apparent,
+so that later writes are not dated in the future. It is reset to the *GC floor*, the timestamp up to which
+other nodes have collected tombstones, or to zero if the floor is itself ahead.
 """
 
 from collections.abc import Sequence
@@ -33,7 +34,11 @@ class HlcSource:
     # -- local writes
 
     def next(self, now: Now, *, above: Stamp) -> Stamp:
-        """Return a timestamp for a local write that replaces an entry with the timestamp ``above``."""
+        """Return a timestamp for a local write that replaces an entry with the timestamp ``above``.
+
+        This does not advance the HLC, because the write may still be rejected. Call ``use`` once the write is
+        staged (added to the next commit).
+        """
         if self.last >> LOGICAL_BITS > now.wall_ms + self._drift_ms_max:  # ``is_ahead``, inlined for speed
             self.reset_if_ahead(now)
         return next_stamp(self.last, wall_ms=now.wall_ms, above=above)

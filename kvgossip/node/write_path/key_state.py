@@ -1,4 +1,9 @@
-"""The read-modify-write helper for counters, collection elements and TTL resets."""
+"""The read-modify-write helper for counters, collection elements and touches.
+
+A *touch* changes a TTL without rewriting the value. A ``KeyState`` serves a single write: the caller inspects
+``value``, takes a dot and a timestamp from ``next_write_event``, computes the new entry, and passes it to
+``stage``, which adds it to the next commit.
+"""
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
@@ -31,6 +36,7 @@ class KeyState:
         )
         """The expiry of that collection."""
         self.cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(now.wall_ms)
+        """Writes with a timestamp below this one have expired with the collection."""
         self.data = group_commit.find(key, prefetched)
         entry = None if self.data is None else decode_entry(key, self.data)
         assert not isinstance(entry, CollectionExpiry), "an expiry row is not an element"
@@ -72,7 +78,11 @@ class KeyState:
         is_renewal: bool = False,
         expires_ms: int = 0,
     ) -> Written | Rejected:
-        """Stage ``entry`` as the key's new state."""
+        """Stage ``entry`` as the key's new state.
+
+        ``is_renewal`` marks a touch. ``expires_ms`` is only reported in the result. An entry that merges have
+        pushed over the size limit may still be written, as long as it does not grow.
+        """
         group_commit, key, data = self._group_commit, self.key, encode_entry(entry)
         if event.stamp > STAMP_MAX:
             detail = "the entry has the highest possible timestamp (year 3000)"
@@ -87,6 +97,7 @@ class KeyState:
         group_commit.stage_entry(
             key, entry, data, replaced=summary, source=None, should_gossip=True, is_renewal=is_renewal
         )
+        # Record that the data directory may now have entries that release 0.2.0 cannot read.
         group_commit.mark_extended_types()
         group_commit.hlc.use(event.stamp, self.now)
         etag = self._version(entry, data)
@@ -98,6 +109,7 @@ class KeyState:
         """Return a timestamp above those of the entry and its collection, even if a fast clock set them."""
         above = STAMP_ZERO if self.entry is None else self.entry.last_stamp
         if self.expiry is not None:
+            # A write with a timestamp below ``expiry.before`` would count as already expired.
             above = max(above, self.expiry.stamp, self.expiry.before)
         return self._group_commit.hlc.next(self.now, above=above)
 

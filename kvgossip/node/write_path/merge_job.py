@@ -1,4 +1,13 @@
-"""Merge jobs, which track the entries of one peer message until they are durable and acknowledged."""
+"""Merge jobs, which track the entries of one peer message until they are durable and acknowledged.
+
+A message carries *items*. Each is either an inline entry or an *offer*: the key and digest of a large entry,
+which the receiver fetches in chunks. ``node/replication/merger.py`` merges the items and records the outcome
+in a job. The job's *origin* says what kind of message it was. ``sequence`` identifies that message, and
+``session`` its anti-entropy exchange.
+
+A *stale row* is a value that was deleted, and whose tombstone was garbage-collected, while its holder was
+away. The stale-row check (``model/gc/resurrection.py``) keeps such values from coming back.
+"""
 
 from dataclasses import dataclass, field
 
@@ -15,7 +24,9 @@ class RumorOrigin:
 
     sequence: int
     confirmation: DeliveryConfirmation | None = None
+    """Which of the sender's earlier writes its recipients have all acknowledged."""
     relay_to: tuple[str, ...] = ()
+    """The zones to which the sender asks this node to forward the entries."""
     relayed_keys: tuple[Key, ...] = ()
     """The keys of the push in the order of its items, if they are to be forwarded to ``relay_to``."""
 
@@ -45,8 +56,8 @@ class FetchOrigin:
 class GiveOrigin:
     """The entries were pushed in a ``Give`` message, in an exchange that the sender initiated.
 
-    ``newer_keys`` are the keys for which the sender reported a later timestamp than the local row with the
-    same hash has. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
+    ``newer_keys`` are local keys of which the sender claims a newer version: for the key's hash, it reported
+    a later timestamp than that of the local row. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
     """
 
     session: int

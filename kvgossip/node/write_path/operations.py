@@ -22,8 +22,9 @@ class Condition:
     def is_compare_and_set(self) -> bool:
         """True if the write may replace only specific versions.
 
-        At most one of several such writes succeeds, and it always creates a new version. They are never
-        treated as retries, because the first one removes the version that the others expect.
+        At most one of several such writes succeeds, and it always creates a new version. Unlike a plain
+        ``mv`` write, it is never deduplicated as a retry: the first attempt replaces the expected version, so
+        a second attempt fails its precondition.
         """
         return self.if_match not in (None, ("*",))
 
@@ -68,7 +69,7 @@ class Increment(NamedTuple):
 
 
 class Touch(NamedTuple):
-    """Set the expiry time of a ``kv`` key, a set or a map. 0 removes the TTL."""
+    """Set the expiry time of a ``kv`` key, a set or a map without rewriting its value. 0 removes the TTL."""
 
     key: Key
     expires_ms: int
@@ -85,7 +86,10 @@ class DropCollection(NamedTuple):
 
 
 class SetPolicy(NamedTuple):
-    """Keep the history of the keys that start with ``key``. A ``keep_ms`` of 0 switches that off."""
+    """Keep the history of the keys that start with ``key``. A ``keep_ms`` of 0 switches that off.
+
+    A replaced version is kept for ``keep_ms``, and each key keeps at most ``versions_max`` versions.
+    """
 
     key: Key
     keep_ms: int

@@ -6,6 +6,11 @@
 
 Operations on counters, sets and maps are passed on to ``node/write_path/counter_writes.py`` and
 ``node/write_path/collection_expiry.py``.
+
+To *stage* a write is to add it to the next commit (``node/write_path/group_commit.py``). Throughout,
+``replaced`` is the encoded entry that the write overwrites, and ``above`` is the timestamp that the write
+must exceed. A *touch* changes a TTL without rewriting the value. A set or map keeps its TTL in a separate
+*expiry row*, and a *drop* expires the whole collection through that row.
 """
 
 from collections.abc import Sequence
@@ -38,7 +43,9 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Change, DropCollec
 from kvgossip.store.interface import RowSummary
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
+"""A key's first byte is its ``Kind``. Among client keys, ``key[0] > _MV`` means a set or map."""
 _new = tuple.__new__
+"""Builds a named tuple from all of its fields in order, three times as fast as its constructor."""
 
 
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:
@@ -65,10 +72,17 @@ def stage_change(
 def stage_write(
     group_commit: GroupCommit, write: Write, now: Now, digest_seed: int, prefetched: PrefetchedRows
 ) -> Written | NoChange | Rejected:
-    """Stage a PUT or DELETE. A rejection stages nothing. Raises ``CorruptRowError``."""
+    """Stage a PUT or DELETE. A rejection stages nothing. Raises ``CorruptRowError``.
+
+    Two fast paths are tried first, and counters and collection elements are delegated. The general path then
+    checks the precondition, answers a retried ``mv`` write with the sibling that it already created, and
+    otherwise stages a new entry under a new dot and timestamp.
+    """
     key, value, context, condition, _ = write
     replaced = group_commit.find(key, prefetched)
+    # The fast paths infer the old row's GC deadline instead of reading it, which needs a complete GC index.
     if key[0] == _KV and condition is NO_CONDITION and context is None and group_commit.gc_index.is_complete:
+        # The result is None unless the key is absent or has a plain value without a TTL or a touch.
         previous_stamp = STAMP_ZERO if replaced is None else peek_persistent_stamp(replaced)
         if previous_stamp is not None and (
             fast_result := _stage_simple_write(group_commit, write, replaced, previous_stamp, now)
@@ -81,6 +95,7 @@ def stage_write(
         and (removed := _stage_removal(group_commit, key, replaced, now, prefetched))
     ):
         return removed
+    # Byte 0 of an encoded entry is its format, which tells a counter from a register.
     if key[0] > _MV or (replaced is not None and replaced[0] == COUNTER_FORMAT):
         return stage_put(group_commit, write, now, prefetched)
     current = None if replaced is None else decode_entry(key, replaced)
@@ -106,6 +121,8 @@ def stage_write(
     dot = group_commit.writer.next_dot()
     above = STAMP_ZERO
     if current is not None and replaced is not None:
+        # Byte 1 of a ``kv`` entry has its flags. A touch has a timestamp of its own, which must be exceeded
+        # too.
         above = current.last_stamp if replaced[1] & TOUCH_FLAG else current.stamp
     stamp = group_commit.hlc.next(now, above=above)
     if stamp > STAMP_MAX:
@@ -194,7 +211,7 @@ def _stage_removal(
 
 
 def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int) -> int:
-    """Return the digest that clients see as the entry's version. A TTL reset does not change it."""
+    """Return the digest that clients see as the entry's version. A touch does not change it."""
     written = encode_without_touch(entry, data)
     return digest if written is data else entry_digest(seed, key, written)
 

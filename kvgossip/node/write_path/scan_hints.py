@@ -1,7 +1,9 @@
 """Remembers where searches for a live element ended, so that emptying a set takes linear time.
 
-Each search starts where the last one in the same set or map ended (``node/write_path/collection_expiry.py``).
-The positions are only hints, and every search reads the rows again.
+Removing the last element of a set or map clears its TTL, so each removal from a collection with a TTL
+searches for a remaining element. Starting at the beginning would reread all earlier tombstones. Instead, each
+search starts where the last one in the same set or map ended (``node/write_path/collection_expiry.py``). The
+positions are only hints, and every search reads the rows again.
 """
 
 from kvgossip.model.ids import Key
@@ -26,7 +28,11 @@ class ScanHints:
             del self._positions[next(iter(self._positions))]
 
     def spend(self, cost: int, now_ms: int) -> int:
-        """Add ``cost`` to the total for ``now_ms`` and return it. A request uses a single ``now_ms``."""
+        """Add ``cost`` to the total for ``now_ms`` and return it. A request uses a single ``now_ms``.
+
+        ``cost`` is measured in rows read. The total restarts whenever ``now_ms`` changes, so it approximates
+        the work of one request, which the caller compares with its scan budget.
+        """
         self._spent = cost + (self._spent if now_ms == self._spent_at_ms else 0)
         self._spent_at_ms = now_ms
         return self._spent

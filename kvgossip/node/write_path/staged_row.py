@@ -18,10 +18,15 @@ class StagedRow(RowChange):
     source: Address | None = None
     """The peer that sent the entry, or None for a local change."""
     should_gossip: bool = False
+    """True if this node must push the entry to its peers after the commit."""
     superseded: tuple[Dot, ...] = ()
-    """The writes that this entry replaced before they had reached all nodes."""
+    """The writes that this entry replaced before they had reached all nodes.
+
+    Their dots travel with the entry, so that peers that never receive those writes have no gaps in their node
+    clocks.
+    """
     is_renewal: bool = False
-    """True if only the expiry time has changed."""
+    """True for a touch: a change of the TTL without rewriting the value."""
 
     @property
     def superseded_dots(self) -> SupersededDots:

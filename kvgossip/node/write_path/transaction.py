@@ -1,8 +1,8 @@
 """Local transactions: reads and writes that run in one step on the staged rows and share a commit.
 
-A transaction sees its own writes and all other uncommitted ones, so none of its results may reach a client
-before its batch is durable. It is isolated only on this node: peers receive each row separately, like any
-other write. There is no rollback.
+A transaction sees its own writes and all other *staged* (accepted but uncommitted) ones, so none of its
+results may reach a client before its batch is durable. It is isolated only on this node: peers receive each
+row separately, like any other write. There is no rollback.
 """
 
 from bisect import bisect_left
@@ -50,7 +50,7 @@ class StagedStore:
         self._store = store
         self._group_commit = group_commit
         self._sorted_keys: dict[int, list[Key]] = {}
-        """The staged keys of each kind in order, once a scan has needed them."""
+        """The staged keys of each kind (a key's first byte) in order, once a scan has needed them."""
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         return [*map(self._group_commit.find, keys)]
@@ -61,6 +61,7 @@ class StagedStore:
             index = self._sorted_keys.get(key[0])
             if index is None:
                 continue
+            # A write to an element may also change the row that holds the TTL of its set or map.
             for affected_key in (key, collection_of(key)) if is_element(key) else (key,):
                 position = bisect_left(index, affected_key)
                 if index[position : position + 1] != [affected_key]:
@@ -69,6 +70,12 @@ class StagedStore:
     def scan(
         self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
     ) -> list[StoredRow]:
+        """Return the first rows of a range, merging a page of committed rows with the staged keys.
+
+        Either list may be truncated, so the merge is valid only below ``until``, where the first of them
+        ends. An empty result means the end of the range, so if staged removals cancel a whole page, the scan
+        continues with the next page.
+        """
         assert end is not None
         assert not reverse, "no transaction scans backward"
         while True:

@@ -1,7 +1,8 @@
 """Parses the times and versions that users pass to history operations.
 
 A time is an RFC 3339 timestamp, or a duration that counts back from now. A version is a dot whose writer ID
-and counter may both be abbreviated.
+and counter may both be abbreviated. For example, ``31c9-1234567`` and ``31c9-...4567`` both match
+``31c9f0a2b7d84e15-1234567``.
 """
 
 import re

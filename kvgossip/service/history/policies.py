@@ -1,4 +1,9 @@
-"""Switches history on and off for a prefix, lists the policies, and purges a key."""
+"""Switches history on and off for a prefix, lists the policies, and purges a key.
+
+A *policy* says how long and how many old versions are kept for the keys under a prefix. Policies are
+replicated rows, so a node that has not copied all of its cluster's data can neither list nor change them
+(``check_complete``).
+"""
 
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_DEFAULT, VERSIONS_MAX, Policy
 from kvgossip.model.ids import Key, Kind, make_key

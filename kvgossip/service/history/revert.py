@@ -1,8 +1,8 @@
 """Reverts a key to a version or a time, or the keys with a prefix to a time, by ordinary writes.
 
-A prefix is reverted page by page. The pages first cover the keys that have records, and then look among the
-other keys for those that have changed without a record, which can only be reported. A revert is safe to
-repeat, because a key that already has the right value is not written.
+A prefix is reverted page by page. The pages first cover the keys that have history records (stored versions),
+and then look among the other keys for those that have changed without a record, which cannot be reverted and
+are only reported. A revert is safe to repeat, because a key that already has the right value is not written.
 """
 
 import asyncio
@@ -54,6 +54,7 @@ class RevertResult:
     """The result of a revert or of one page. Only the first page has the warnings for the entire revert."""
 
     to_ms: int | None = None
+    """The target time, or None if a specific version was restored."""
     steps: list[RevertStep] = field(default_factory=list)
     cursor: str | None = None
     unsynchronized: list[str] = field(default_factory=list)
@@ -110,6 +111,8 @@ async def revert_prefix(
         result.collections = await _find_collections(caller, name_of(prefix))
     deadline_s, has_failed = monotonic() + PAGE_TIME_LIMIT_S, True
     try:
+        # The cursor's first byte tells the phase: it points at a history record in the first phase, and at an
+        # ordinary key in the second.
         if not position or position[0] == Kind.RECORD:
             position = await _revert_recorded(
                 caller, prefix, position, result, deadline_s, is_dry_run=is_dry_run

@@ -1,4 +1,8 @@
-"""Plans the revert of one key. Data is overwritten or deleted only if the history justifies it."""
+"""Plans the revert of one key. Data is overwritten or deleted only if the history justifies it.
+
+A plan is a list of ordinary writes, which ``service/history/revert.py`` commits. The target is either one
+version (``plan_version``) or the state at a point in time (``plan_time``).
+"""
 
 from collections.abc import Sequence
 from enum import Enum
@@ -33,6 +37,7 @@ class RevertAction(Enum):
     INCREMENTED = "incremented"
     """The key was changed by increments, which the history does not record."""
     PURGED = "purged"
+    """An operator has erased the value at the target time from the history."""
     CHANGED = "changed"
     """Another client wrote the key during the revert."""
 
@@ -49,7 +54,7 @@ class RevertStep(NamedTuple):
 
 
 def last_change_stamp(view: View) -> Stamp:
-    """The timestamp of the last PUT, DELETE or increment of a key. A touch does not count."""
+    """The timestamp of the last PUT, DELETE or increment of a key. A touch (TTL change) does not count."""
     if view.entry is None:
         return STAMP_ZERO
     return view.entry.stamp if view.key[0] == Kind.MV else view.stamp
@@ -79,6 +84,8 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     """Plan to restore the key's state as of ``at_ms``. Raises ``CorruptRowError``."""
     view, wall_ms, cutoff = history.reader.view, caller.wall_ms(), last_stamp_of_ms(at_ms)
     key, by_id = view.key, {item.record.id: item for item in history.versions}
+    # A history record can arrive before its write, or outlive the key's row, so records count as changes too.
+    # While the row exists, only records made by a PUT or DELETE count, which are those with a ``node``.
     write_stamps = (
         version.stamp for version, item in by_id.items() if view.entry is None or item.record.node
     )
@@ -110,6 +117,7 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     if key[0] == Kind.MV:
         condition = NO_CONDITION  # the causal context preserves concurrent writes
     else:
+        # Compare-and-set against the state that was read, so that a write in the meantime survives.
         condition = Condition(if_none_match=("*",)) if view.value is None else Condition((view.version,))
     return _plan_replacement(view, [value for value in values if value is not None], dots, condition)
 

@@ -18,6 +18,8 @@ async def synchronize(caller: Caller) -> list[str]:
     node, deadline_s = caller.node, monotonic() + SYNC_TIMEOUT_S
     started_ms = node.now().monotonic_ms
     members = (await node.check()).members
+    # ``node.check`` asks all members for their Merkle root and clock hash. This node comes first, and a
+    # member that did not respond has no root.
     pending = {member.replica: member for member in members[1:]}
     unreachable = {member.replica for member in members if member.root is None}
     while members:
@@ -26,6 +28,7 @@ async def synchronize(caller: Caller) -> list[str]:
         pending = {replica: member for replica, member in pending.items() if replica not in synced}
         if pending.keys() <= unreachable or monotonic() >= deadline_s:
             break
+        # Request an anti-entropy round.
         node.refresh()
         await asyncio.sleep(POLL_S)
         caller.check()

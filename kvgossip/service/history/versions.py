@@ -1,4 +1,9 @@
-"""Reads the versions of a key, or of the keys with a prefix, from this node alone."""
+"""Reads the versions of a key, or of the keys with a prefix, from this node alone.
+
+Each version is stored as a history *record*, a row of its own (``model/history/record.py``). A node is
+*incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from one that it
+has not received, so ``check_complete`` rejects whatever depends on that (``service/completeness.py``).
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -36,7 +41,10 @@ class KeyHistory(NamedTuple):
 
 
 class VersionFilter(NamedTuple):
-    """Which versions a listing returns."""
+    """Which versions a listing returns.
+
+    ``only_conflicts`` selects the versions that lost to a concurrent write under last-write-wins.
+    """
 
     since_ms: int = 0
     only_conflicts: bool = False

@@ -1,4 +1,13 @@
-"""Reads and writes of hashes and sets. ``collection`` is a key from ``open_collection``."""
+"""Reads and writes of hashes and sets. ``collection`` is a key from ``open_collection``.
+
+Each *element* (a hash field or set member) is a row of its own. A function that returns ``Steps`` is a
+generator: each bare ``yield`` is a point at which other clients may run, and ``keyspace.cost`` counts the
+work done, in row reads (``service/keyspace/keyspace.py``).
+
+A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
+one that it has not received, so ``check_complete`` rejects whatever depends on that
+(``service/completeness.py``).
+"""
 
 from collections.abc import Sequence
 from math import inf
@@ -18,7 +27,10 @@ WRITES_PER_STEP = 64
 
 
 def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, action: Action = Action.READ) -> Steps[Key]:
-    """Return the key of a hash or set, which may be empty. Raises ``WrongTypeError``."""
+    """Return the key of a hash or set, which may be empty. Raises ``WrongTypeError``.
+
+    Concurrent writes can give a name several types. A string then hides a hash, and both hide a set.
+    """
     if keyspace.read(keyspace.key_of(name, action)).value is not None:
         raise WrongTypeError
     collection = make_collection_key(kind, name)

@@ -21,12 +21,14 @@ class KeyEvents:
 
     def __init__(self, caller: Caller) -> None:
         self._keyspace = Keyspace(caller)
+        # ``includes_renewals`` adds ``renew`` events for touches: TTL changes that do not rewrite the value.
         target = keys_target(caller, sorted(TYPES), b"")._replace(includes_renewals=True)
         self._watcher = Watcher(caller, target, only_new=True)
         self.close = self._watcher.close
 
     async def start(self) -> None:
         """Return once all further changes will be reported."""
+        # The watcher clears this flag once it has skipped the existing state.
         while self._watcher.only_new:
             await self.next()
 
@@ -57,6 +59,7 @@ class KeyEvents:
         return list(notifications)
 
     def _is_empty(self, kind: Kind, name: bytes) -> bool:
+        """Run the ``has_elements`` generator within a budget. Return False if the budget runs out."""
         steps, cost_max = self._keyspace.has_elements(kind, name), self._keyspace.cost + EMPTY_CHECK_COST_MAX
         try:
             while self._keyspace.cost < cost_max:

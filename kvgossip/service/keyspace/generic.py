@@ -1,4 +1,13 @@
-"""Redis operations on keys of any type: deletion, expiry, copying and change detection."""
+"""Redis operations on keys of any type: deletion, expiry, copying and change detection.
+
+A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
+run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+``TYPES[1:]`` are the collection types, hash and set. A ``Touch`` changes a TTL without rewriting the value.
+
+A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
+one that it has not received, so ``check_complete`` rejects whatever depends on that
+(``service/completeness.py``).
+"""
 
 from typing import NamedTuple
 
@@ -38,6 +47,11 @@ class KeyFingerprint(NamedTuple):
     size: int
 
     def differs_from(self, earlier: "KeyFingerprint") -> bool:
+        """Return True if the key has changed.
+
+        The digest alone would miss a value that was created and deleted in between, which shows as a later
+        ``last_deleted``.
+        """
         return self.digest != earlier.digest or self.last_deleted > earlier.last_deleted
 
 
@@ -89,6 +103,7 @@ def copy(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
     if source.key[0] == Kind.KV:
         value = keyspace.read(source.key).value
         if value is not None:
+            # That content type marks a set-if-absent write for conflict detection, and a copy is not one.
             content_type = "" if value.content_type == NX_CONTENT_TYPE else value.content_type
             write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
             yield from strings.put(keyspace, [write])
@@ -158,6 +173,7 @@ def flush(keyspace: Keyspace) -> Steps[None]:
             if kind is Kind.KV:
                 deleted += yield from collections.delete_range(keyspace, Scan(Key(kind_prefix), allowed))
                 continue
+            # A zero byte ends a collection's name, so this scan returns one element per hash or set.
             scan = Scan(Key(kind_prefix), allowed, separator=b"\0")
             while not scan.is_done:
                 for view in keyspace.step(scan):

@@ -4,8 +4,13 @@ A string is a ``kv`` key, and a hash is a map. The same name can exist with seve
 namespace per type and because nodes write independently. The first type in ``TYPES`` then shadows the others
 on all nodes.
 
-Potentially long operations are generators (``Steps``) that yield wherever they can be suspended. Their driver
-monitors ``cost``, and calls ``begin`` again before it resumes one in a later event loop iteration.
+Potentially long operations are generators (``Steps``) that yield wherever they can be suspended. The code
+that runs them watches ``cost``, the work done in units of one row read, to decide when to let other clients
+run. It calls ``begin`` again before it resumes an operation in a later event loop iteration.
+
+A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
+one that it has not received, so ``check_complete`` rejects whatever depends on that
+(``service/completeness.py``).
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -38,6 +43,7 @@ RESULT_BYTES_MAX = 64 << 20
 """The size limit of one operation's result, including ``ITEM_BYTES`` of overhead per item."""
 ITEM_BYTES = 64
 _FIRST_ROWS = 2
+"""``has_elements`` reads this many rows at first, and then larger pages of up to ``_PEEKED_ROWS``."""
 _PEEKED_ROWS = 256
 
 
@@ -63,6 +69,7 @@ class Keyspace:
         self.is_incomplete = False
         """True if the node was incomplete when the transaction began. Cached because every SET reads it."""
         self._begin_count = 0
+        """Lets an operation detect that it was suspended, so that its earlier reads may be outdated."""
         self._transaction: Transaction | None = None
         self._nx_writes: list[tuple[Key, Dot, int]] = []
 
@@ -217,7 +224,11 @@ class Keyspace:
         return results
 
     def check_accepts_values(self) -> None:
-        """Raise ``OperationError`` if the node rejects puts. Call it before deleting data to be replaced."""
+        """Raise ``OperationError`` if the node rejects puts. Call it before deleting data to be replaced.
+
+        A node with a full disk still accepts deletes, so it would remove the old data and then reject the
+        new.
+        """
         rejection = self.caller.node.replica.refusal_of_values()
         if rejection is not None:
             raise rejection_error(self.caller, Key(b""), rejection)

@@ -3,6 +3,9 @@
 Listings are in key order, so a prefix scan reads only matching rows. A cursor is the hash of the next row's
 key, which the Merkle tree maps back to that row. It is therefore stateless and valid on every node. If the
 row no longer exists, the listing restarts: it may repeat names, but never skips any.
+
+A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
+run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
 """
 
 from collections import Counter
@@ -33,7 +36,7 @@ def list_names(
     """Visit the next ``count`` names that start with ``prefix``, or all. Returns the next cursor, or 0."""
     prefix = _valid_utf8_prefix(prefix)
     start, remaining = _find_position(keyspace, cursor, b""), count
-    if start and is_element(start):  # the elements from there on may have been removed
+    if start and is_element(start):  # recheck the whole collection, as only earlier elements may be left
         start = collection_of(start)
     for kind in sorted(TYPES):
         if kind is not Kind.KV and not keyspace.may_be_collection(prefix):
@@ -105,6 +108,7 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
     """Return a random name, or None if there is none. Large hashes and sets are more likely than others."""
     check_complete(keyspace.caller)
     replica, permissions = keyspace.caller.node.replica, keyspace.caller.permit.permissions
+    # Sample the rows that follow a random key hash, wrapping around at the end.
     keys = replica.find_keys(getrandbits(64), ID_MAX, rows_max=SAMPLED_ROWS)
     if len(keys) < SAMPLED_ROWS:
         keys += replica.find_keys(0, ID_MAX, rows_max=SAMPLED_ROWS - len(keys))
@@ -127,6 +131,7 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
 
 
 def _is_shadowed(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
+    """Return True if another type hides this name: a string hides a hash, and both hide a set."""
     if keyspace.read(keyspace.key_of(name)).value is not None:
         return True
     return kind is Kind.SET and (yield from keyspace.has_elements(Kind.MAP, name))
@@ -143,6 +148,7 @@ def _cursor_if_over_budget(keyspace: Keyspace, scan: Scan, count: int) -> int:
 
 
 def _cursor_at(keyspace: Keyspace, key: Key) -> int:
+    """Return the upper 53 bits of the key's hash, but never 0, which ends a listing."""
     return keyspace.caller.node.replica.hash_of(key) >> CURSOR_SHIFT_BITS or 1
 
 

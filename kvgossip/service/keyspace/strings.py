@@ -1,4 +1,12 @@
-"""Reads and writes of strings and counters."""
+"""Reads and writes of Redis strings and counters.
+
+A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
+run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+
+An *incomplete* node has not copied all of its cluster's data (``service/completeness.py``).
+``NX_CONTENT_TYPE`` marks the value of a set-if-absent write, so that two nodes that both accepted one can
+detect the conflict.
+"""
 
 from collections.abc import Sequence
 
@@ -15,7 +23,11 @@ from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, 
 
 
 def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Steps[Value | None]:
-    """Return a string, or None if it is missing. Raises ``WrongTypeError`` for a hash or a set."""
+    """Return a string, or None if it is missing. Raises ``WrongTypeError`` for a hash or a set.
+
+    On an incomplete node a missing name is an error, unless ``is_type_check`` says that only the type
+    matters.
+    """
     kind, value = yield from keyspace.look_up(name, is_type_check=is_type_check)
     if value is None and kind is not None:
         raise WrongTypeError
@@ -30,9 +42,11 @@ def prepare(
 
 
 def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
-    """Store a string, replacing a key of any type. Return the remaining cleanup steps, usually None.
+    """Store a string, replacing a key of any type.
 
-    On an incomplete node, use ``put``, which first checks what the string replaces.
+    Return the steps that delete a hash or set of the same name, or None if that is unnecessary. This is not a
+    generator itself, which keeps a plain SET cheap. On an incomplete node, use ``put``, which first checks
+    what the string replaces.
     """
     (written,), value = keyspace.write((write,)), write.value
     assert written is not None
@@ -46,6 +60,11 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
 
 
 def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
+    """Store strings, replacing keys of any type.
+
+    An incomplete node first checks that no string replaces a hash or set, of which it could delete only the
+    elements that it has copied.
+    """
     for write in writes if keyspace.is_incomplete else ():
         if keyspace.read(write.key).value is None:
             yield from keyspace.require_no_collection(write.key[1:])

@@ -1,4 +1,8 @@
-"""Waits until other nodes have the writes of one client."""
+"""Waits until other nodes have the writes of one Redis client, for WAIT and WAITAOF.
+
+The client's writes are known as a range of dot counters per writer ID. Each round asks the members whether
+they have those ranges (``find_copies``), and requests anti-entropy (``refresh``) if too few do.
+"""
 
 import asyncio
 from math import inf
@@ -29,12 +33,14 @@ async def wait_for_replicas(
         check_ready(node)
         _, *others = node.replica.members(node.now())
         peers = [status for status in others if status.state != "left"]
+        # A node without a data directory reports no free disk space.
         eligible = {peer.member.replica for peer in peers if peer.member.load.disk_free_bytes or not on_disk}
         if not keyspace.written_ranges:
             return sum(status.state == "alive" and status.member.replica in eligible for status in peers)
         needed = min(max(replica_count, 1), len(eligible))
         up_to_date = eligible
         for writer, (first, last) in keyspace.written_ranges.items() if eligible else ():
+            # The goal counts every node, so add this one and all ineligible peers to the number needed.
             goal = AckGoal(1 + needed + len(peers) - len(eligible), first_counter=first)
             wait_ms = max(1, round(1_000 * min(round_s, deadline_s - loop.time())))
             acks = await node.find_copies(Dot(writer, last), goal=goal, wait_ms=wait_ms)
