@@ -56,8 +56,8 @@ class FetchOrigin:
 class GiveOrigin:
     """The entries were pushed in a ``Give`` message, in an exchange that the sender initiated.
 
-    ``newer_keys`` are local keys of which the sender claims a newer version: for the key's hash, it reported
-    a later timestamp than that of the local row. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
+    ``newer_keys`` are the keys of those pushed entries that, according to the sender, have a later timestamp
+    than this node's row with the same key hash. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
     """
 
     session: int
