@@ -3,6 +3,9 @@
 The route table says which permission each endpoint needs, and ``service/access.py`` checks it. After a
 revocation, listings and backups end with a last part that says why. Whatever is still running ``GRACE_S``
 later loses its connection.
+
+A *permit* holds the account's permissions for one request, and tracks those that the request uses. It is
+revoked if a change of the accounts takes one of them away.
 """
 
 import asyncio
@@ -20,11 +23,15 @@ ACCESS_PROBLEMS = frozenset(
 )
 """Problems that reject a request before its body is read."""
 AUDIT_DETAILS = RequestKey[dict[str, str | int]]("act-details")
+"""The per-request slot that ``record_audit_details`` fills and the router reads."""
 _PERMIT = RequestKey[Permit]("permit")
 
 
 async def authenticate(access: AccessControl, request: Request) -> Permit:
-    """Return the permit of a request, which must be released. Raises 400, 401 or 429."""
+    """Return the permit of a request.
+
+    Pass it to ``access.release`` when the request ends. Raises 400, 401 or 429.
+    """
     credentials = request.headers.getall("Authorization", [])
     if len(credentials) > 1:
         detail = "the request has several Authorization headers; send only one"
@@ -42,7 +49,7 @@ def permit_of(request: Request) -> Permit:
 
 
 def record_audit_details(request: Request, **details: str | int) -> None:
-    """Add fields to the ``operator-acted`` line that the router logs once the request has succeeded."""
+    """Add fields to the audit log line (``operator-acted``) that follows a successful request."""
     request[AUDIT_DETAILS] = details
 
 

@@ -3,6 +3,10 @@
 Responses are cached by request line. A hit requires exactly such a line, followed by headers that were parsed
 earlier and do not affect the response. The fast path (``api/fast_path.py``) fills the cache and serves the
 misses, so a hit matches its response byte for byte.
+
+A cached response is split into ``head``, which ends in ``Date: ``, and ``tail``, which follows the date. A
+hit inserts the current date between them, and the caller's session token if there is one.
+``runtime/read_cache.py`` drops a response when its key changes.
 """
 
 from collections.abc import Callable
@@ -44,18 +48,24 @@ class CachedGets:
         self._date = b""
 
     def respond(self, cached: CachedResponse, rest: bytes, client: str) -> bytes | None:
-        """Return the response to a request line that is cached, if the ``rest`` of the request allows it."""
+        """Return the response to a request line that is cached, if the ``rest`` of the request allows it.
+
+        ``rest`` is everything received after the request line. None means that the request must be parsed.
+        """
         eligible = self._eligible_headers.get(rest) or self._check_headers(rest)
         if eligible is None:
             return None
         head = cached.head
+        # Most hits need no checks. Accounts, TLS, a session or a value with a TTL require them.
         if eligible[1] or cached.expires_ms:
             caller = self._find_caller(eligible[0], client)
             if caller is None or not accept_hit(caller, cached):
                 return None
             if caller.has_session:
+                # Put the token where the fast path does: before the headers that it adds last.
                 offset = head.index(b"\r\nVary:" if self._node.allowed_origins else b"\r\nCache-Control:")
                 head = b"".join((head[:offset], _SESSION, caller.token().encode(), head[offset:]))
+        # Format the date once per second, and again if the clock was set back.
         if not 0.0 <= time() - self._second < 1.0:
             self._second, self._date = time() // 1, http_date().encode()
         cached.is_used = True
@@ -75,6 +85,7 @@ class CachedGets:
             self._cache.store(b"GET %b HTTP/1.1" % target, cached)
 
     def _check_headers(self, rest: bytes) -> tuple[SimpleHeaders, bool] | None:
+        """Return and remember the ``_eligible_headers`` entry for ``rest``, or None if it rules out a hit."""
         head = (
             self._head_cache.find(rest[: -len(HEAD_TERMINATOR)]) if rest.endswith(HEAD_TERMINATOR) else None
         )
@@ -82,6 +93,7 @@ class CachedGets:
             return None
         if len(self._eligible_headers) >= CACHED_HEADS_MAX:
             self._eligible_headers.clear()
+        # ``guard`` is the authenticator of a node with accounts. With TLS, the host name must be checked.
         has_access_checks = self._node.guard is not None or self._node.settings.tls_cert is not None
         eligible = self._eligible_headers[rest] = head.simple, has_access_checks or bool(head.simple.session)
         return eligible

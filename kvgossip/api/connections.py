@@ -2,6 +2,9 @@
 
 Clients keep pooled connections that they may never use again. At the limit, the connection that has been idle
 longest is therefore evicted. A new client is rejected only if all connections were used very recently.
+
+A connection *lingers* when the node has finished with it but waits for the client to close first, so that a
+TCP reset cannot destroy the last response (``runtime/listeners/lingering_close.py``).
 """
 
 import asyncio
@@ -46,6 +49,7 @@ class Connections:
         self._watching: set[Connection] = set()
         """The subset of ``_active`` that is streaming a watch."""
         self._active: set[Connection] = set()
+        """The connections that the node has not started to close, whether idle or busy."""
         self._lingering: set[Connection] = set()
 
     def __call__(self) -> Connection:

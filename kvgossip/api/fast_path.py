@@ -12,6 +12,10 @@ cached, and later requests for them bypass this module (``api/cached_gets.py``).
 With accounts, a request takes the fast path only if its credentials were verified earlier and it is
 authorized. The router handles authentication and all rejections. A read also falls back to the router if the
 key is unreadable, a precondition fails, or an ``mv`` key has several large siblings.
+
+In the code, ``key[0]`` is the kind of a key: ``kv`` (last-write-wins) or ``mv`` (multi-value). A ``Caller``
+holds a client's permissions and session, and ``node.guard`` is the authenticator, which is None without
+accounts.
 """
 
 import asyncio
@@ -78,7 +82,7 @@ class FastPath:
         self._cached = CachedGets(service.node, head_cache, self._find_caller)
         self.respond_from_cache = self._cached.respond
         self._keys_to_cache: Collection[Key] = ()
-        """The keys of the current batch that the read cache has admitted."""
+        """The keys of the current batch that are read often enough for their responses to be cached."""
         self._pending_reads: list[_PendingRequest] = []
         """The GETs and HEADs received in this event loop iteration."""
 
@@ -95,6 +99,7 @@ class FastPath:
         caller: Caller | None = self._anonymous_caller
         if simple.session or self._node.guard is not None or self._node.settings.tls_cert is not None:
             caller = self._find_caller(simple, request.connection.client)
+        # If the node is not ready or lacks writes of the session, the router rejects the request or waits.
         if caller is None or not (caller.can_serve_now() if simple.session else self._node.is_ready):
             return False
         pending = (request, key, simple, caller, responder)
@@ -135,6 +140,7 @@ class FastPath:
     def _serve_read_batch(self, batch: list[_PendingRequest]) -> None:
         views: Sequence[View | Exception]
         keys = [pending[1] for pending in batch]
+        # Cache nothing during shutdown, because a cache hit would not close the connection.
         self._keys_to_cache = (
             () if self._connection_headers is CONNECTION_CLOSE else self._node.read_cache.admit(keys)
         )
@@ -159,6 +165,7 @@ class FastPath:
         return response if isinstance(response, BufferedResponse) else None
 
     def _begin_put(self, pending: _PendingRequest, value: Value) -> bool:
+        """Submit a PUT. On any error, return False, so that the router repeats and reports it."""
         request, key, simple, caller, _ = pending
         condition, context = simple.condition, None
         try:
@@ -182,7 +189,9 @@ class FastPath:
         assert isinstance(outcome, Exception)  # a PUT always writes
         problem = problem_of(outcome)
         if problem.problem is Problem.PRECONDITION_FAILED:
-            with suppress(OperationError):  # an incomplete node does not report a missing key
+            # The read fails if the key is absent and the node has not copied all of its cluster's data. The
+            # generic message is then kept.
+            with suppress(OperationError):
                 detail = explain_failure(request, operations.read(caller, key))
                 problem = ProblemError(problem.problem, detail, headers=problem.headers)
         return problem.to_response()

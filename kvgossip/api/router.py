@@ -70,13 +70,15 @@ class Router:
             if preflight is not None:
                 return preflight
             check_method(method)
+        # ``handle`` assumed a plain path. Reject a fragment, or look up the path of an absolute URL.
         if "#" in target or not target.startswith("/"):
             path, query = split_target(target)
             resource = find_resource(path)
+        # Host names are enforced on every node with accounts, so None also means no authentication.
         if allowed_hosts is None or self._is_public(resource, method):
             return await self._dispatch(request, resource, path, query)
         check_allowed_host(target, request.headers, allowed_hosts)
-        if self._node.guard is None:
+        if self._node.guard is None:  # no authenticator: the node has TLS, but no accounts
             return await self._dispatch(request, resource, path, query)
         permit = await authenticate(self._service.access, request)
         try:
@@ -104,6 +106,7 @@ class Router:
             and Action.OPERATE in (route.permissions or ())
             and response.status < 400
         ):
+            # Write the audit log line.
             self._node.note_act(
                 f"{method} {path}", permit_of(request).account_name, **(request.get(AUDIT_DETAILS) or {})
             )

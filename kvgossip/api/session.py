@@ -37,7 +37,11 @@ class SessionReply(NamedTuple):
         )
 
     def headers_when_behind(self) -> dict[str, str]:
-        """Reset a cookie session that the node cannot satisfy, because a web page cannot do so itself."""
+        """Return the headers for the error that this node lacks writes that the session has seen.
+
+        A cookie session is restarted, because a web page cannot clear the ``HttpOnly`` cookie and could
+        otherwise keep failing.
+        """
         return _cookie(NEW) if self.in_cookie else {}
 
     def last_line(self) -> bytes:
@@ -63,7 +67,7 @@ def find_session(sessions: SessionCache, request: Request) -> tuple[SessionToken
         return None, False, False
     try:
         return sessions.read(cookie), False, True
-    except TokenError:  # a page cannot remove it, and another cluster on this host may have set it
+    except TokenError:  # another cluster on this host may have set the cookie, and a page cannot clear it
         return sessions.read(NEW), False, True
 
 

@@ -3,9 +3,9 @@
 They use chunked encoding, except in HTTP/1.0, where closing the connection ends the body. An event stream is
 unbounded, so it ends when the client closes its side.
 
-Large writes are split into chunks, and count against the shared stream budget until the client has read them
-(``runtime/stream_budget.py``). A connection therefore copies at most one chunk at a time. Every stream sets
-``X-Accel-Buffering: no``, so that nginx forwards it immediately.
+Large writes are split into chunks, and count against a memory budget that all of the node's streams share
+until the client has read them (``runtime/stream_budget.py``). A connection therefore copies at most one chunk
+at a time. Every stream sets ``X-Accel-Buffering: no``, so that nginx forwards it immediately.
 
 A browser's ``EventSource`` reconnects when a stream ends, but gives up after any status other than 200.
 Transient errors, such as a restart, are therefore reported as a stream that ends immediately
@@ -135,8 +135,10 @@ class StreamingResponse(Response):
         with budget.reserve(buffers, self._request.connection.abort) as reservation:
             for index, chunk in enumerate(_rechunk(buffers, chunk_bytes)):
                 if index:
+                    # Yields to other requests if the streams have used up their share of the loop.
                     await budget.time_slices.take()
                 self._write_chunk(chunk)
+                # When memory runs out, the budget disconnects clients that have been blocked for too long.
                 reservation.blocked_since_s = monotonic()
                 await self._drain()
                 reservation.blocked_since_s = inf

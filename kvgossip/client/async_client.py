@@ -174,10 +174,11 @@ class AsyncClient:
                 has written in between.
         """
         written = await self._execute(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        # Warn if the key keeps a version history, but the node could not add this delete to it.
         calls.warn_if_unrecorded(written.is_unrecorded)
 
     async def touch(self, key: str, ttl: Duration | None, *, if_match: Entry | Written | str = "") -> bool:
-        """Reset the TTL of a key without resending its value. ``ttl=None`` clears the TTL.
+        """Change the TTL of a key without rewriting its value. ``ttl=None`` clears the TTL.
 
         Return False if the key has no value. This never overwrites a concurrent write. With ``if_match``,
         ``Conflict`` is raised if the key has changed since that version.
@@ -303,7 +304,10 @@ class AsyncMv:
 
     @property
     def history(self) -> AsyncHistory:
-        """The earlier versions of ``mv`` keys, and reverts. They have policies of their own."""
+        """The earlier versions of ``mv`` keys, and reverts.
+
+        Their history is enabled separately from that of ordinary keys.
+        """
         return AsyncHistory(self._client._execute, "mv")
 
     async def get(self, key: str) -> Siblings:
@@ -364,5 +368,6 @@ class AsyncMv:
         async for item in iterate(
             self._client._execute, listings.entries("mv", prefix, calls.parse_listing_item)
         ):
+            # The listing has only the name of a key whose siblings are too large, so read that key alone.
             siblings = await self.get(item) if isinstance(item, str) else item
             yield siblings.key, siblings

@@ -1,4 +1,8 @@
-"""Batches: many operations in one request. If one is rejected, the others are still applied."""
+"""Batches: many operations in one request. If one is rejected, the others are still applied.
+
+The request and the response are JSON Lines, with one line per operation. A ``Call`` pairs the request with
+its response parser, and ``do`` is the client's function that sends a call.
+"""
 
 import json
 import re
@@ -19,6 +23,7 @@ from kvgossip.client.values import encode
 
 T = TypeVar("T")
 _ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
+"""The bytes that JSON must escape, which makes each up to six times as long."""
 SMALL_BODY_BYTES_MAX = 32 << 10
 """A body of up to this size fits in the socket buffers, so it can be sent before reading the response."""
 BatchLine = tuple[bytes, ClientOperation]
@@ -67,6 +72,7 @@ class BatchBuilder:
                 for index, result in enumerate(results)
             ]
 
+        # Only reads have a default. A batch of nothing but reads is safe to resend after a lost response.
         return batch_call(
             self._lines, values_of, raise_errors=raise_errors, may_repeat=len(defaults) == len(self)
         )
@@ -114,9 +120,11 @@ def encode_line(operation: ClientOperation) -> BatchLine:
     fields: dict[str, Any] = {"op": operation.action, "key": operation.key}
     if operation.element is not None:
         fields |= {"kind": operation.kind, ELEMENT_NAMES[operation.kind]: operation.element}
+    # Only a put of a value has a content type.
     if operation.type:
         fields |= {"type": operation.type, **_value_field(operation.body)}
     if (ttl := operation.duration) is not None:
+        # A TTL that is not a number is sent as it is, so that the node rejects only this line.
         fields["ttl"] = float(ttl) if ttl.replace(".", "", 1).isdecimal() else ttl
     return json.dumps(fields, ensure_ascii=False).encode() + b"\n", operation
 
@@ -136,7 +144,10 @@ def batch_call(
     raise_errors: bool = True,
     may_repeat: bool = False,
 ) -> Call[T]:
-    """Build a call that sends operations in one request. ``convert`` receives their results or errors."""
+    """Build a call that sends operations in one request. ``convert`` receives their results or errors.
+
+    ``may_repeat`` permits a retry even if a node may already have applied the batch.
+    """
     encoded, operations = [line for line, _ in lines], [operation for _, operation in lines]
     is_small = sum(map(len, encoded)) <= SMALL_BODY_BYTES_MAX
     request = Request(
@@ -158,6 +169,7 @@ def batch_call(
     def read(response: HttpResponse) -> T:
         expect_status(response, 200)
         items = [json.loads(line) for line in response.body.splitlines()]
+        # ``line`` counts from 1. A trailing session token or final error has no line number.
         results = [_parse_result(item, operations[item["line"] - 1]) for item in items if "line" in item]
         if len(results) < len(operations):
             message = f"the batch response ended early, with {len(results)} of {len(operations)} results"

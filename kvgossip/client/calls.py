@@ -1,6 +1,10 @@
 """Builds the request and parses the response for each operation on a single key or a prefix.
 
 The functions return a ``Call`` and do no I/O, so ``Client`` and ``AsyncClient`` share them.
+
+Each request also carries a ``ClientOperation``: the same action in the form that an embedded (in-process)
+node executes without HTTP. ``kind`` is the data type, such as ``kv`` (last-write-wins) or ``mv``
+(multi-value).
 """
 
 import json
@@ -21,6 +25,7 @@ _METHODS = {"put": "PUT", "delete": "DELETE", "add": "POST", "touch": "POST"}
 
 
 def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
+    """Read a key with its metadata. The result is None if it has no value."""
     return entry_call(key, _get_request(key, max_staleness))
 
 
@@ -79,6 +84,12 @@ def put(
     context: str | None = None,
     repeat: bool = False,
 ) -> Call[Written]:
+    """Write a key, with the arguments of ``Client.set``.
+
+    ``if_match=""`` means no condition. None means that the key must be absent, so that the result of reading
+    a missing key can be passed as it is. ``copies`` is the number of replicas to wait for, and ``repeat``
+    permits a retry when the outcome is unknown.
+    """
     body, inferred_type = encode_value(key, value)
     content_type, duration = content_type or inferred_type, None if ttl is None else ttl_text(ttl)
     if kind == "kv" and if_match == "" and not if_absent and copies is None and context is None:
@@ -86,6 +97,7 @@ def put(
         operation = ClientOperation("put", kind, key, None, body, content_type, duration)
         target = target_of(kind, key) if duration is None else f"{target_of(kind, key)}?ttl={duration}"
         headers = {"Content-Type": content_type}
+        # Positional for speed. Apart from ``may_repeat``, the flags have their default values.
         request = Request("PUT", target, body, headers, None, False, False, repeat, False, operation)
         return Call(request, _read_simple_put)
     etag, if_absent = etag_of(if_match), if_absent or if_match is None
@@ -114,7 +126,11 @@ def delete(
 
 
 def build_write_request(operation: ClientOperation, *, may_repeat: bool = False) -> Request:
-    """Return the request for a write of one key, element or TTL."""
+    """Return the request for a write of one key, element or TTL.
+
+    ``add`` is an increment, and a touch changes the TTL without rewriting the value. Query parameters that
+    are None are omitted. ``operation.token`` is an increment's idempotency key, or else a causal context.
+    """
     action, kind, key, element = operation[:4]
     query: dict[str, object] = {ELEMENT_NAMES.get(kind, ""): element}
     if action == "add":
@@ -184,6 +200,11 @@ def parse_listing_item(item: Mapping[str, Any]) -> Entry | Siblings | str:
 
 
 def read_written(response: HttpResponse) -> Written:
+    """Parse the response to a write.
+
+    ``Kv-Copies: 2/5`` means that two of five members have it, and status 202 that this is fewer than
+    requested. ``Kv-Unrecorded`` means that the write is missing from the key's version history.
+    """
     expect_status(response, 200, 201, 202, 204)
     headers = response.headers
     copies_header = headers.get("Kv-Copies")
@@ -199,7 +220,8 @@ def read_written(response: HttpResponse) -> Written:
 def _read_simple_put(response: HttpResponse) -> Written:
     """A faster ``read_written`` for a response that has neither a replica count nor a causal context."""
     status = response.status
-    if status not in (201, 204) or "nrecorded:" in response.headers.text:  # Kv-Unrecorded, in any case
+    # A cheap test for Kv-Unrecorded. It omits the "U", because a proxy may lowercase header names.
+    if status not in (201, 204) or "nrecorded:" in response.headers.text:
         return read_written(response)
     return Written(status == 201, response.headers.get("ETag", ""))
 

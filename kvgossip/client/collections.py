@@ -9,6 +9,9 @@ True
 
 The objects are handles: they cache nothing, and every operation goes to a node. Clients of all nodes may
 change a collection concurrently; docs/TYPES.md describes how the changes merge.
+
+``_execute`` sends one request, ``run`` drives an operation of several requests (``client/procedures.py``),
+and ``iterate`` pages through a listing.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSet
@@ -77,6 +80,7 @@ class Set(SetHandle, MutableSet[str]):
         """Remove a member. Raises ``KeyError`` if it is not present."""
         run(self._execute, procedures.remove_member(self.name, value))
 
+    # ``iter`` lets these operators take any iterable, even a string, which the named methods reject.
     def __ior__(self, other: Iterable[Any]) -> Self:  # type: ignore[misc]
         self.update(iter(other))
         return self
@@ -99,7 +103,8 @@ class Set(SetHandle, MutableSet[str]):
         """Return whether every member is in ``other``."""
         return set(other).issuperset(self)
 
-    # The inherited versions of these operators use ``in``, which converts, and send a request per value.
+    # The inherited versions of these operators test each value with ``in``. That would send a request per
+    # value, and would treat the number 1 as the member "1".
 
     def __and__(self, other: Iterable[Any]) -> set[str]:
         return self.intersection(other) if isinstance(other, Iterable) else NotImplemented

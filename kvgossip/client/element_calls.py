@@ -2,6 +2,12 @@
 
 A function that returns several calls validates all of its input first, so a bad element raises before
 anything is sent. Operations whose next request depends on a response are in ``procedures``.
+
+An *element* is a set member or a map field, and ``name`` is normally the name of its collection. A ``Call``
+(``client/http/request.py``) holds a request, the parser of its HTTP response, and optionally ``finish``,
+which converts the result when an embedded node executes the ``ClientOperation`` without HTTP. ``may_repeat``
+permits a retry when the outcome is unknown, and ``is_optional`` makes a failed precondition a result instead
+of an error.
 """
 
 import json
@@ -33,6 +39,7 @@ CHANGES_MAX = 500
 """The maximum number of elements changed per request. A node accepts twice as many, in at most 1 MiB."""
 _INTEGER = re.compile(rb"\s*[+-]?[0-9]+\s*")
 _GROUP_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
+"""The room for elements in one request: the body limit minus the longest enclosing JSON."""
 
 # -- counters
 
@@ -76,7 +83,7 @@ def get_counter(key: str) -> Call[int]:
 
 
 def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | Written | str = "") -> Call[bool]:
-    """Set or remove the TTL. The result is False if there is nothing to renew."""
+    """Set or remove the TTL without rewriting the value. The result is False if there is no value."""
     duration = None if str(ttl) == "never" else ttl_text(ttl)
     operation = ClientOperation(
         "touch", kind, key, duration=duration, if_match=etag_of(if_match), if_absent=if_match is None
@@ -141,6 +148,7 @@ def add_members(name: str, members: Iterable[object], ttl: Duration | None = Non
     ttl_s, texts = ttl_text(ttl), validate_members(name, members)
     if ttl_s is None:
         return change_members(name, texts, "add", "added")
+    # The bulk endpoint has no TTL per member, so send a batch of single puts.
     target_of("set", name)  # validates the name
     lines = [encode_line(ClientOperation("put", "set", name, text, duration=ttl_s)) for text in texts]
     return [_put_lines(group, may_repeat=True) for group in _split_into_requests(lines)]
@@ -160,6 +168,7 @@ def change_members(name: Text, members: list[str], action: str, count_field: str
     ]
 
     def count(results: list[Written | None]) -> int:
+        """Compute the same count from an embedded node's results, in which None means already absent."""
         return sum(result is not None and (result.is_new or not is_add) for result in results)
 
     requests = [

@@ -1,4 +1,8 @@
-"""A follower for integrations that decode values themselves and report outages, such as OpenFeature."""
+"""A follower for integrations that decode values themselves and report outages, such as OpenFeature.
+
+A *follower* is a local mapping of the keys under a prefix, which a background thread updates from a watch
+stream (``client/following/follower.py``).
+"""
 
 import os
 from collections.abc import Callable
@@ -17,12 +21,19 @@ class RawEntry(NamedTuple):
     entry: Entry
 
     def __repr__(self) -> str:
-        """Omit the ETag: a follower reports a change only if this text changes."""
+        """Omit the ETag, so that rewriting the same value is not a change.
+
+        A follower compares the ``repr`` of the old and the new value to decide whether to call ``on_change``.
+        """
         return repr((self.entry.body, self.entry.type))
 
 
 class EntryFollower(Follower):
-    """Maps each key to its ``RawEntry``, and reports the state of its watch stream to ``on_state``."""
+    """Maps each key to its ``RawEntry``, and reports the state of its watch stream to ``on_state``.
+
+    Once the initial keys have arrived, ``on_state`` is called with None after every event. When the stream
+    fails, it is called with the error. ``saved`` is the path of an optional copy on disk.
+    """
 
     def __init__(
         self,

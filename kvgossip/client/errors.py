@@ -64,6 +64,7 @@ class Unavailable(Refused):
     """No node can serve the request at the moment. Retry later."""
 
     may_be_done = False
+    """Whether a write may have been applied despite the error, as on ``NotReached``."""
 
 
 class OutcomeUnknown(Unavailable):

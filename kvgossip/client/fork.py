@@ -30,6 +30,7 @@ def is_uwsgi_loader() -> bool:
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "worker_id"):
         return False
+    # Spoolers and mules are uWSGI's background processes. The fallback ``bool()`` returns False.
     is_spooler = getattr(uwsgi, "i_am_the_spooler", bool)()
     return uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0 and not is_spooler
 

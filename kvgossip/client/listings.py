@@ -73,7 +73,11 @@ def _pages(
     operation: ClientOperation | None = None,
     convert: Callable[[Any], Any] = lambda item: item,
 ) -> Listing:
-    """Yield a call for each page. A page that covers only tombstones is empty, but more may follow."""
+    """Yield a call for each page. A page that covers only tombstones is empty, but more may follow.
+
+    ``field`` names the items in the JSON response. An embedded node executes ``operation`` instead of the
+    HTTP request, and passes its items and cursor straight to ``finish``.
+    """
     cursor: str | None = None
     item_count = 0
 

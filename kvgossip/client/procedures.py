@@ -1,8 +1,9 @@
 """Operations on sets and maps that take several requests, written once for both clients.
 
-A procedure is a generator that yields a ``Call`` and is sent its result, so it does no I/O itself.
-``handles.run`` drives it. Every procedure consumes and validates its arguments before its first write.
-Procedures are not atomic: other clients may see the state between two requests.
+A procedure is a generator that yields a ``Call`` (one request with its response parser) and is sent its
+result, so it does no I/O itself. ``handles.run`` drives it. Every procedure consumes and validates its
+arguments before its first write. Procedures are not atomic: other clients may see the state between two
+requests.
 """
 
 from collections.abc import Generator, Iterable
@@ -43,8 +44,10 @@ def exists(kind: str, name: object) -> Procedure[bool]:
     """Return whether a set or map of this name has an element that the account may read."""
     if not isinstance(name, str) or not name or "\0" in name:
         return False
+    # If even an empty element is invalid, the name itself is too long or is not valid Unicode.
     if not element_calls.is_storable_field(name, ""):
         return False
+    # If the name exists, it sorts first among the names that have it as a prefix.
     return (yield from _collect(listings.keys(kind, name, limit=1))) == [name]
 
 
@@ -70,13 +73,19 @@ def members(name: str) -> Procedure[set[str]]:
 
 
 def has_member(name: str, member: object) -> Procedure[bool]:
+    # The list is empty if the value could not be stored in any set.
     for text in element_calls.storable_members(name, [member]):
         return bool((yield element_calls.has(name, text)))
     return False
 
 
 def intersection(name: str, values: Iterable[object]) -> Procedure[set[str]]:
-    """Return the intersection with ``values``, which are not converted. It never lists a large set."""
+    """Return the strings in ``values`` that are members.
+
+    Unlike in ``has_member``, the number 1 does not match "1". For many values, the first page of the set is
+    read, which settles them all if the set has no second page. The remaining values are looked up one by one,
+    so a large set is never listed in full.
+    """
     candidates = element_calls.storable_members(name, [value for value in values if isinstance(value, str)])
     found: set[str] = set()
     if len(candidates) > PROBES_MAX:
@@ -135,7 +144,7 @@ def pairs_of(source: Any, keywords: dict[str, Any]) -> list[tuple[Any, Any]]:
         # In 0.3.0 the mapping could be passed by keyword: update(fields={...}).
         is_keyword = keywords.keys() == {"fields"} and hasattr(keywords["fields"], "items")
         return list((keywords["fields"] if is_keyword else keywords).items())
-    if isinstance(source, str | bytes):  # an empty one would pass for no pairs
+    if isinstance(source, str | bytes):  # an empty string would otherwise be accepted as no pairs
         raise TypeError(f"expected a mapping or (field, value) pairs, not {type(source).__name__}")
     if hasattr(source, "items"):
         source = source.items()
@@ -160,8 +169,9 @@ def replace_fields(name: str, pairs: Iterable[tuple[object, object]]) -> Procedu
 def typed_items(name: str, page: listings.Page) -> Procedure[list[tuple[str, Any]]]:
     """Return a page of fields, with their values exactly as ``get`` returns them.
 
-    A listing has no content types. It shows text and UTF-8 bytes alike as a string, and other bytes as an
-    object that JSON could also contain. Those fields are read again in one batch, which has the types.
+    A listing has no content types. It shows both ``"a"`` and ``b"a"`` as a string, and binary data as
+    ``{"base64": …}``, which could also be a stored JSON object. Those fields are read again in one batch,
+    which has the types.
     """
     values = dict((yield page))
     ambiguous = [

@@ -1,7 +1,8 @@
 """Writes that survive the loss of a node and still report their outcome, for session and cache back ends.
 
-``repeat=True`` is not enough for a conditional write: the retry may find the result of the first attempt, and
-fail its condition. The functions here tell that apart from a conflict with another writer.
+The client's ``repeat=True`` resends a write whose outcome is unknown (``may_be_done``). That is not enough
+for a conditional write: the retry may find the result of the first attempt, and fail its condition. The
+functions here tell that apart from a conflict with another writer.
 """
 
 import secrets
@@ -20,7 +21,10 @@ T = TypeVar("T")
 TTL_S_MIN = 0.001
 """The shortest TTL that a node accepts."""
 OLD_NODE_PROBLEMS = ("old-member", "method-not-allowed")
-"""The problem types with which a cluster rejects a touch or an increment while a member predates 0.3.0."""
+"""The problem types with which a cluster rejects a touch or an increment.
+
+A touch changes a TTL without rewriting the value. Both require every member to run 0.3.0 or later.
+"""
 
 
 def clamp_ttl(ttl: Duration) -> float:
@@ -83,13 +87,16 @@ def remove(client: Client, key: str) -> bool:
         try:
             client.delete(key, if_match="*")
         except Conflict:
-            # The tombstone also removes an earlier write that has not reached this node yet.
+            # The node has no value. Delete anyway, so that the tombstone removes any earlier write that has
+            # not reached this node yet.
             client.delete(key, repeat=True)
             return False
         except Unavailable as error:
             if error.problem != "incomplete":
                 raise
-            client.delete(key, repeat=True)  # an incomplete node accepts an unconditional delete
+            # A node that has not copied all of its cluster's data cannot tell whether the key exists, but it
+            # accepts an unconditional delete.
+            client.delete(key, repeat=True)
         return True
 
     def retry() -> bool:
@@ -100,7 +107,7 @@ def remove(client: Client, key: str) -> bool:
 
 
 def renew(client: Client, key: str, ttl: float | None, rewrite: Callable[[], bool]) -> bool:
-    """Give a value a new TTL. Return False if the key has no value.
+    """Touch a key: change its TTL without rewriting the value. Return False if the key has no value.
 
     While a member runs a release without ``touch``, ``rewrite`` is called to store the value again.
     """

@@ -6,8 +6,9 @@ The cookie is ``ID.TOKEN``. The ID is a random secret, so only its hash appears 
 A logout must be final. Updates are conditional, so a node that has seen the delete refuses them. But
 conditions are local: another node may accept an update just before the delete reaches it, or during a network
 partition, and last-write-wins would then restore the session. So a logout also writes a *revocation marker*
-that no update touches, and a session with a marker never loads. The marker is the ``mv`` key with the
-session's name. It thus needs no further permission, and does not appear in a listing of the sessions.
+that no update overwrites, and a session with a marker never loads. The marker has the same name as the
+session's key, but is in the separate namespace of multi-value (``mv``) keys. Permissions go by name, so it
+needs no further permission, and it does not appear in a listing of the sessions.
 """
 
 import time
@@ -21,7 +22,7 @@ from kvgossip.client.errors import Conflict, TooFewCopies, Unavailable
 from kvgossip.client.retry import clamp_ttl, renew, version_of
 
 MARKER_MARGIN_S = 86_400
-"""How much longer a marker lasts than its session, which a partitioned node may go on renewing."""
+"""How much longer a marker lasts than its session, whose TTL a partitioned node may keep extending."""
 TOKEN_LENGTH_MAX = 8_192
 """A longer token cannot have come from a cookie that we set, and a node might refuse the header."""
 STALLED_READ_S = 0.75
@@ -41,8 +42,9 @@ def hash_id(id_: str) -> str:
 def read_with_token(client: Client, token: str, key: str) -> tuple[Entry | None, Client]:
     """Read ``key`` with a browser's session token. Return the value and the client to continue with.
 
-    If no node has all the writes that the token covers, even a strict client drops the token. Otherwise the
-    browser would keep sending it, and every request would fail.
+    If no node has all the writes that the token covers (the error ``behind``), the token is dropped, even if
+    the client has ``strict_session`` set. Otherwise the browser would keep sending it, and every request
+    would fail.
     """
     resumed = client.resume(token)
     try:
@@ -62,7 +64,10 @@ class WebSession:
         self.client = client.resume(token)
         self.key = key
         self.has_stalled = False
-        """True if the cookie should be set again, so that the next request does not wait for its token."""
+        """True if ``load`` was slow, probably because the cookie's token covers a lost write.
+
+        The caller should then set the cookie with the new token, or the next request could wait again.
+        """
         self._legacy_key = legacy_key
         self._expires_ms = 0
 
@@ -94,8 +99,9 @@ class WebSession:
         return False
 
     def renew(self, ttl: float) -> bool:
-        """Give the session a new TTL without overwriting concurrent changes. False if it is gone."""
+        """Touch the session: change its TTL without overwriting concurrent changes. False if it is gone."""
 
+        # The fallback while a member's release lacks touch: store the same value by compare-and-swap.
         def rewrite() -> bool:
             while (entry := self.load()) is not None:
                 if self.update(entry.body, entry.type, ttl, replaces=entry):
@@ -117,8 +123,17 @@ class WebSession:
             self.client.mv.set(self.key, "revoked", ttl=ttl, copies=2, repeat=True)
 
     def is_revoked(self) -> bool:
+        """Return whether a logout has left a revocation marker.
+
+        ``load`` checks this itself. Call it directly before recreating a missing session, to tell a logout
+        from a session that was lost with its node.
+        """
         return bool(self.client.mv.get(self.key).entries)
 
     def _keys(self) -> Sequence[str]:
-        """Return the keys to try. The current key is tried again, in case the session has just migrated."""
+        """Return the keys to try.
+
+        The current key comes again after the legacy key, in case the session was moved from the legacy key
+        between the first two attempts.
+        """
         return (self.key,) if self._legacy_key is None else (self.key, self._legacy_key, self.key)

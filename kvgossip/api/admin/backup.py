@@ -36,6 +36,10 @@ in time.
 """
 MEDIA_TYPE = "application/octet-stream"
 ALLOW_PARTIAL = "allow-partial"
+"""The query flag that permits a backup of an incomplete node.
+
+Such a node knows that its cluster has data that it has not copied yet.
+"""
 
 
 async def get(node: Node, request: Request, query: Query) -> Response:
@@ -102,6 +106,7 @@ async def _send_parts(
                 await stream.write(backup.fail("the node was stopped"))
             elif permit.is_revoked:
                 await stream.write(backup.fail("the account's permission to take backups was revoked"))
+            # After ``fail``, there are no more parts, which ends the loop.
             part = backup.next_chunk()
     except TimeoutError:
         backup.fail(f"the client read fewer than {BODY_BYTES_PER_S_MIN} bytes per second")

@@ -1,12 +1,16 @@
 """``/v1/cluster/``: membership, the convergence check, and cluster administration.
 
-GET  members           this node's view of all members, except forgotten ones
+GET  members           this node's view of all members, except those removed with ``forget``
 GET  check             the Merkle roots of all members, and whether they are equal
 POST forget/{node}     remove a member that is down or has left, by name or replica ID
 POST join/{node}       merge this node's cluster with another node's cluster
 POST declare-complete  accept this node's incomplete copy as complete
 POST leave             leave the cluster gracefully, as on SIGTERM
 PUT  tags              replace this node's tags until it restarts
+
+A node is *incomplete* while it knows that its cluster has data that it has not copied. Until it has that
+data, it refuses to report a key as absent (``service/completeness.py``). ``declare-complete`` lifts that
+restriction when the missing data is permanently lost.
 """
 
 import json
@@ -31,6 +35,7 @@ from kvgossip.service.caller import check_ready
 
 TAGS_BYTES_MAX = 16 << 10
 DRAIN = "drain"
+"""The query parameter of ``leave``: how many seconds to wait for peers to receive this node's writes."""
 DRAIN_S_MAX = 86_400
 
 
@@ -43,6 +48,9 @@ async def check(node: Node, request: Request) -> BufferedResponse:
 
     A node that has seeds but has not reached any peer never reports convergence. Neither does a cluster
     with an incomplete member, because copies can be equal and still lack data.
+
+    The response includes each member's health problems (``troubles``) and the status of tombstone GC
+    (``retirement``).
     """
     result = await node.check()
     now = node.now()
@@ -59,7 +67,8 @@ async def check(node: Node, request: Request) -> BufferedResponse:
         silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
         link_problem = links.get(member.peer, NO_LINK).last_error
         if root.root is None and has_remote_hosts and is_loopback_address(member.peer):
-            # a link to that address may lead to another member
+            # The member did not respond, and it advertises a loopback address in a cluster that spans hosts.
+            # Report that as the cause: from here, the address may lead to a different member.
             link_problem = self_address_reason(member.peer)
         return _root_json(root, member.troubles, link_problem, 0 if root.root else silent_ms)
 
@@ -151,7 +160,11 @@ async def declare_complete(node: Node, request: Request) -> BufferedResponse:
 
 
 async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:
-    """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards."""
+    """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards.
+
+    With ``drain``, the node stays and returns 409 if its writes are not replicated in that time. In the
+    response, ``is_last`` means that every other member has left or is stopping.
+    """
     drain_s = read_seconds(query, DRAIN, default=None, at_most=DRAIN_S_MAX)
     if drain_s is not None and (
         count := await wait_for_backlog(node, drain_s, lambda: request.connection.is_lost)
@@ -162,6 +175,7 @@ async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:
         )
     node.ask_to_stop()
     document: dict[str, Json] = {"leaving": node.settings.node}
+    # An embedded node ignores the request, because its application controls its lifetime.
     if node.stops_when_asked:
         await node.drain()
         document["unreplicated"] = node.unreplicated_count

@@ -2,6 +2,8 @@
 
 POST starts a compaction and returns immediately, because a large one takes minutes. GET reports whether it
 has finished and how much space it freed.
+
+POST returns the sequence ``number`` of its compaction, which is over once ``last.number`` has reached it.
 """
 
 from kvgossip.api.http.request import Request

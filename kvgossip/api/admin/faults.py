@@ -6,6 +6,10 @@
     DELETE           heals all partitions
 
 A peer is identified by its node name or its advertised peer address.
+
+An *arrival* is a numbered record of how one write reached this node, for example by gossip or by
+anti-entropy. The lab page of the web UI polls them to show updates spreading. ``Laboratory``
+(``runtime/arrival_recorder.py``) holds the recent arrivals and the rules.
 """
 
 import json
@@ -95,6 +99,7 @@ def _state_json(node: Node) -> dict[str, Json]:
     status, tuning = node.replica.status(), node.settings.tuning
     return {
         "node": status.name,
+        # The first member is this node.
         "peer": node.replica.members(node.now())[0].member.peer,
         "root": status.root,
         "entries": status.entry_count,
@@ -120,6 +125,7 @@ def _arrival_json(arrival: Arrival) -> Json:
 
 
 def _parse_rules(body: bytes) -> tuple[list[str], list[str], float | None]:
+    """Return ``drop_to``, ``drop_from`` and ``for_s``, which is None if the rules do not expire."""
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):

@@ -1,4 +1,8 @@
-"""``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and its blockers."""
+"""``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and its blockers.
+
+``retirement`` is the released name of tombstone garbage collection (``node/gc/coordinator.py``). A tombstone
+is collected once every member has seen it, so a member that is unreachable or cannot write blocks collection.
+"""
 
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
@@ -18,11 +22,14 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     wall_ms = node.replica.wall_ms(now)
     blockers: list[Json] = [_blocker_json(peer) for peer in status.blocked_by]
     return {
-        "has_begun": True,  # clients read this and begins_in_ms, as 0.2.0 nodes may delay GC
+        # These two fields are constant. Clients still read them, because a 0.2.0 node may delay GC.
+        "has_begun": True,
         "begins_in_ms": None,
         "waiting": status.tombstone_count,
         "oldest_ms_ago": None if status.oldest_ms is None else max(wall_ms - status.oldest_ms, 0),
+        # Normally 0. Positive if a fast clock gave the oldest tombstone a timestamp in the future.
         "oldest_ms_ahead": max((status.oldest_ms or 0) - wall_ms, 0),
+        # True if this node may still hold values whose tombstones the other nodes have collected.
         "is_behind": status.is_behind,
         "held_up_by": blockers,
     }

@@ -1,4 +1,8 @@
-"""A node's lag estimate as a part of ``/v1/status`` and of ``/metrics``."""
+"""A node's lag estimate as a part of ``/v1/status`` and of ``/metrics``.
+
+A node is *behind* while it knows that its peers have entries that it lacks: during a bootstrap, after a
+restore, or after missing writes. Otherwise its ``lag`` is None. ``node/lag/meter.py`` makes the estimate.
+"""
 
 from collections.abc import Iterator
 from math import nan

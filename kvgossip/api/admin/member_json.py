@@ -1,4 +1,9 @@
-"""JSON representations of cluster members, membership events and this node's join status."""
+"""JSON representations of cluster members, membership events and this node's join status.
+
+Three released names need explaining: ``troubles`` are a member's health problems, such as ``disk-full``;
+``is_fit`` means that it has none; and ``standing`` is the SWIM claim about it, a state with an incarnation
+number. A *link* is this node's connection to the member.
+"""
 
 from kvgossip.api.http.response import Json
 from kvgossip.model.aggregate import METRICS
@@ -12,6 +17,7 @@ from kvgossip.runtime.transport.transport import LinkState
 
 PHI_DIGITS = 2
 NO_LINK = LinkState()
+"""The placeholder for a member for which the transport has no link state."""
 
 
 def status_json(
@@ -59,7 +65,10 @@ def event_json(event: MemberEvent) -> Json:
 
 
 def member_json(member: Member) -> dict[str, Json]:
-    """Return a member's published metadata. With ``troubles``, it is alive but unable to serve."""
+    """Return a member's published metadata.
+
+    ``root`` is its Merkle root, and ``peer`` and ``api`` are its addresses for nodes and for clients.
+    """
     return {
         "name": member.name,
         "replica": format_id(member.replica),

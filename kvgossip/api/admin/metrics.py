@@ -3,6 +3,10 @@
 Values are read from the node at each scrape; nothing is stored here. Labels are kinds, states, causes and
 peers, never keys, so the number of series is bounded by the number of members. docs/OBSERVABILITY.md lists
 every name, and a test compares it with a running node.
+
+Some attributes have legacy names: ``troubles`` are health problems, ``is_fit`` means having none,
+``retirement()`` is the status of tombstone GC, ``measures`` are the runtime metrics, and ``guard`` is the
+authenticator, which is None without accounts.
 """
 
 import platform
@@ -46,7 +50,7 @@ HEALTH_PROBLEMS = (
 )
 """Every possible health problem. Each always has a series, so that alerts can query it."""
 ROOT_DIGITS = 12
-"""The number of hexadecimal digits that a float represents exactly."""
+"""How many hexadecimal digits of the Merkle root are exported. A float holds 48 bits exactly."""
 
 _COUNTERS = {
     "rumors_sent": "Updates sent to peers by gossip.",

@@ -1,4 +1,9 @@
-"""``/v1/status``: the node's health, data and replication state as of its last commit."""
+"""``/v1/status``: the node's health, data and replication state as of its last commit.
+
+Among the released field names, ``troubles`` are health
+problems, ``retirement`` is the status of tombstone GC, ``root`` is the Merkle root, and ``hot_rumors`` counts
+the updates being gossiped. ``clock`` is the node-wide version vector, and ``clock_holes`` counts its gaps.
+"""
 
 from contextlib import suppress
 
@@ -63,13 +68,19 @@ async def get(node: Node, request: Request) -> BufferedResponse:
 def _key_count(node: Node, entry_count: int) -> int | None:
     """Count kv and mv keys. Return None if there are other entries, which would require a scan."""
     with suppress(CorruptRowError, StoreError):
+        # A storage key starts with its kind, and kv and mv sort first. If no row follows them, every entry is
+        # either such a key or its tombstone.
         if not node.replica.scan_bytes(Key(bytes([Kind.MV + 1])), Key(b"\xff"), rows_max=1, bytes_max=1):
             return entry_count - node.replica.retirement().tombstone_count
     return None
 
 
 def _members_json(node: Node) -> Json:
-    """Summarize the members that have not left. Replaced replicas are listed separately."""
+    """Summarize the members that have not left.
+
+    An earlier instance of a live node, such as the one before its disk was wiped, is listed only under
+    ``replaced``.
+    """
     members = [status for status in node.replica.members(node.now()) if status.state != "left"]
     current = [status for status in members if status.replaced_by is None]
     return {

@@ -3,6 +3,9 @@
 A batch is not a transaction: an invalid line gets an error result, and the other lines still run. Both
 directions stream through ``service/pipeline.py``, so memory does not grow with the length of a batch, except
 for the bounded bookkeeping of an ``Idempotency-Key``.
+
+One task parses the request's lines into the pipeline, while the handler sends the results. If the client uses
+a session, its updated token follows as the last line (``api/session.py``).
 """
 
 import asyncio
@@ -48,7 +51,8 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
     reject_encoded_body(request)
     if not request.content.is_eof():
         handle_expect_header(request)
-    # This must precede the first await, during which a permission could be revoked
+    # A batch may use any of the account's key permissions, so revoking any of them must abort it. Register
+    # them before the first await, or a revocation during that await would be missed.
     caller.permit.track_key_permissions()
     response, session = (
         StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE}),
@@ -99,6 +103,7 @@ async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[byt
                 line_number += 1
                 # Invalid lines count too, so that they cannot monopolize the event loop.
                 if not line_number % YIELD_CHECK_LINES or (raw and len(raw) > YIELD_CHECK_BYTES):
+                    # Yields to other requests if the streams have used up their share of the loop.
                     await node.streams.time_slices.take()
                 if raw != BLANK and (parsed := _parse_line(caller, idempotency, raw)) is not None:
                     await pipeline.add(
@@ -114,7 +119,11 @@ async def _submit_lines(caller: Caller, request: Request, pipeline: Pipeline[byt
 def _parse_line(
     caller: Caller, idempotency: BatchIdempotency | None, raw: bytes | None
 ) -> _ParsedLine | None:
-    """Parse and authorize a line. Return None for a session line, which is not an operation."""
+    """Parse and authorize a line.
+
+    ``raw`` is None if the line was too long. The result is None for a ``{"session": …}`` line, which appears
+    when a client resubmits an earlier response as a batch.
+    """
     if raw is None:
         too_long = ProblemError(
             Problem.LINE_TOO_LONG,
@@ -146,6 +155,7 @@ def _encode_result_line(
     parsed: _ParsedLine,
     outcome: View | Written | NoChange | Exception,
 ) -> tuple[bytes, int]:
+    """Return the encoded result of one line and its size in bytes, as the pipeline requires."""
     name, operation, context = parsed
     try:
         if isinstance(outcome, Exception):
@@ -158,6 +168,7 @@ def _encode_result_line(
     except Exception as error:
         result = error_result(problem_of(error, what="a line of a batch"))
         drop_tracebacks(error)
+    # Echo the key unless it is too long to be valid, so that an error line stays small.
     result.name, result.line = name if name is not None and len(name) <= KEY_BYTES_MAX else None, line_number
     line = encode_result(result)
     return line, len(line)

@@ -2,6 +2,9 @@
 
 msgspec validates a line against the classes in ``api/batches/operation.py`` or, if it has no ``op``, against
 ``api/batches/shorthand_line.py``. If that fails, ``diagnose_line`` determines the cause.
+
+A *shorthand* line is a put without ``op``, such as ``{"key": "a", "value": "b"}``. It may be the resubmitted
+result of a read, which lists the values of a multi-value key under ``values`` or ``siblings``.
 """
 
 import json
@@ -46,6 +49,7 @@ _CONSUL_HINT = (
 )
 _NOT_AN_OBJECT = "the line is not a UTF-8 encoded JSON object"
 _ELEMENTS_MAX = 50_000
+"""The most JSON elements in a line that is parsed in full, estimated from its commas and brackets."""
 
 
 class _SingleValueLine(msgspec.Struct):
@@ -182,6 +186,7 @@ def _check_fields(fields: Mapping[str, object]) -> None:
             op_name = fields.get("op", "a line without op")
             raise ProblemError(Problem.BAD_LINE, f"{op_name} has no field {name[:100]!r}; {hint}")
         if name == "ttl":
+            # Only a touch, which changes the TTL without rewriting the value, accepts "never".
             if field != "never" or operation is not Touch:
                 parse_ttl_ms(ttl_text(field))
         elif name == "add":
@@ -201,6 +206,7 @@ def _check_fields(fields: Mapping[str, object]) -> None:
         raise ProblemError(
             Problem.BAD_LINE, "the add field is missing; set it to the amount of the increment"
         )
+    # msgspec rejected the line, and every other check has passed, so the encoding must be the cause.
     if "value_base64" in fields:
         raise ProblemError(Problem.BAD_LINE, "value_base64 is not valid base64 (RFC 4648, section 4)")
 

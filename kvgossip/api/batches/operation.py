@@ -13,6 +13,9 @@
 
 ``kind`` defaults to ``kv``. Instead of ``ttl``, a line can give the absolute time ``expires_ms``, as returned
 by a get. Fields that would have no effect are rejected.
+
+``kv`` is a last-write-wins key, and ``mv`` a multi-value key, whose ``context`` is the causal context from a
+read. ``add`` increments a counter. A touch changes the TTL without rewriting the value.
 """
 
 from decimal import Decimal
@@ -52,6 +55,8 @@ class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=Fals
         kind, element_names = _KINDS[self.kind], (self.member, self.map_field)
         if element_names == (UNSET, UNSET) and kind not in ELEMENT_NOUNS:
             return make_key(kind, self.name.encode())
+        # ``ELEMENT_NOUNS`` contains only sets and maps. The pair is indexed by a bool: ``[kind is Kind.SET]``
+        # is the name that does not belong to this kind, and ``[kind is Kind.MAP]`` is the one that does.
         if kind not in ELEMENT_NOUNS or element_names[kind is Kind.SET] is not UNSET:
             detail = "member is valid only with kind set, and field only with kind map"
             raise ProblemError(Problem.BAD_LINE, detail)
@@ -120,6 +125,7 @@ def to_mutation(caller: Caller, operation: WriteOperation, key: Key) -> Change:
 
 
 def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
+    """Return the expiry time in Unix milliseconds, or 0 for none."""
     if operation.expires_ms is not UNSET:
         return checked_expiry(operation.expires_ms)
     if operation.ttl is UNSET or operation.ttl == "never":

@@ -1,4 +1,9 @@
-"""The result lines of a batch response. Field names are JSON keys of the public API."""
+"""The result lines of a batch response. Field names are JSON keys of the public API.
+
+Each result mirrors the response to a single-key request: ``status`` is its HTTP status, ``stamp`` the write's
+hybrid logical clock timestamp, ``dot`` its unique ID, and ``context`` the causal context of a multi-value
+(``mv``) key. Fields that are ``UNSET`` are left out of the JSON.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -41,7 +46,7 @@ class WriteLineResult(LineResult, kw_only=True, gc=False):
     """The value of the counter after an increment."""
     expires_ms: int | UnsetType = UNSET
     unrecorded: bool | UnsetType = UNSET
-    """The write is missing from the history of its key."""
+    """True if the key keeps a version history, but this write could not be added to it."""
 
 
 class KvLineResult(LineResult, kw_only=True, gc=False):
@@ -76,7 +81,11 @@ _encode = msgspec.json.Encoder().encode
 
 
 def write_result(secret: ClusterSecret, write: Change, outcome: Written | NoChange) -> LineResult:
-    """Return the result of a change. Raises ``ProblemError`` (404) if there was nothing to touch."""
+    """Return the result of a change.
+
+    ``NoChange`` means that there was no value to change. That is a success for a delete, but raises
+    ``ProblemError`` (404) for a touch, which changes the TTL without rewriting the value.
+    """
     if isinstance(outcome, NoChange):
         if isinstance(write, Write):
             return LineResult(status=204)
@@ -98,6 +107,8 @@ def write_result(secret: ClusterSecret, write: Change, outcome: Written | NoChan
 def read_result(secret: ClusterSecret, view: View, client_context: VersionVector | None) -> LineResult:
     """Return the result of a get, merging in the client's causal context. Raises ``ProblemError``."""
     key, value, version_vector = view.key, view.value, view.context
+    # Only an ``mv`` key has a version vector. If its siblings are too large to return, echo the client's
+    # context unchanged, so that its next write does not replace values that it has not seen.
     if version_vector is not None and view.size > ENTRY_BYTES_MAX:
         headers = (
             {} if client_context is None else {"Kv-Context": encode_context(secret, key, client_context)}

@@ -58,6 +58,7 @@ class ShorthandLine(Struct, forbid_unknown_fields=True, gc=False):
 def as_put(line: ShorthandLine) -> Put:
     """Convert a shorthand line to a put. Raises ``ValueError`` unless it has exactly one value."""
     (source,) = _values_of(line)
+    # A value from a list of siblings implies a multi-value key.
     default_kind: Literal["kv", "mv"] = "kv" if source is line else "mv"
     return Put(
         name=line.name,

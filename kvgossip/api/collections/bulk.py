@@ -34,6 +34,7 @@ async def post_set(caller: Caller, request: Request, collection: Key, query: Que
     lists = {name: _parse_members(name, value) for name, value in fields.items()}
     if sum(map(len, lists.values())) > CHANGES_MAX:
         raise _too_many_changes_error()
+    # The dicts serve as ordered sets.
     added = {element_key(collection, name): None for name in lists.get("add", ())}
     removed = {element_key(collection, name): None for name in lists.get("remove", ())}
     both = added.keys() & removed.keys()
@@ -43,6 +44,7 @@ async def post_set(caller: Caller, request: Request, collection: Key, query: Que
             f"{_first_element_name(both)} appears in both add and remove; list it in only one",
         )
     writes = [*(validation.put(key, b"") for key in added), *(Write(key, None) for key in removed)]
+    # The results are in the order of ``writes``. Removing an absent member yields None.
     results = await operations.write_all(caller, writes)
     created = sum(written is not None and written.created for written in results[: len(added)])
     return compact_json_response(
@@ -65,6 +67,7 @@ async def patch_map(caller: Caller, request: Request, collection: Key, query: Qu
 
 
 async def delete_all(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
+    """Delete a set or map. ``kept`` counts the elements that survive because they were written meanwhile."""
     _reject_single_element_options(request, query)
     result = await ranges.delete_range(caller, ranges.scan_elements(caller, collection))
     return compact_json_response({"deleted": result.deleted, "kept": result.kept})
@@ -90,6 +93,11 @@ def _reject_single_element_options(request: Request, query: Query) -> None:
 
 
 async def _read_object(request: Request, *, is_set: bool) -> dict[str, Json]:
+    """Parse the body as a JSON object, after a cheap scan that rejects too many elements.
+
+    Python's garbage collector is paused during both passes, because their many allocations would trigger it
+    repeatedly.
+    """
     body = await read_body(request, problem=Problem.TOO_MANY_CHANGES, limit="value_bytes_max")
     try:
         text = body.decode("utf-8-sig")

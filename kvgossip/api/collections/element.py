@@ -2,6 +2,9 @@
 
 The element is a query parameter because names may contain slashes: in ``/v1/set/a/b/c``, the end of the set's
 name would be ambiguous.
+
+``collection`` is the storage key of the set or map, whose first byte is its ``Kind``. Each element is stored
+under a key of its own, so these handlers derive that key and reuse the handlers of ordinary keys.
 """
 
 import json
@@ -82,6 +85,7 @@ def to_json(value: Value) -> Json:
     try:
         if value.content_type.partition(";")[0].strip().lower() == JSON_TYPE:
             return read_json(value.body)
+        # Without a content type, a NUL byte indicates binary data, even though it is valid UTF-8.
         if not value.content_type and 0 in value.body:
             raise ValueError("these are bytes")
         return value.body.decode()

@@ -1,7 +1,8 @@
 """Detects that a JSON body has too many elements by scanning only its beginning.
 
-A body of 1 MiB can contain 200,000 elements. Inconclusive cases, such as invalid JSON or a long run of
-repeated names, are left to the full parser.
+A body of 1 MiB can contain 200,000 elements, and parsing all of them only to reject the request would block
+the event loop. ``api/collections/bulk.py`` therefore calls this first. Inconclusive cases, such as invalid
+JSON or a long run of repeated names, are left to the full parser.
 """
 
 import json
@@ -11,6 +12,7 @@ from itertools import islice
 
 _SPACE = r"[ \t\n\r]*"
 _SEPARATORS = re.compile(rf"{_SPACE}(?:[\]{{,:]{_SPACE})*")
+"""The whitespace and punctuation between two strings. It stops at ``[``, so that arrays are noticed."""
 _COLON = re.compile(rf"{_SPACE}:{_SPACE}")
 _DECODER = json.JSONDecoder()
 
@@ -21,6 +23,7 @@ def exceeds_element_limit(text: str, count_max: int, *, is_set: bool) -> bool:
         return False
     names: set[str] = set()
     try:
+        # Repeated names count once. Give up after twice the limit, which bounds the work.
         for name in islice(_members(text) if is_set else _fields(text), 2 * count_max):
             names.add(name)
             if len(names) > count_max:
@@ -40,6 +43,7 @@ def _members(text: str) -> Iterator[str]:
             _, position = _DECODER.raw_decode(text, position)
             continue
         position += 1
+        # The array ends when the punctuation before the next string includes its closing bracket.
         while "]" not in text[position : _skip(text, position)]:
             member, position = _read_string(text, position)
             yield member

@@ -16,6 +16,7 @@ from kvgossip.service.caller import Caller
 
 
 async def get(caller: Caller, request: Request, collection: Key, query: Query) -> Response:
+    """List the elements of one set or map. The first byte of ``collection`` is its ``Kind``."""
     scan = ranges.resume(
         ranges.scan_elements(caller, collection, query.get("prefix", "").encode()), query.get("cursor")
     )
@@ -40,6 +41,7 @@ async def get(caller: Caller, request: Request, collection: Key, query: Query) -
 
 async def list_collections(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
     """List the names of non-empty sets or maps, or stream all their elements as JSON Lines."""
+    # Without this flag, a node that has not copied all of its cluster's data rejects listings.
     caller.allows_partial = read_flag(query, "allow-partial")
     is_stream = json_lines.is_requested(request)
     scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))

@@ -1,4 +1,9 @@
-"""``GET /v1/history`` lists the policies, ``PUT /v1/history/KIND`` sets one, and ``DELETE`` purges a key."""
+"""``GET /v1/history`` lists the policies, ``PUT /v1/history/KIND`` sets one, and ``DELETE`` purges a key.
+
+A *policy* switches version history on for the keys with a prefix: ``keep`` is how long a replaced version is
+retained, or ``off``, and ``versions`` limits their number per key. A *purge* erases the values in a key's
+history, but not its current value (``service/history/policies.py``).
+"""
 
 from kvgossip.api.access import record_audit_details
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -39,6 +44,7 @@ async def purge(caller: Caller, request: Request, key: Key, query: Query) -> Buf
     response = compact_json_response(
         {"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp)}
     )
+    # Identifies the write, so that the route's adapter can wait for replicas (``?copies=``).
     response.dot = written.dot
     return response
 

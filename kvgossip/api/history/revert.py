@@ -1,4 +1,8 @@
-"""``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: revert to a version or a time."""
+"""``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: revert to a version or a time.
+
+A revert writes earlier values from the version history back as new writes. ``RevertResult`` in
+``service/history/revert.py`` defines the fields of the response.
+"""
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
@@ -22,6 +26,7 @@ async def post(caller: Caller, request: Request, key: Key, query: Query) -> Buff
 
 
 async def post_many(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:
+    """Revert one page of the keys with a prefix. The client continues with the returned ``cursor``."""
     if "prefix" not in query:
         detail = "the prefix is missing, so nothing was reverted; an empty prefix stands for all keys"
         raise ProblemError(Problem.BAD_PARAMETER, detail)
@@ -37,11 +42,14 @@ def _revert_response(result: revert.RevertResult) -> BufferedResponse:
         {
             "to": None if result.to_ms is None else format_time(result.to_ms),
             "keys": [_step_json(step) for step in result.steps],
+            # The members whose latest writes this node may lack.
             "unsynchronized": result.unsynchronized,
+            # Sets and maps have no history, so they are not reverted.
             "not_covered": [
                 {"kind": kind_of(key).name.lower(), "key": name_of(key).decode()}
                 for key in result.collections
             ],
+            # Keys may have been missed because their history has expired, or is off for part of the prefix.
             "is_beyond_retention": result.is_beyond_retention,
             "is_partly_covered": result.is_partly_covered,
             "cursor": result.cursor,
@@ -50,6 +58,7 @@ def _revert_response(result: revert.RevertResult) -> BufferedResponse:
 
 
 def _step_json(step: RevertStep) -> Json:
+    """Describe the outcome for one key. ``unrecorded`` means that the history lacks the revert's write."""
     item: dict[str, Json] = {
         "key": name_of(step.key).decode(),
         "action": step.action.value,

@@ -36,7 +36,7 @@ class AllowedHosts:
 
     @property
     def is_enforced(self) -> bool:
-        """True if even read requests must use an allowed host name."""
+        """True if the node has accounts (``guard``) or TLS, so that even reads need an allowed host name."""
         return self._node.guard is not None or self._node.settings.tls_cert is not None
 
     def allows(self, authority: str) -> bool:

@@ -47,7 +47,10 @@ def reject_encoded_body(request: Request) -> None:
 async def read_body(
     request: Request, *, problem: Problem, limit: str, bytes_max: int = VALUE_BYTES_MAX
 ) -> bytes:
-    """Read the complete body. Raises ``ProblemError``, with ``problem`` if it exceeds ``bytes_max``."""
+    """Read the complete body. Raises ``ProblemError``, with ``problem`` if it exceeds ``bytes_max``.
+
+    ``limit`` is the name under which the error document reports ``bytes_max``.
+    """
     reject_encoded_body(request)
     _reject_content_range(request)
     too_large = partial(
@@ -62,6 +65,7 @@ async def read_body(
     if declared is not None and declared > bytes_max:
         raise too_large()
     content = request.content
+    # ``is_eof`` means that the whole body has arrived, and ``at_eof`` that it has also been consumed.
     if not content.is_eof():
         handle_expect_header(request)
     loop = asyncio.get_running_loop()

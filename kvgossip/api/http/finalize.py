@@ -1,4 +1,7 @@
-"""The last step of every request: updates metrics and adds the common response headers."""
+"""The last step of every request: updates metrics and adds the common response headers.
+
+``Kv-Clock-Correction`` is the offset that a node adds to its wall clock when most peers disagree with it.
+"""
 
 from multidict import MultiMapping
 

@@ -1,4 +1,7 @@
-"""Parsed request headers. ``api/http_server/header_validation.py`` validates and builds them."""
+"""Parsed request headers. ``api/http_server/header_validation.py`` validates and builds them.
+
+The fast path (``api/fast_path.py``) serves simple single-key requests without the router.
+"""
 
 from typing import NamedTuple
 
@@ -16,7 +19,11 @@ HTTP_1_1 = HttpVersion(1, 1)
 
 
 class SimpleHeaders(NamedTuple):
-    """The header values of a request that is eligible for the fast path. Missing ones are empty."""
+    """The header values of a request that is eligible for the fast path. Missing ones are empty.
+
+    ``session`` is the token in ``Kv-Session``, ``context`` the causal context in ``Kv-Context``, and
+    ``condition`` the parsed ``If-Match`` and ``If-None-Match``.
+    """
 
     host: str
     content_type: str = ""

@@ -1,8 +1,9 @@
 """The ``Keep-Alive`` response header, which advertises the idle timeout.
 
 Node.js and Apache HttpClient do not reuse a connection after the advertised timeout, so their requests never
-race with the node closing it. Other clients tend to send requests at round intervals, so the node closes
-connections ``GRACE_S`` later than advertised.
+race with the node closing it. Other clients tend to send requests at round intervals, such as once a minute,
+which could coincide with an equally round timeout. The node therefore closes connections ``GRACE_S`` later
+than advertised.
 
 Source: developer.mozilla.org, "Keep-Alive", which says that the header has no effect without ``Connection:
 keep-alive``. No current standard defines it; draft-thomson-hybi-http-timeout-03 did.

@@ -27,7 +27,9 @@ class Problem(Enum):
     BAD_TTL = (400, "The TTL is invalid")
     BAD_CURSOR = (400, "The cursor is invalid")
     BAD_DOT = (400, "The dot is malformed")
+    """A dot is the unique ID of a write, as returned in ``Kv-Dot``."""
     BAD_TOKEN = (400, "The token is invalid")
+    """A session token, or the resume token of a watch."""
     BAD_LINE = (400, "The batch line is malformed")
     BAD_PRECONDITION = (400, "A precondition is malformed")
     UNKNOWN_ACCOUNT = (401, "Authentication is required")
@@ -50,7 +52,9 @@ class Problem(Enum):
     NO_VERSION_VALUE = (409, "The version has no value")
     VERSION_EXPIRED = (409, "The version has expired")
     MEMBER_PRESENT = (409, "The node is still in the cluster")
+    """An operator tried to remove a member that is neither down nor has left."""
     NOT_DRAINED = (409, "The node still has unreplicated writes")
+    """The node was asked to leave only once its writes had reached a peer, and that wait timed out."""
     PRECONDITION_FAILED = (412, "The precondition failed on this node")
     LINE_TOO_LONG = (413, "The line is too long")
     TOO_MANY_CHANGES = (413, "The request has too many changes")
@@ -67,17 +71,21 @@ class Problem(Enum):
     INTERNAL_ERROR = (500, "Internal error")
     NOT_READY = (503, "The node is not ready")
     INCOMPLETE = (503, "The node's data is incomplete")
+    """The node has not copied all of its cluster's data, so it cannot tell that a key is absent."""
     OVERLOADED = (503, "The node is overloaded")
     TOO_MANY_CONNECTIONS = (503, "The node has too many connections")
     TOO_MANY_LISTENERS = (503, "The node has too many event streams")
     TOO_MANY_WATCHES = (503, "The node has too many watches")
     BEHIND = (503, "The node has not caught up with the session")
+    """The node lacks writes that the client has already seen, according to its session token."""
     STALE = (503, "The node's data may be too stale")
+    """The node has completed no anti-entropy round within the request's ``max-staleness``."""
     TOO_MANY_BACKUPS = (503, "Too many backups are running")
     READ_ONLY = (503, "The node is read-only")
     DISK_FAILED = (503, "The disk failed")
     ROW_UNREADABLE = (503, "The entry cannot be read from disk")
     OUTCOME_UNKNOWN = (503, "The write may or may not take effect")
+    """The disk failed during the commit, or a change of many keys failed partway through."""
     UNKNOWN_METHOD = (501, "The method is unknown")
     TRANSFER_CODING = (501, "The transfer coding is not supported")
     HTTP_VERSION = (505, "The HTTP version is not supported")
@@ -111,6 +119,7 @@ _RETRYABLE = frozenset(
         Problem.TOO_MANY_BACKUPS,
     }
 )
+"""The transient problems, whose responses carry ``Retry-After``."""
 
 
 class ProblemError(Exception):

@@ -65,14 +65,14 @@ class BufferedResponse(Response):
         self._headers = headers
         self._body = body
         self.dot: Dot | None = None
-        """The write that this response acknowledges."""
+        """The ID of the acknowledged write, if any, so that ``?copies=`` can wait for its replication."""
 
     def add_headers(self, headers: Mapping[str, str]) -> None:
         """Append headers without replacing existing ones of the same name."""
         self._headers = self._lines() + format_headers(headers)
 
     def mark_accepted(self) -> None:
-        """Change the status to 202 Accepted."""
+        """Change the status to 202: the write is stored, but on fewer replicas than requested."""
         self.status = 202
 
     async def finish(self, request: Request) -> None:

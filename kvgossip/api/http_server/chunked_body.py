@@ -22,6 +22,7 @@ OVERHEAD_PER_BYTE = 16
 A one-byte chunk needs five bytes for its size and two line endings.
 """
 _DUMMY_HEAD = b"POST / HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
+"""Puts a fresh parser into the state in which it expects a chunked body."""
 _EMPTY_LINE = re.compile(rb"\r\n\r\n(?<!\n\r\n\r\n)")
 """Matches only the first of consecutive empty lines, since a body would have ended there."""
 

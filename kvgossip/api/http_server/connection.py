@@ -9,7 +9,8 @@ and to a GET at the end of the event loop iteration. All remaining requests get 
 Pipelined requests stay buffered as unparsed bytes.
 
 In every state, the client must read pending output within ``WRITE_TIMEOUT_S``; on a watch stream, any
-progress suffices. Its next request is not started until it has done so.
+progress suffices. The next request does not start while the write buffer is full, which the code tests as
+``_write_timeout.deadline_s < inf``.
 
 A client that half-closes the connection still receives all its responses. The node uses a lingering close, so
 that a request that races with the close does not cause a TCP reset.
@@ -70,6 +71,7 @@ class Connection(asyncio.Protocol):
         self._has_received_eof = False
         """The client has closed its sending side."""
         self._closes_on_eof = False
+        """True if a half-close by the client ends the current response instead of waiting for it."""
         self._state = IDLE
         self.free_since_s = self._loop.time()
         """Event loop time of the last response, or of the connection's creation."""
@@ -80,6 +82,7 @@ class Connection(asyncio.Protocol):
         self._write_timeout = WriteTimeout()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = inf
+        """When ``_timer`` fires, or infinity if it is not set."""
         self._task: asyncio.Task[None] | None = None
         """The running handler. The event loop holds only a weak reference to it."""
         self._on_watch_disconnect: Callable[[], None] | None = None
@@ -115,6 +118,8 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         state, reader = self._state, self._reader
+        # Try the response cache before any parsing. To keep responses in order, this requires an idle
+        # connection with no earlier input buffered, and a write buffer that is not full.
         if data[0] == _GET_FIRST_BYTE:
             line, _, rest = data.partition(b"\r\n")
             cached = self._find_cached(line)
@@ -433,6 +438,7 @@ class Connection(asyncio.Protocol):
             self._on_write_timeout(now_s)
         if now_s >= self._deadline_s:
             if self._state is IDLE and self._has_pending_input:
+                # A request arrived just before the idle timeout, so allow time to read it.
                 self._deadline_s = now_s + HEAD_TIMEOUT_S
             else:
                 self.force_close()

@@ -13,6 +13,9 @@ parser. This is safe because body framing depends only on the headers: ``api/htt
 reads the body in the same way for cached and freshly parsed heads.
 
 Sources: RFC 9112, sections 3.2 (``Host``), 6.1 and 6.3 (body length), 9.3 (persistence).
+
+This module also decides whether the headers are *simple*, which means that the fast path
+(``api/fast_path.py``) can serve the request without the router.
 """
 
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -142,7 +145,7 @@ def _parse_simple_headers(fields: dict[str, str], headers: CIMultiDictProxy[str]
     except (ProblemError, OperationError):
         return None
     if is_form(content_type):
-        return None  # the handler adds a hint
+        return None  # only the routed handler warns that a whole multipart form was stored
     return SimpleHeaders(
         host,
         content_type,

@@ -1,4 +1,7 @@
-"""Interfaces between a connection, its listener (``api/connections.py``) and the fast path."""
+"""Interfaces between a connection, its listener (``api/connections.py``) and the fast path.
+
+The fast path (``api/fast_path.py``) serves simple single-key requests without a task or the router.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -32,7 +35,12 @@ class FastPathResponder(Protocol):
 
 
 class FastPathHandler(Protocol):
-    """The fast path, as a connection sees it."""
+    """The fast path, as a connection sees it.
+
+    ``respond_from_cache`` takes a cached response, the bytes after the request line, and the client's
+    address. It returns the bytes to send, or None if the cache cannot be used. ``begin`` starts serving a
+    parsed request, and returns False if the request needs the router.
+    """
 
     @property
     def respond_from_cache(self) -> Callable[[CachedResponse, bytes, str], bytes | None]: ...
@@ -41,7 +49,12 @@ class FastPathHandler(Protocol):
 
 
 class Listener(Protocol[C]):
-    """Provides connections with their limits and handlers, and tracks their lifecycle."""
+    """Provides connections with their limits and handlers, and tracks their lifecycle.
+
+    ``handle`` is the router. ``on_opened`` and ``on_watch_started`` return False if the limit on connections
+    or on watch streams is reached. ``on_closing`` returns True if the connection may linger, that is, wait
+    for the client to close first.
+    """
 
     node: Node
     head_cache: HeadCache

@@ -1,7 +1,7 @@
 """Splits the byte stream of a connection into requests, one at a time.
 
-``next`` parses at most one head. Later input stays unparsed until the response has been sent, so thousands of
-pipelined requests use no more memory than their raw bytes.
+``next`` parses at most one head (a request line with its headers). Later input stays unparsed until the
+response has been sent, so thousands of pipelined requests use no more memory than their raw bytes.
 
 A head comes from the cache (``header_validation.py``) or from a fresh parser (``head_parser.py``). A body is
 delimited by its length, or decoded by another fresh parser (``chunked_body.py``).
@@ -28,8 +28,13 @@ _COMMON_REQUEST_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/v1/(kv|mv)/(%b)|/[!-\"$-~]{0,%d}) HTTP/1\.1\r\n"
     % (_NAME, TARGET_BYTES_MAX - 1)
 )
-"""A request line that every parser accepts. The last two groups are a valid key that needs no decoding."""
+"""A request line so plain that it needs no validation by httptools.
+
+The groups are the method, the target and, if the target names a key that needs no percent-decoding, that
+key's kind and name.
+"""
 _KINDS = {b"kv": bytes([Kind.KV]), b"mv": bytes([Kind.MV])}
+"""The first byte of a storage key, by the kind in the path."""
 _NO_LINE_END = re.compile(rb"[^\r\n]")
 _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE", "POST")}
 
@@ -113,6 +118,7 @@ class RequestReader:
         self._parser = None
         method, target, kind, name = line.groups()
         key = None if name is None else Key(_KINDS[kind] + name)
+        # A shortcut for the most common case: no body, and no pipelined request after this one.
         if end + len(HEAD_TERMINATOR) == len(data) and not head.has_body:
             self.buffer, self._offset = b"", 0
             return Request(connection, _METHODS[method], target, head, key, b"")

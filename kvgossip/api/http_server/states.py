@@ -8,7 +8,7 @@ RESPONDING  Handling a request. Its body has a deadline (``api/http/body.py``), 
 STREAM      Streaming a watch, which times out after 60 s without progress. The number of streams
             depends on the file descriptor limit.
 DISCARDING  The response has been sent, and the rest of the body is discarded for up to 1 s.
-CLOSING     In a lingering close. At most 100 connections linger.
+CLOSING     In a lingering close: waiting for the client to close first. At most 100 connections do.
 LOST        The socket is closed, which can happen in any state.
 """
 

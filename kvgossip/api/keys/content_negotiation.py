@@ -1,4 +1,4 @@
-"""Content negotiation for ``mv`` keys: a single raw value, or all siblings as JSON or multipart.
+"""Content negotiation for multi-value keys: a single raw value, or all siblings as JSON or multipart.
 
 An explicit type in ``Accept`` beats a wildcard match, so ``application/json`` always selects the list, even
 for one value. By default, a single value is returned raw and several are returned as JSON.
@@ -34,6 +34,7 @@ def choose_representation(request: Request, content_types: list[str]) -> Represe
     lines = request.headers.getall("Accept", [])
     if not lines or lines == ["*/*"]:
         return default
+    # The media type of each format that the node can produce for this key.
     offers = {Representation.JSON: JSON, Representation.MULTIPART: MULTIPART}
     if is_single:
         offers[Representation.RAW] = content_types[0].partition(";")[0].strip().lower()

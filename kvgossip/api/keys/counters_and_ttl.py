@@ -1,4 +1,4 @@
-"""``POST /v1/kv/{key}``: increment a counter, or reset the TTL of a value without resending it.
+"""``POST /v1/kv/{key}``: increment a counter, or touch a key (change its TTL without rewriting the value).
 
 POST /v1/kv/visits?add=1              the response is the counter as this node sees it
 POST /v1/kv/rate/ada?add=1&ttl=60     the minute begins with the first increment
@@ -53,7 +53,7 @@ async def add(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
 
 
 async def touch(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
-    """Reset the TTL of a key, a set or a map."""
+    """Change the TTL of a key, a set or a map."""
     if IDEMPOTENCY_HEADER in request.headers:
         detail = (
             f"{IDEMPOTENCY_HEADER} applies only to increments; resetting a TTL is safe to retry without it"
@@ -74,5 +74,6 @@ async def _reject_body(request: Request) -> None:
 
 
 def _expiry_from_query(caller: Caller, query: Query) -> int:
+    """Return the expiry time in Unix milliseconds, or 0 for none."""
     ttl = query.get("ttl")
     return 0 if ttl == "never" else validation.expiry_after(caller.wall_ms(), ttl)

@@ -1,7 +1,8 @@
 """Gives each representation of an ``mv`` key its own ETag, so that caches cannot confuse them.
 
-The default representation (raw for one value, JSON for several) uses the entry's version as its ETag. Other
-representations add a suffix. Multipart responses with equal ETags differ only in their boundary.
+An ``mv`` (multi-value) key can be returned raw, as JSON or as multipart. The default representation (raw for
+one value, JSON for several) uses the entry's version as its ETag. Other representations add a suffix.
+Multipart responses with equal ETags differ only in their boundary.
 
 ``If-Match``, and ``If-None-Match`` on a write, accept the ETag of any representation. On a read,
 ``If-None-Match`` validates a cached copy, so only the ETag of the requested representation matches.
@@ -34,6 +35,7 @@ def read_condition_for_etag(condition: Condition, version: str, tag: str) -> Con
         return condition
     cached = condition.if_none_match
     if cached is not None and cached != ("*",):
+        # The caller compares versions, so match the current one only if the client has this representation.
         cached = (version,) if tag in cached else ()
     return Condition(_strip_suffixes(condition.if_match), cached)
 

@@ -1,4 +1,8 @@
-"""Keys and elements as JSON objects, for listings and watches. With its value, each is a valid batch line."""
+"""Keys and elements as JSON objects, for listings and watches.
+
+An *element* is a set member or a map field. An object that includes its value can be sent back unchanged as a
+line of ``POST /v1/batch``, which stores that value.
+"""
 
 from base64 import b64encode
 
@@ -49,6 +53,7 @@ def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
             return item | _expiry_fields(value)
         return item | ({"type": value.content_type} if value.content_type else {}) | value_fields(value)
     item = describe(view)
+    # Only a multi-value (``mv``) key has a causal context and siblings.
     if context is None:
         return item | value_fields(value)
     if view.size > ENTRY_BYTES_MAX:

@@ -32,11 +32,18 @@ def is_requested(request: Request) -> bool:
 
 
 async def stream(caller: Caller, request: Request, scan: Scan, describe: Callable[[View], Json]) -> Response:
+    """Send one line per key of ``scan``, as formatted by ``describe``.
+
+    Before each step, ``streams.admit`` waits for the memory and event loop time that all streams share
+    (``runtime/stream_budget.py``).
+    """
+    # A node that has not copied all of its cluster's data cannot list keys.
     check_complete(caller)  # before the status is sent, so that clients fail over
     node, session, chunks = caller.node, request.get(SESSION), _encode(caller, scan, describe)
     response = StreamingResponse(node, 200, {"Content-Type": JSON_LINES_TYPE, "Vary": "Accept"})
     buffered = bytearray()
     if session is not None:
+        # Hold back the headers briefly, so that a short listing can send its final session token in them.
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + HEADER_DELAY_S
         for lines in chunks:

@@ -3,7 +3,8 @@
 By default, a single value is returned raw, and siblings as a JSON array with status 300
 (``api/keys/content_negotiation.py``). Responses carry the causal context in ``Kv-Context``. The client sends
 it with its next request for the key, including reads. Errors that return no values (409, 412, 413) echo the
-client's context, if any.
+client's context, if any, because a newer context would let its next write replace values that it has not
+seen.
 """
 
 from kvgossip.api.http.problem import ProblemError
@@ -102,6 +103,9 @@ def context_headers(
 
     Recent contexts are cached, because a version is usually read more than once and most clients send back
     the context that came with it. Raises ``ContextError``.
+
+    Without a ``version_vector``, the client's context is only validated and echoed. The join keeps a read at
+    a lagging node from dropping what the client has seen elsewhere.
     """
     if version_vector is None:
         if client_context is None:

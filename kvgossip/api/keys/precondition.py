@@ -1,11 +1,13 @@
 """Conditional requests: ``If-Match`` and ``If-None-Match``, evaluated against local state.
 
 Another node may have a different version, so a precondition is not a lock. It protects a client from its own
-mistakes and from other clients of the same node. The replica checks write preconditions against its staged
-state; read preconditions are checked here. Both compare entry versions, regardless of representation.
+mistakes and from other clients of the same node. The replica checks write preconditions against its latest
+state, including writes that are not yet committed; read preconditions are checked here. Both compare entry
+versions, regardless of representation.
 
 Source: RFC 9110, sections 8.8.3 (ETag) and 13 (conditional requests). We deviate from it in one point:
-siblings (300) are conditional like a value (200).
+preconditions also apply to a 300 response, which lists the siblings of a multi-value key, and not only to a
+2xx response.
 """
 
 from multidict import MultiMapping

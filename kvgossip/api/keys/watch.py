@@ -9,16 +9,18 @@ The stream uses server-sent events if the client accepts them, and JSON Lines ot
 response is one JSON document, for clients that cannot read streams. The events are:
 
 * ``put``, ``delete``, ``expire``, and ``conflict`` for ``mv`` siblings: the current state of a key.
-* ``present``: the client has caught up with this node. ``mark`` is a heartbeat with the same meaning.
+* ``present``: the client has caught up with this node. ``mark`` is the heartbeat of an idle watch, which
+  confirms that the client is still caught up.
 * ``reset``: the client must discard its state, for the reason given.
-* ``end``: the node is stopping or has become incomplete, or the read permission was revoked.
+* ``end``: the node is stopping or has found that it lacks part of its cluster's data, or the read permission
+  was revoked.
 
 Each event has a resume token. A client reconnects to any node with its last token, as ``token`` or
 ``Last-Event-ID``, and receives the changes that it missed (``node/watches/cursor.py``). Events since the last
 ``mark`` may be redelivered.
 
-A large value is encoded once, and all its watchers send the same buffer. All watches share one time slice and
-one memory budget (``runtime/stream_budget.py``).
+A large value is encoded once, and all its watchers send the same buffer. So that they cannot starve other
+requests, all watches share one slice of event loop time and one memory budget (``runtime/stream_budget.py``).
 
 Source: WHATWG HTML, "Server-sent events".
 """
@@ -113,7 +115,9 @@ class _EventSource:
         view = event.view
         if self._keys_only or view is None or view.size < SHARED_BYTES_MIN:
             return encode()
-        expiries = tuple(value.expires_ms for value in view.values)  # a version does not cover a reset TTL
+        # The cache key must cover everything in the event. It includes the expiry times because a touch (a
+        # change of the TTL without rewriting the value) need not change the version.
+        expiries = tuple(value.expires_ms for value in view.values)
         return self.node.streams.share(
             (view.key, view.version, event.stamp, view.collection_expiry, expiries), encode
         )
@@ -247,6 +251,7 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float) -> R
     """Respond as soon as there are updates. A first request gets the current state, unless ``only-new``."""
     deadline_s = asyncio.get_running_loop().time() + wait_s
     watcher, page = source.watcher, _LongPollResponse(source.node, request)
+    # A first request must not wait: the current state is its update, even if that state is empty.
     has_updates = not (watcher.token or watcher.only_new)
     while page.size < PAGE_BYTES_MAX and not (has_updates and watcher.is_caught_up):
         remaining_s = 0.0 if has_updates else deadline_s - asyncio.get_running_loop().time()
@@ -266,7 +271,11 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float) -> R
 
 
 class _LongPollResponse:
-    """The response to a long poll. It becomes a stream once it is large, so that it can share its values."""
+    """The response to a long poll.
+
+    A large response is streamed, so that it can send the buffers that all watchers share instead of copying
+    them into one body.
+    """
 
     def __init__(self, node: Node, request: Request) -> None:
         self.size = 0
@@ -277,6 +286,7 @@ class _LongPollResponse:
 
     async def add(self, events: list[_EncodedEvent]) -> None:
         for event in events:
+            # A long poll reports ``present`` as a field of the response, not as an event.
             if event.name != b"present":
                 fields, suffix = event.as_json()
                 self._buffers += (b", " if self.size else b"", fields, suffix)

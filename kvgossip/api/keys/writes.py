@@ -1,7 +1,7 @@
 """PUT and DELETE logic shared by keys and elements, and the headers that identify a version.
 
-``ETag`` is the version of an entry, which is the same on all nodes. ``Kv-Stamp`` and ``Kv-Dot`` identify the
-write that is acknowledged or returned.
+``ETag`` is the version of an entry, which is the same on all nodes. ``Kv-Stamp`` (a hybrid logical clock
+timestamp) and ``Kv-Dot`` (a unique write ID) identify the write that is acknowledged or returned.
 """
 
 from kvgossip.api.http.body import add_form_hint, read_body
@@ -55,6 +55,7 @@ def build_write_response(
     if written.context is not None:
         lines += f"Kv-Context: {encode_context(caller.node.secret, key, written.context)}\r\n"
     if written.is_unrecorded:
+        # The key keeps a version history, but this write could not be added to it.
         lines += "Kv-Unrecorded: true\r\n"
     response = BufferedResponse(status, lines, body)
     response.dot = written.dot
@@ -62,7 +63,10 @@ def build_write_response(
 
 
 def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0) -> str:
-    """Return the header lines of a version. A set or map as a whole has no ETag."""
+    """Return the header lines of a version. A set or map as a whole has no ETag.
+
+    ``dot`` is None if the node has no row for the key, and ``expires_ms`` is 0 without a TTL.
+    """
     if dot is None:
         return ""
     lines = f'ETag: "{etag}"\r\nKv-Stamp: {format_stamp(stamp)}\r\nKv-Dot: {dot!s}\r\n'

@@ -1,4 +1,10 @@
-"""Adapters between the router and the handlers, which parse the target and check permissions."""
+"""Adapters between the router and the handlers, which parse the target and check permissions.
+
+``DataAdapter`` serves the endpoints for keys. It parses the key and query, diverts ``?watch`` to the watch
+handler, and builds a ``Caller``, which holds the client's permissions and session. Before the handler runs,
+it waits for the session's writes and for ``max-staleness``; afterwards it waits for the replicas that
+``copies`` requests. ``AdminAdapter`` serves the other endpoints, which need none of this.
+"""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -38,9 +44,12 @@ class TargetScope(Enum):
 
     KEY = auto()
     COLLECTION = auto()
-    """A set or a map. An element is a parameter."""
+    """A set or a map. The query parameter ``member`` or ``field`` may select one of its elements."""
     PREFIX = auto()
-    """The keys of a kind that start with ``prefix``. The key is the kind and the prefix."""
+    """The keys of a kind that start with ``prefix``.
+
+    The handler's key is the kind byte followed by the prefix.
+    """
     NONE = auto()
     """The handler receives an empty key, and checks permissions itself."""
 
@@ -68,7 +77,9 @@ class DataAdapter:
                     Caller(service.node, permit), request, key, query, not path_suffix
                 )
             if self.scope is TargetScope.KEY:
+                # This is not a watch, so parse again only to reject the parameters that watches alone take.
                 _parse_query_with_hints(route, request, path_suffix, raw_query, FRESHNESS_PARAMETERS)
+        # ``token_sources`` are two flags: whether the token came in the header, and whether in a cookie.
         session, *token_sources = (
             find_session(service.sessions, request) if SESSION_HEADER in route.headers else (None,)
         )
@@ -129,6 +140,8 @@ class DataAdapter:
             detail = explain_failure(request, operations.read(caller, key))
             error = ProblemError(error.problem, detail, headers=error.headers)
         reply = request.get(SESSION)
+        # BEHIND means that the node lacks writes that the session has seen; a cookie session is then reset.
+        # NOT_READY and STALE (``max-staleness`` exceeded) return no data, so the client keeps its token.
         if reply is not None and error.problem is Problem.BEHIND:
             error.headers = reply.headers_when_behind()
         elif reply is not None and error.problem not in (Problem.NOT_READY, Problem.STALE):

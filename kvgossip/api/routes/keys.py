@@ -1,4 +1,9 @@
-"""Routes for single keys, key ranges and batches."""
+"""Routes for single keys, key ranges and batches.
+
+Each route lists its path, handler, required permissions, summary, responses and possible errors
+(``api/routes/route.py``). ``api/routes/openapi_components.py`` describes every header and parameter. A
+*rewind* (``kvgossip restore --rewind``) returns keys to their state in a backup.
+"""
 
 from kvgossip.api.batches import handler
 from kvgossip.api.http.problem import Problem

@@ -106,6 +106,7 @@ def _security(route: Route) -> Json:
 
 
 def _responses(route: Route) -> Json:
+    """Merge the route's responses and errors by status, since OpenAPI allows one entry per status."""
     descriptions: dict[int, list[str]] = {}
     headers: dict[int, set[str]] = {}
     content: dict[int, dict[str, Json]] = {}
@@ -114,6 +115,8 @@ def _responses(route: Route) -> Json:
         headers.setdefault(spec.status, set()).update(spec.headers)
         if spec.schema is not None:
             content.setdefault(spec.status, {})[spec.media] = _schema(spec.schema)
+    # FOREIGN_PAGE rejects a cross-origin write. ``permissions`` is None for a public route, and empty if any
+    # account will do, in which case no permission can be missing (MISSING_RIGHT).
     access_problems = [] if route.method in SAFE_METHODS else [Problem.FOREIGN_PAGE]
     if route.permissions is not None:
         access_problems += _AUTH_PROBLEMS

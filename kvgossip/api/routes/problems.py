@@ -1,4 +1,9 @@
-"""Groups of problem types that data routes declare for the OpenAPI document."""
+"""Groups of problem types that data routes declare for the OpenAPI document.
+
+``api/http/problem.py`` defines each type. Three of them mean that the node lacks data: it has not finished
+copying its cluster's data (``INCOMPLETE``), lacks writes that the client's session has seen (``BEHIND``), or
+exceeds the request's ``max-staleness`` (``STALE``).
+"""
 
 from kvgossip.api.http.problem import Problem
 
@@ -51,3 +56,8 @@ UPDATE_PROBLEMS = (
     Problem.KEY_REUSED,
     Problem.OLD_MEMBER,
 )
+"""For increments, changes of a TTL, and writes to sets and maps.
+
+``KEY_REUSED`` concerns the ``Idempotency-Key`` header. ``OLD_MEMBER`` means that a node runs a release that
+cannot read such a write.
+"""

@@ -12,8 +12,10 @@ from kvgossip.api.http.response import Response
 from kvgossip.model.permissions import Action
 from kvgossip.service.service import Service
 
+# READ and WRITE apply to keys. OBSERVE permits monitoring the cluster, and OPERATE administering it.
 READ, WRITE, OBSERVE, OPERATE = (Action.READ,), (Action.WRITE,), (Action.OBSERVE,), (Action.OPERATE,)
 ANY_ACCOUNT: tuple[Action, ...] = ()
+"""Marks a route that needs authentication, but no particular permission."""
 PUBLIC = None
 """Marks a route that needs neither authentication nor an allowed host name."""
 

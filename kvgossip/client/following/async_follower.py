@@ -1,4 +1,9 @@
-"""The mapping that ``AsyncClient.follow`` returns, kept up to date by a task that reads a watch stream."""
+"""The mapping that ``AsyncClient.follow`` returns, kept up to date by a task that reads a watch stream.
+
+The base class (``client/following/live_mapping.py``) holds the values and applies changes. Its ``age`` is
+infinite until the initial keys have arrived, from a node or from the file ``saved``. The argument ``asker``
+is the client's connection pool.
+"""
 
 import asyncio
 import os
@@ -56,6 +61,7 @@ class AsyncFollower(LiveMapping):
 
     async def close(self) -> None:
         """Stop following changes. The mapping stays readable, with the values that it has now."""
+        # After a fork, the task belongs to the parent's event loop, so it must not be canceled here.
         if self._pid not in (None, os.getpid()):
             abandon(self._task)
             self._task = None
@@ -80,6 +86,7 @@ class AsyncFollower(LiveMapping):
         return self._values
 
     def _start(self) -> asyncio.Event:
+        """Start the task. The event is set once the initial keys arrive, or retrying seems futile."""
         is_ready = asyncio.Event()
         self._pid, self._task = os.getpid(), asyncio.create_task(self._read_stream(is_ready))
         return is_ready

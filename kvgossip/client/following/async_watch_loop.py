@@ -1,4 +1,8 @@
-"""The reconnect loop of every watch: when a stream ends or breaks, the next one resumes it on any node."""
+"""The reconnect loop of every watch: when a stream ends or breaks, the next one resumes it on any node.
+
+A watch is a stream of key changes. Its ``Subscription`` keeps the resume token, builds each request, and
+converts each event to a list of items, which is empty for a heartbeat.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -32,6 +36,7 @@ async def read_forever(
                 items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
+                # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
         except RequestError as error:

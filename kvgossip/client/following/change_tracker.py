@@ -1,8 +1,12 @@
 """Converts watch events into key changes, without duplicates or gaps.
 
 A node may restart a watch with a ``reset`` event, for example after the client was disconnected for a long
-time. It then resends every key, followed by a ``present`` event. The tracker remembers the ETag that it last
-reported for each key, so it reports only the keys that differ. A key that is not resent has been deleted.
+time. It then resends every key, followed by a ``present`` event, which means that the client has caught up.
+The tracker remembers the ETag that it last reported for each key, so it reports only the keys that differ. A
+key that is not resent has been deleted.
+
+The other events are ``put``, ``delete`` and ``expire`` for a key, ``mark`` (a heartbeat), and ``end``, with
+which the node closes the stream (``api/keys/watch.py``).
 """
 
 import logging
@@ -33,6 +37,7 @@ class ChangeTracker(Subscription[Change]):
         """The keys received since the last reset, or None if no full resend is in progress."""
 
     def request(self) -> Request:
+        # Without a resume token, the node sends every key, just as after a reset.
         if not self.token:
             self._keys_since_reset = set()
         operation = ClientOperation("watch", "kv", self.prefix, token=self.token)

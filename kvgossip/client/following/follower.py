@@ -6,6 +6,13 @@ if the process has forked. A green thread that survives the fork stops by itself
 
 Threads wait for each other by polling. A lock or an event could be held at the moment of a fork or a signal,
 or could have been created before gevent patched the threading library.
+
+*uWSGI's loader* is the process that imports the application and then forks the workers. It must not keep a
+thread running, because that could deadlock a worker (``client/fork.py``).
+
+The base class (``client/following/live_mapping.py``) holds the values and applies changes. Its ``age`` is
+infinite until the initial keys have arrived, from a node or from the file ``saved``. The argument ``asker``
+is the client's connection pool.
 """
 
 import _thread
@@ -78,7 +85,13 @@ class Follower(LiveMapping):
         self._reader: _ReaderThread | None = None
         self._owner_pid = _effective_pid()
         self._restart_claims: dict[int, object] = {}
+        """Elects, without a lock, the thread that restarts the reader after a fork.
+
+        Each contender calls the atomic ``setdefault`` with the process ID and an object of its own, and the
+        thread whose object was stored wins.
+        """
         self._catch_up_until_s = 0.0
+        """After a fork, the time until which reads wait for current values. Otherwise 0."""
         _FOLLOWERS[id(self)] = self
         _restart_after_forks()
         if not is_uwsgi_loader():
@@ -152,8 +165,9 @@ class Follower(LiveMapping):
 
     def _start(self) -> None:
         self._reader = reader = _ReaderThread()
-        # Not threading.Thread: its start waits, which in a fork hook would run the parent's event loop, and
-        # a green one that ends in a forked process raises KeyError.
+        # ``threading.Thread`` is unsafe with green threads. Its ``start`` waits for the new thread, and
+        # waiting in a fork hook would run the parent's event loop. A green ``Thread`` also raises KeyError if
+        # it ends in a forked process.
         _thread.start_new_thread(self._read_stream, (reader,))
 
     def _stop(self) -> None:
@@ -177,7 +191,9 @@ class Follower(LiveMapping):
             match step := next(steps):
                 case Connected(stream):
                     reader.stream = stream
-                case list(changes):  # even after ``close``: the token that is saved already covers them
+                # Apply changes even after ``close``, because the resume token to be saved already covers
+                # them.
+                case list(changes):
                     self._apply(changes)
                 case Interrupted(error) if reader.should_run:
                     _poll_until(
@@ -203,14 +219,18 @@ def _restart_after_forks() -> None:
 
     def restart_all() -> None:
         for follower in list(_FOLLOWERS.values()):
-            if follower._on_change is not None:  # the others wait for a read, which may never come
+            if follower._on_change is not None:  # a follower without a callback restarts on its next read
                 follower._restart_if_forked()
 
     call_after_fork(restart_all)
 
 
 def _effective_pid() -> int:
-    """The process id. It is 0 in uWSGI's loader, which without a master becomes the first worker itself."""
+    """Return the process ID, or 0 in uWSGI's loader.
+
+    Without a master process, the loader becomes the first worker and keeps its ID. The change from 0 makes
+    that look like a fork, so the worker starts a reader.
+    """
     return 0 if is_uwsgi_loader() else os.getpid()
 
 

@@ -1,4 +1,10 @@
-"""The base class of both followers: a local mapping that is updated from a watch stream."""
+"""The base class of both followers: a local mapping that is updated from a watch stream.
+
+``Follower`` reads the stream in a thread, and ``AsyncFollower`` in a task. They call ``_apply`` for each
+event, and ``_on_interrupted`` when the stream ends. ``_tracker`` holds the resume token and each key's last
+ETag (``client/following/change_tracker.py``). ``saved`` is the path of an optional snapshot file, which lets
+a process start while no node is reachable.
+"""
 
 import logging
 import os
@@ -85,8 +91,8 @@ class LiveMapping(Mapping[str, Any]):
     def age(self) -> float:
         """Seconds since a node last confirmed that this copy is current.
 
-        It stays below about 15 while a node is reachable, and is infinite until the initial keys have
-        arrived.
+        Heartbeats keep it below about 15 while a node is reachable, and is infinite until the initial keys
+        have arrived.
         """
         self._current_values()
         return max(time.monotonic() - self._confirmed_at_s, 0.0)
@@ -125,7 +131,8 @@ class LiveMapping(Mapping[str, Any]):
         """Record that a stream has ended or failed to open. Return the delay before the next attempt."""
         had_token = bool(self._tracker.token)
         delay_s = reconnect_policy.next_delay_s(self._tracker, error)
-        if had_token == bool(self._tracker.token):  # else the watch starts over at once
+        # If the policy has dropped an unusable resume token, the watch restarts at once, which is no outage.
+        if had_token == bool(self._tracker.token):
             self._last_error = error
         self._remove_expired()
         return delay_s
@@ -147,6 +154,7 @@ class LiveMapping(Mapping[str, Any]):
         """Request all keys again after a fork, which may have interrupted the processing of an event."""
         prefix, self._last_error = self._tracker.prefix, None
         self._tracker = ChangeTracker(prefix)
+        # An empty ETag matches nothing, so each key is either updated or, if it is not resent, deleted.
         self._tracker.etags = {prefix + name: "" for name in self._values}
 
     def _remove_expired(self) -> None:
@@ -156,7 +164,10 @@ class LiveMapping(Mapping[str, Any]):
             self._apply_change(name, None)
 
     def _apply_change(self, name: str, entry: Entry | None) -> None:
-        """Update one key, and call ``on_change`` unless the value is unchanged, as after a TTL renewal."""
+        """Update one key, and call ``on_change`` if its value differs.
+
+        A touch (a change of the TTL without rewriting the value) therefore causes no call.
+        """
         previous = self._values.get(name, self)  # ``self`` is a sentinel for a missing key
         if entry is None:
             if previous is self:
@@ -171,6 +182,7 @@ class LiveMapping(Mapping[str, Any]):
                 self._entries[name] = entry
             else:
                 self._entries.pop(name, None)
+            # Compare by ``repr``, because ``==`` would treat 1, 1.0 and True as the same value.
             if self._on_change is not None and previous is not self and repr(previous) == repr(value):
                 return
         if self._on_change is not None:

@@ -30,7 +30,7 @@ class ReconnectPolicy:
         """Whether a node has ever accepted the watch."""
         self._node_order = node_order
         self._source: NodeUrl | None = None
-        """The node that serves the current stream."""
+        """The node that serves the current stream, or None between streams."""
         self._last_event_count = 0
         self._delay_s = 0.0
         self._logged_causes: set[bool] = set()
@@ -48,9 +48,12 @@ class ReconnectPolicy:
         )
         if has_progressed:
             self._delay_s, self._logged_causes = 0.0, set()
+        # The resume token was rejected. Retry at once without it; the node then resends all keys.
         if error is not None and subscription.token and subscription.should_drop_token(error):
             subscription.token = ""
             return 0.0
+        # A broken stream is not yet an outage: log only when reconnecting fails. A rejection by a node that
+        # has not copied all of its cluster's data ("incomplete") is logged as a cause of its own.
         is_incomplete = isinstance(error, Refused) and error.problem == "incomplete"
         if (
             source is None
@@ -60,9 +63,11 @@ class ReconnectPolicy:
         ):
             self._logged_causes.add(is_incomplete)
             subscription.log_outage(error)
+        # Move on from a node whose stream failed, was ended by the node, or delivered no event.
         if source is not None and (error is not None or subscription.has_ended or not has_progressed):
             self._node_order.rotate_past(source)
-        elif source is None and isinstance(error, Refused):  # failover treats a rejection as final
+        # The pool does not fail over after most rejections, so it would ask the same node again.
+        elif source is None and isinstance(error, Refused):
             self._node_order.rotate_past(self._node_order.first)
         self._delay_s = min(2 * self._delay_s + 0.1, DELAY_S_MAX)
         return self._delay_s

@@ -1,4 +1,8 @@
-"""Saves a follower's keys to a JSON file, so that a process can start while no node is reachable."""
+"""Saves a follower's keys to a JSON file, so that a process can start while no node is reachable.
+
+A *follower* is the local mapping that ``Client.follow`` keeps up to date. The file stores its age as the Unix
+time of the last confirmation (``heard_ms``), so the age keeps growing while no process runs.
+"""
 
 import json
 import os

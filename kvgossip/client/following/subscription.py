@@ -1,6 +1,10 @@
 """The client side of the watch protocol: builds the request that resumes a watch, and parses events.
 
 It does no I/O. ``watch_loop.read_forever`` sends the requests, and passes it the lines of each stream.
+
+Each line is a JSON event (``api/keys/watch.py``), usually with a token from which any node can resume the
+watch. A ``reset`` event invalidates the token and precedes a resend of all keys. An embedded node passes
+events as dicts instead of lines.
 """
 
 import json
@@ -31,6 +35,7 @@ class Subscription(ABC, Generic[T]):
         """Return the request for the next stream."""
         self.has_ended = False
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
+        # ``fail_fast`` selects short timeouts, so that the watch soon leaves a silent node.
         return Request("GET", target, is_streamed=True, fail_fast=True)
 
     def handle_line(self, line: bytes | Event) -> list[T]:

@@ -1,6 +1,10 @@
 # Generated from async_watch_loop.py by scripts/generate_sync.py.
 # Do not edit: change the source, and run `make generate`.
-"""The reconnect loop of every watch: when a stream ends or breaks, the next one resumes it on any node."""
+"""The reconnect loop of every watch: when a stream ends or breaks, the next one resumes it on any node.
+
+A watch is a stream of key changes. Its ``Subscription`` keeps the resume token, builds each request, and
+converts each event to a list of items, which is empty for a heartbeat.
+"""
 
 import time
 from collections.abc import Generator
@@ -34,6 +38,7 @@ def read_forever(
                 items = subscription.handle_line(line)
                 if subscription.has_ended:
                     break
+                # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
         except RequestError as error:

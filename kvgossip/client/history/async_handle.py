@@ -30,8 +30,8 @@ class AsyncHistory:
 
         Args:
             keep: How long to keep a version after it was replaced.
-            versions: The maximum number of versions per key. A new policy has 100, and an existing one keeps
-                its limit.
+            versions: The maximum number of versions per key. If omitted, it is 100 for a new prefix, and
+                unchanged for a prefix that already has history.
 
         This needs the permission ``operate``.
         """
@@ -40,12 +40,13 @@ class AsyncHistory:
     async def disable(self, prefix: str) -> None:
         """Switch history off for a prefix. Existing versions expire as scheduled.
 
-        The policies of longer prefixes stay in effect. This needs the permission ``operate``.
+        Disabling ``app/`` does not affect history that was enabled for a longer prefix, such as ``app/db/``.
+        This needs the permission ``operate``.
         """
         await self._execute(calls.set_policy(self._kind, prefix, "off", None))
 
     async def policies(self) -> list[HistoryPolicy]:
-        """Return the policies for this type of key, sorted by prefix."""
+        """Return the retention settings of each prefix for this type of key, sorted by prefix."""
         return [policy for policy in await self._execute(calls.policies()) if policy.kind == self._kind]
 
     async def versions(
@@ -76,7 +77,8 @@ class AsyncHistory:
     async def get(self, key: str, version: Version | str) -> Entry:
         """Return the value of one version with its content type and expiry time.
 
-        Raises ``Conflict`` if it is a delete or was purged, and ``Refused`` if there is no such version.
+        Raises ``Conflict`` if the version is a delete or ``purge`` has erased its value, and ``Refused`` if
+        there is no such version.
         """
         entry: Entry = await self._execute(calls.get(self._kind, key, version))
         return entry
@@ -91,7 +93,7 @@ class AsyncHistory:
         ``Refused`` if the key has no version at all.
 
         Args:
-            ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.
+            ttl: A new TTL for the restored version. Without it, an expired version raises ``Conflict``.
             dry_run: Report what would be done, and change nothing.
         """
         result: Reverted = await self._execute(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
@@ -117,7 +119,7 @@ class AsyncHistory:
     async def _fetch_missing_values(
         self, versions: Iterable[Version], *, values: bool
     ) -> AsyncIterator[Version]:
-        """Fetch the values that are too large for a listing."""
+        """Fetch the values that are too large for a listing, skipping versions that have since vanished."""
         for version in versions:
             resolved: Version | None = version if values else replace(version, body=None)
             if values and calls.is_missing_body(version):

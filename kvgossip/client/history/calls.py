@@ -2,6 +2,10 @@
 
 A listing or a revert of a prefix is an iterator of calls, one for each page, as in ``listings``. Its later
 pages use the absolute time of the first response, because a time such as "ten minutes ago" would move.
+
+A ``Call`` (``client/http/request.py``) holds a request and the parser of its response. Its ``finish``
+converts the result of an embedded node, which needs no HTTP. A *policy* sets the retention for a prefix, and
+a *purge* erases the values in a key's history.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -28,7 +32,11 @@ Parameters: TypeAlias = dict[str, Any]
 REVERT_WAIT_S = 15.0
 """A revert first waits for the other members, for about ten seconds at most."""
 NO_VALUE_PROBLEMS = ("no-version-value", "unknown-version")
-"""The problem types that a version read with ``is_optional`` returns as its result instead of raising."""
+"""The errors for a version whose value was purged, and for a version that no longer exists.
+
+Either can happen between a listing and ``get_body``, which therefore treats them as results. ``is_optional``
+tells an embedded node to do the same.
+"""
 
 
 def policies() -> Call[list[HistoryPolicy]]:
@@ -100,7 +108,8 @@ def is_missing_body(version: Version) -> bool:
 def get_body(kind: str, key: Text, version: Version) -> Call[Version | None]:
     """Fetch the value of a listed version, which may since have been purged.
 
-    The result is None if it is gone.
+    The result is the version with its ``body``, or with ``is_purged`` set, or None if the history no longer
+    has the version.
     """
     call = get(kind, key, version)
     operation = call.request.operation and call.request.operation._replace(is_optional=True)
@@ -144,7 +153,7 @@ def revert_pages(kind: str, prefix: Text, to: Moment, *, dry_run: bool) -> Itera
 
 
 def join(pages: Sequence[Reverted]) -> Reverted:
-    """Combine the pages of a revert. The first one has everything that concerns the whole revert."""
+    """Combine the pages of a revert. The target time and the warnings come from the first page."""
     return replace(pages[0], keys=tuple(key for page in pages for key in page.keys))
 
 

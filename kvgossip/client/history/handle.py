@@ -32,8 +32,8 @@ class History:
 
         Args:
             keep: How long to keep a version after it was replaced.
-            versions: The maximum number of versions per key. A new policy has 100, and an existing one keeps
-                its limit.
+            versions: The maximum number of versions per key. If omitted, it is 100 for a new prefix, and
+                unchanged for a prefix that already has history.
 
         This needs the permission ``operate``.
         """
@@ -42,12 +42,13 @@ class History:
     def disable(self, prefix: str) -> None:
         """Switch history off for a prefix. Existing versions expire as scheduled.
 
-        The policies of longer prefixes stay in effect. This needs the permission ``operate``.
+        Disabling ``app/`` does not affect history that was enabled for a longer prefix, such as ``app/db/``.
+        This needs the permission ``operate``.
         """
         self._execute(calls.set_policy(self._kind, prefix, "off", None))
 
     def policies(self) -> list[HistoryPolicy]:
-        """Return the policies for this type of key, sorted by prefix."""
+        """Return the retention settings of each prefix for this type of key, sorted by prefix."""
         return [policy for policy in self._execute(calls.policies()) if policy.kind == self._kind]
 
     def versions(
@@ -77,7 +78,8 @@ class History:
     def get(self, key: str, version: Version | str) -> Entry:
         """Return the value of one version with its content type and expiry time.
 
-        Raises ``Conflict`` if it is a delete or was purged, and ``Refused`` if there is no such version.
+        Raises ``Conflict`` if the version is a delete or ``purge`` has erased its value, and ``Refused`` if
+        there is no such version.
         """
         entry: Entry = self._execute(calls.get(self._kind, key, version))
         return entry
@@ -92,7 +94,7 @@ class History:
         ``Refused`` if the key has no version at all.
 
         Args:
-            ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.
+            ttl: A new TTL for the restored version. Without it, an expired version raises ``Conflict``.
             dry_run: Report what would be done, and change nothing.
         """
         result: Reverted = self._execute(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
@@ -116,7 +118,7 @@ class History:
         self._execute(calls.purge(self._kind, key))
 
     def _fetch_missing_values(self, versions: Iterable[Version], *, values: bool) -> Iterator[Version]:
-        """Fetch the values that are too large for a listing."""
+        """Fetch the values that are too large for a listing, skipping versions that have since vanished."""
         for version in versions:
             resolved: Version | None = version if values else replace(version, body=None)
             if values and calls.is_missing_body(version):

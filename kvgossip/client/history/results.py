@@ -27,10 +27,18 @@ class Version:
     stamp: str
     """The timestamp of the write, as ``milliseconds.counter``."""
     state: VersionState
-    """``lost`` means overwritten by a concurrent write, and ``unknown`` either that or ``replaced``."""
+    """What became of the version.
+
+    ``replaced``: a write that had seen it overwrote it. ``lost``: a concurrent write won by last-write-wins.
+    ``unknown``: one of the two happened, but the record that would show which is missing.
+    """
     source: VersionSource
-    """``write`` if it was recorded when it was written, ``late`` if it has no record of that time, and
-    ``snapshot`` if it is the result of increments or touches. Only a ``write`` has an author."""
+    """How the version entered the history.
+
+    ``write``: it was recorded together with the write. ``late``: it was not recorded then, for example
+    because history was still off. ``snapshot``: it is the state left by increments or touches (changes of the
+    TTL without rewriting the value), which are not recorded one by one. Only a ``write`` has an author.
+    """
     node: str | None
     """The node that accepted the write, or None if that is not known."""
     account: str | None
@@ -41,6 +49,7 @@ class Version:
     """For a lost write, the ID of the concurrent write that won."""
     is_deleted: bool = False
     is_purged: bool = False
+    """True if an operator has erased the value with ``history.purge``."""
     type: str = ""
     """The content type, which is empty for a delete."""
     size: int = 0
@@ -96,7 +105,11 @@ class HistoryPolicy:
     """``kv`` or ``mv``."""
     prefix: str
     keep_ms: int
-    """How long a version is kept after it was replaced. 0 exempts these keys from a shorter prefix."""
+    """How long a version is kept after it was replaced.
+
+    0 switches history off for this prefix, even if a shorter prefix has it on: for example, 30 days for
+    ``app/``, but 0 for ``app/cache/``.
+    """
     versions: int
     """The maximum number of versions per key."""
     since_ms: int
@@ -114,7 +127,9 @@ class VersionPage:
     versions: list[Version]
     policy: HistoryPolicy | None
     since: str | None
+    """The request's ``since`` as an absolute time, to be sent with the following pages."""
     cursor: str | None
+    """Where the next page starts, or None on the last page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +138,12 @@ class RevertedKey:
 
     key: str
     action: RevertAction
-    """``restore`` and ``delete`` write the key. docs/HISTORY.md explains why the others leave it alone."""
+    """``restore`` and ``delete`` write the key.
+
+    The other actions leave it alone, because it is already in the target state (``unchanged``), its old value
+    has ``expired`` or was ``purged``, its history does not go back far enough (``not-reached``), it was
+    ``incremented``, which the history does not record, or another client ``changed`` it during the revert.
+    """
     versions: tuple[str, ...] = ()
     """The IDs of the versions that were restored, or would have been."""
     is_unrecorded: bool = False
@@ -135,7 +155,11 @@ class Reverted:
     """The result of a revert. Check ``is_complete``: a key that cannot be reverted raises no exception."""
 
     to: datetime | None
-    """The time that the keys were reverted to, or None for a version. Pass it on after a dry run."""
+    """The absolute time that the keys were reverted to, or None if the target was a version.
+
+    After a dry run, pass this as ``to`` of the real revert, because a relative time such as "10m" would by
+    then mean a later moment.
+    """
     keys: tuple[RevertedKey, ...]
     """The outcome for each key. A prefix revert omits the keys that were already in the target state."""
     unsynchronized: tuple[str, ...] = ()

@@ -1,4 +1,8 @@
-"""Requests to one node over ``asyncio`` streams, for which the standard library has no HTTP client."""
+"""Requests to one node over ``asyncio`` streams, for which the standard library has no HTTP client.
+
+Every failure reports whether the node may have received the request (``may_be_done``), which decides whether
+a write can fail over to another node.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -16,7 +20,10 @@ READ_BYTES = 256 << 10
 
 
 class _CountingReader(asyncio.StreamReader):
-    """Counts the bytes that the event loop has taken from the socket, and ``read`` has not returned yet."""
+    """Counts the bytes that the event loop has taken from the socket, and ``read`` has not returned yet.
+
+    Such bytes on an idle connection would be mistaken for the next response, so ``is_open`` checks for them.
+    """
 
     unread_bytes = 0
 
@@ -70,7 +77,8 @@ class AsyncConnection:
         if self._writer.is_closing() or self._reader.at_eof() or self._reader.unread_bytes:
             return False
         descriptor = self._writer.get_extra_info("socket").fileno()
-        return not wait_for_socket(descriptor, 0)  # the loop may not have noticed either yet
+        # Poll the socket too, because the event loop may not have noticed new data or a close yet.
+        return not wait_for_socket(descriptor, 0)
 
     def close(self) -> None:
         if self._writer is not None:
@@ -97,13 +105,16 @@ class AsyncConnection:
         assert self._writer is not None
         transport, is_done = self._writer.transport, False
         try:
+            # ``timeout_s`` bounds the whole request, including the time that the node may wait for peers. A
+            # ``fail_fast`` request also fails after a shorter silence, so that another node can be tried.
             timeout_s = self._timeout_s + request.wait_s
             idle_timeout_s = connect_timeout_s if request.fail_fast else timeout_s
             now = asyncio.get_running_loop().time
             deadline_s = now() + timeout_s
             async with asyncio.timeout(idle_timeout_s) as timeout:
                 body = request.body if request.body_chunks is None else b"".join(request.body_chunks)
-                # No drain: the results of a batch, and a proxy's 413, arrive before the body is sent.
+                # Do not wait for the write to drain. Batch results or a proxy's 413 can arrive before the
+                # whole body is sent, and leaving them unread could block both sides.
                 transport.write(self._encoder.encode(request, body))
                 response = await self._read_response(
                     request, lambda: timeout.reschedule(min(now() + idle_timeout_s, deadline_s))
@@ -117,7 +128,10 @@ class AsyncConnection:
                 self.close()
 
     async def _read_response(self, request: Request, on_progress: Callable[[], None]) -> HttpResponse:
-        """Raises ``OSError`` or ``ResponseError``."""
+        """Read a response, calling ``on_progress`` as its body arrives.
+
+        Raises ``OSError`` or ``ResponseError``.
+        """
         reader = self._reader
         assert reader is not None
         data = await reader.read(READ_BYTES)

@@ -1,4 +1,8 @@
-"""A pool of keep-alive connections to the nodes of a cluster, shared by ``asyncio`` tasks."""
+"""A pool of keep-alive connections to the nodes of a cluster, shared by ``asyncio`` tasks.
+
+The pool only does the I/O. A generator (``client/http/failover.py``) chooses the nodes: it yields each
+attempt, and is sent the response or the error.
+"""
 
 import asyncio
 import os
@@ -81,9 +85,11 @@ class AsyncConnectionPool:
             idle = pool.idle.get(url)
             connection = idle.pop() if idle else AsyncConnection(url, self.timeout_s, self._credentials)
             response = await connection.send(attempt.request, connect_timeout_s=attempt.connect_timeout_s)
+            # A streamed response keeps its connection, and closes it at the end.
             if response.stream is None:
                 pool.idle.setdefault(url, []).append(connection)
         try:
+            # Raises if the response is a proxy's own, so that it is not mistaken for a node's.
             check_response_origin(url, self._credentials, attempt.request, response)
         except RequestError:
             if response.stream is not None:
@@ -92,6 +98,7 @@ class AsyncConnectionPool:
         return response
 
     def _current_pool(self) -> _LoopPool:
+        """Return the running loop's pool. After a fork, the parent's connections are left unused but open."""
         if self._pid != os.getpid():
             abandon(self._pools)
             self._pools, self._pid = {}, os.getpid()

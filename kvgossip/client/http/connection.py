@@ -62,6 +62,7 @@ class Connection:
         if transport is None:
             return
         if transport.is_inherited:
+            # After a fork, closing the socket would also end the parent's connection.
             abandon(transport)
         else:
             transport.close()
@@ -88,6 +89,8 @@ class Connection:
         timeout_s = stream_timeout_s(request, self._timeout_s) if request.is_streamed else self._timeout_s
         timeout_s += request.wait_s
         transport.timeout_s, transport.deadline_s = timeout_s, inf
+        # ``fail_fast`` gives up on a silent node early, so that another can be tried. The full timeout then
+        # only bounds the total time of a response that keeps arriving.
         if request.fail_fast:
             transport.timeout_s = connect_timeout_s
             if not request.is_streamed:
@@ -98,6 +101,7 @@ class Connection:
                 data = transport.round_trip(self._encoder.encode(request, request.body))
             else:
                 transport.send(self._encoder.encode(request, None, is_chunked=True))
+                # Send and read concurrently: a node stops reading a batch whose results are not being read.
                 threading.Thread(target=_send_chunks, args=(transport, chunks), daemon=True).start()
                 data = transport.receive()
         except ssl.SSLEOFError:  # the node closed the connection after a successful TLS handshake

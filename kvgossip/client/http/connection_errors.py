@@ -1,4 +1,9 @@
-"""Turns connection failures and proxy responses into errors that state the cause and a remedy."""
+"""Turns connection failures and proxy responses into errors that state the cause and a remedy.
+
+A node's errors are problem documents (RFC 9457, ``is_problem``), so any other error response comes from a
+proxy or an unrelated server. ``may_be_done`` means that a node may have applied the request despite the
+error.
+"""
 
 import json
 import ssl
@@ -78,6 +83,7 @@ def check_response_origin(
             return
     elif response.is_problem and not _is_path_rewritten(request, response):
         return
+    # From here on, the response is not from a node's API. What remains is to choose the best message.
     if status in _GATEWAY_ERRORS:
         reason = f"a proxy responded, but it could not reach a node (HTTP status {status})"
         raise NotReached(f"{url.redacted}: {reason}", may_be_done=True, status=status)
@@ -110,6 +116,7 @@ def _is_from_node(request: Request, response: HttpResponse) -> bool:
     headers = response.headers
     if "\nkv-" in headers.text.lower():
         return True
+    # A node sends this policy with every API response.
     if "sandbox" in headers.get_all("Content-Security-Policy"):
         return True
     if request.target == "/readyz":
@@ -118,6 +125,7 @@ def _is_from_node(request: Request, response: HttpResponse) -> bool:
         return False  # a value may have any type
     if request.is_streamed or request.target == "/v1/batch":
         return headers.media_type == "application/x-ndjson"
+    # In a session, a node would have sent Kv-Session, which the first check would have found.
     return headers.media_type == "application/json" and not request.session
 
 

@@ -6,7 +6,8 @@ the retry could overwrite another client's write. A caller can accept that risk 
 response from a proxy proves nothing, because the proxy may have forwarded the request before it failed.
 
 While other nodes remain, a node gets only ``FAILOVER_TIMEOUT_S`` to accept a connection and to respond to a
-quick request. If all others fail, it gets a second attempt with the full timeout, so a slow node still works.
+quick request (a small, retryable one: ``Request.is_quick``). If all others fail, it gets a second attempt
+with the full timeout, so a slow node still works.
 
 An increment with an ``Idempotency-Key`` can be retried safely, but only on a node that knows of the first
 attempt. While its outcome is unknown, it is pinned to the node that received it.
@@ -26,8 +27,15 @@ from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
 FAILOVER_TIMEOUT_S = 2.0
-"""The timeout for a node while there are others to try. It allows for a node's 1 s wait for a session."""
+"""The timeout for a node while there are others to try.
+
+It exceeds the 1 s for which a healthy node may wait to receive the writes of the client's session.
+"""
 _INCOMPLETE_LINE = b'"problem":{"type":"/problems/incomplete"'
+"""Marks a batch result that failed because the node has not copied all of its cluster's data.
+
+Another node may be able to serve it.
+"""
 
 
 class Attempt(NamedTuple):
@@ -43,8 +51,9 @@ Attempts = Generator[Attempt, AttemptResult, HttpResponse]
 def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float) -> Attempts:
     """Try the nodes in order until one serves the request. Raises ``RequestError`` if none does.
 
-    A write that can be partially applied goes only to the first node that passes a readiness probe. If a node
-    is behind the request's session, its response is returned, and ``Session`` decides what to do.
+    A write that can be partially applied, such as a batch, usually cannot fail over once it is sent, so a
+    readiness probe first selects a working node. If a node lacks writes that the session has seen
+    (``is_behind``), its response is returned, and ``Session`` decides what to do.
     """
     pinned = node_order.pinned_node(request)
     if pinned is not None:
@@ -114,6 +123,7 @@ def _is_final(response: HttpResponse, request: Request) -> bool:
         return False
     if response.status not in (500, 503) or response.is_behind:
         return True
+    # A server error: try the next node, unless that could apply all or part of a write twice.
     return not request.is_retryable and (response.may_be_applied or request.may_apply_partially)
 
 
@@ -138,7 +148,10 @@ def _resolve_lost_write(node_order: NodeOrder, attempt: Attempt, error: NotReach
 def _retry_on_same_node(
     node_order: NodeOrder, attempt: Attempt
 ) -> Generator[Attempt, AttemptResult, HttpResponse | NotReached | None]:
-    """Retry an idempotent increment on its pinned node. Return None if that is down, to allow failover."""
+    """Retry an idempotent increment on its pinned node.
+
+    Return None if that node is down, which allows failover.
+    """
     outcome = yield attempt
     if isinstance(outcome, HttpResponse):
         if outcome.status < 400:

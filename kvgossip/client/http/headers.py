@@ -30,7 +30,8 @@ class Headers:
         """Return the value of a header, or ``default`` if there is none. Duplicates are ignored."""
         text, label = self.text, f"\n{name}:"
         start = text.find(label)  # nearly always, the name is spelled as a node spells it
-        if start < 0 and (start := text.lower().find(label.lower())) < 0:  # Latin-1 keeps its length
+        # Lowercasing Latin-1 text keeps its length, so the offset is also valid in the original.
+        if start < 0 and (start := text.lower().find(label.lower())) < 0:
             return default
         return text[start + len(label) : text.find("\n", start + 1)].strip(_WHITESPACE)
 

@@ -13,7 +13,11 @@ from kvgossip.client.nodes.node_url import NodeUrl
 AVOID_DURATION_S = 30.0
 """How long a node that has timed out is tried last."""
 PIN_DURATION_S = 60.0
-"""How long an idempotent increment with an unknown outcome is pinned to its node, which may never return."""
+"""How long retries of an increment with an unknown outcome must go to the same node.
+
+Another node may not know its idempotency key yet, and would count it again. The pin expires because the first
+node may never return.
+"""
 PINS_MAX = 4_096
 
 
@@ -25,8 +29,10 @@ class NodeOrder:
         self._first_index = 0
         self._avoided_until_s: dict[NodeUrl, float] = {}
         self._pins: dict[tuple[str | None, str], tuple[NodeUrl, float]] = {}
+        """Maps an idempotency key and a request target to the pinned node and the pin's expiry time."""
 
     def order(self) -> tuple[NodeUrl, ...]:
+        """Return the rotation from the preferred node on, with those that recently timed out last."""
         first = self._first_index
         urls = self._urls[first:] + self._urls[:first]
         return tuple(sorted(urls, key=self.is_avoided)) if self._avoided_until_s else urls
@@ -36,6 +42,7 @@ class NodeOrder:
         return self.order()[0]
 
     def prefer(self, url: NodeUrl) -> None:
+        """Try ``url`` first from now on, because it has just responded."""
         self._first_index = self._urls.index(url)
         if self._avoided_until_s:
             self._avoided_until_s.pop(url, None)

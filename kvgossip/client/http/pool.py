@@ -2,6 +2,9 @@
 
 The pool has no lock, so a signal handler may use a client that it has interrupted. ``list.pop`` and
 ``list.append`` are atomic, and a connection has a single user between the two.
+
+The pool only does the I/O. A generator (``client/http/failover.py``) chooses the nodes: it yields each
+attempt, and is sent the response or the error.
 """
 
 import os
@@ -51,6 +54,7 @@ class ConnectionPool:
         node_order, timeout_s = self.node_order, self.timeout_s
         if request.method not in ("GET", "PUT"):
             return self._run_attempts(session.send(node_order, request, timeout_s))
+        # The snapshot fixes the session tokens of this request. Its first item is the Kv-Session header.
         snapshot, urls = session.snapshot(), node_order.order()
         session_request, can_fail_over = request.with_session(snapshot[0]), len(urls) > 1
         if can_fail_over:
@@ -63,6 +67,7 @@ class ConnectionPool:
             session.update(snapshot, outcome)
             return outcome
         attempts = session.send(node_order, request, timeout_s, (snapshot, urls))
+        # The generator first yields the attempt that was just made. Skip it, and supply its outcome.
         next(attempts)
         return self._run_attempts(attempts, outcome)
 
@@ -100,12 +105,14 @@ class ConnectionPool:
             response = connection.send(request, connect_timeout_s=connect_timeout_s)
         except RequestError as error:
             return error
+        # A streamed response keeps its connection, and closes it at the end.
         if response.stream is None:
             if len(idle) < IDLE_CONNECTIONS_MAX:
                 idle.append(connection)
             else:
                 connection.close()
         try:
+            # Raises if the response is a proxy's own, so that it is not mistaken for a node's.
             check_response_origin(url, self.credentials, request, response)
         except RequestError as error:
             if response.stream is not None:

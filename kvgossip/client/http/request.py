@@ -31,6 +31,7 @@ class Request(NamedTuple):
     must_be_from_node: bool = False
     """Whether a success counts only if it shows that a node sent it, and not a proxy's error page."""
     operation: ClientOperation | None = None
+    """The same request in the form that an embedded (in-process) node executes without HTTP."""
     session: str = ""
     """The value of ``Kv-Session``, or empty to send none."""
     wait_s: float = 0.0
@@ -77,7 +78,10 @@ class Request(NamedTuple):
 
     @property
     def is_quick(self) -> bool:
-        """Whether a healthy node responds immediately, and the request can be retried on another node."""
+        """Whether a healthy node responds immediately, and the request can be retried on another node.
+
+        Failover gives such a request a short timeout while other nodes remain (``client/http/failover.py``).
+        """
         if not self.is_retryable or self.body_chunks is not None or len(self.body or b"") > QUICK_BYTES_MAX:
             return False
         return self.target == "/v1/batch" or (
@@ -107,6 +111,7 @@ class HttpResponse(NamedTuple):
 
     @property
     def context(self) -> str | None:
+        """The causal context of a multi-value key."""
         return self.headers.get("Kv-Context")
 
     @property

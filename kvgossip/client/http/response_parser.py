@@ -45,7 +45,11 @@ _SIMPLE_FIELDS = (
     rb"(?:[ABD-SU-Zabd-su-z][!-9;-~]*+:[ -~]*+\r\n"
     rb"|Content-(?:Security-Policy|Type):[ -~]*+\r\n|Cache-Control:[ -~]*+\r\n|Connection: keep-alive\r\n)*"
 )
-"""Headers that do not frame or encode the body, or close the connection. Those that do begin with C or T."""
+"""Headers that do not frame or encode the body, or close the connection.
+
+The headers that do (Content-Length, Content-Encoding, Connection, Transfer-Encoding) all begin with C or T.
+The pattern therefore accepts any other initial letter, and lists the harmless C headers explicitly.
+"""
 _SIMPLE_HEAD = re.compile(
     rb"HTTP/1\.1 ([2-5][0-9][0-9]) [ -~]*+\r\n%b(?:Content-Length: ([0-9]{1,9})\r\n%b)?\r\n"
     % (_SIMPLE_FIELDS, _SIMPLE_FIELDS)
@@ -164,8 +168,10 @@ class ResponseParser:
         pending += data[offset : offset + HEAD_BYTES_MAX - buffered]
         if not _VERSION_START.startswith(pending[: len(_VERSION_START)]):
             raise NotHttp
+        # Search only the new bytes, and the two before them in which the terminator may have begun.
         end = _HEAD_END.search(pending, max(buffered - 2, 0))
         if end is None:
+            # Validate the status line once, as soon as it is complete.
             ends_first_line = pending.find(b"\n", buffered) >= 0 and pending.find(b"\n", 0, buffered) < 0
             if len(pending) >= HEAD_BYTES_MAX or (ends_first_line and not _HEAD_START.match(pending)):
                 raise NotHttp
@@ -212,6 +218,7 @@ class ResponseParser:
 
     def _is_error_page(self) -> bool:
         """Whether this is a proxy's own error or redirect, of which callers use only status and headers."""
+        # 300 is excluded because a node uses it for the siblings of a multi-value key.
         return self.status > 300 and self.headers.media_type != PROBLEM_TYPE
 
     def _read_fixed_length(self, data: bytes, offset: int, parts: list[bytes]) -> int:

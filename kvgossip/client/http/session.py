@@ -39,7 +39,7 @@ WARNING_INTERVAL_S = 60.0
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 _log = logging.getLogger("kvgossip.client")
 _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
-"""A cheap read that reports, without waiting, whether a node is behind a session."""
+"""A cheap read that reports, without waiting, whether a node lacks writes of a session (``is_behind``)."""
 
 _Tokens = dict[object, str]
 """Each token has a unique key, so that a request removes exactly the tokens that it has sent."""
@@ -96,6 +96,7 @@ class Session:
         """Replace the tokens in ``snapshot`` with the token from the request's final response."""
         text, sent, _ = snapshot
         token = response.session if text else None
+        # Nothing needs replacing if the node returned the only token that was sent.
         if token is not None and (token != text or len(sent) != 1):
             self._replace(sent, token)
 
@@ -124,12 +125,14 @@ class Session:
             )
             if sent and response.status == 400 and response.problem == "bad-token":
                 # The token is from another cluster, or the secret has changed, or the node runs 0.2.0 and
-                # accepts only one token at a time.
+                # accepts only one token at a time. Retry with only the latest token, and then with none.
                 texts = _distinct(sent)
                 self._replace(sent, texts[-1] if len(texts) > 1 else "")
             elif sent and response.is_behind:
                 if self._tokens is not current:
                     continue  # another request has started a new session meanwhile
+                # Look once for a node that has the session's writes, and retry there. Failing that, a strict
+                # session returns the error, and any other retries as a new session.
                 if not has_searched and (yield from _find_up_to_date_node(node_order, text, timeout_s)):
                     has_searched = True
                 elif self._is_strict:
@@ -182,7 +185,8 @@ def _find_up_to_date_node(
         if not node_order.is_avoided(url):
             probe = Request("GET", _PROBE_TARGET).with_session(session)
             outcome = yield from probe_node(node_order, url, probe, timeout_s)
-            if isinstance(outcome, HttpResponse) and outcome.status in (200, 403):  # 403: unknown, so try it
+            # A 403 means that the account may not list keys. The node may be up to date, so try it.
+            if isinstance(outcome, HttpResponse) and outcome.status in (200, 403):
                 node_order.prefer(url)
                 return True
     return False

@@ -11,7 +11,10 @@ WATCH_TIMEOUT_S = 20.0
 
 
 def stream_timeout_s(request: Request, timeout_s: float) -> float:
-    """Return the idle timeout for the body of a streamed response."""
+    """Return the idle timeout for the body of a streamed response.
+
+    A streamed request with ``fail_fast`` is a watch, whose heartbeats allow a fixed timeout.
+    """
     return WATCH_TIMEOUT_S if request.fail_fast else max(timeout_s, STREAM_TIMEOUT_S)
 
 

@@ -25,7 +25,10 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 RECEIVE_BYTES = 64 << 10
-"""More than a TLS record, so that OpenSSL never keeps decrypted bytes, which a wait would not notice."""
+"""Larger than a TLS record, so that each read takes a whole record.
+
+Otherwise decrypted bytes could remain inside OpenSSL, where polling the socket would not find them.
+"""
 _WOULD_BLOCK = (BlockingIOError, SSLWantReadError, SSLWantWriteError)
 _INHERITED_MESSAGE = "the connection belongs to the parent process"
 
@@ -83,7 +86,8 @@ class Transport:
     def round_trip(self, request: bytes) -> bytes:
         """Like ``send`` and then ``receive``, but cheaper. No other thread may use the transport meanwhile.
 
-        It waits before it reads, because a read right after a request would only fail.
+        It waits before it reads, because a read right after a request would find no data and waste a system
+        call.
         """
         sock, read_poller = self._socket, self._read_poller
         if self._pid != os.getpid():
@@ -95,6 +99,7 @@ class Transport:
         if sent < len(request):
             with suppress(BrokenPipeError, ConnectionResetError, SSLEOFError):
                 self.send(request[sent:])  # a proxy may respond with 413 and close before it has read all
+        # If gevent or eventlet has patched ``select`` since, the native poller would block all green threads.
         if read_poller is None or getattr(select, "poll", None) is not self._poll:
             self._wait(is_send=False)
         elif not read_poller.poll((self.timeout_s if self.deadline_s == inf else self._wait_s()) * 1_000):

@@ -1,6 +1,6 @@
 """Request targets: the path and the query for a key, a collection or a range of keys.
 
-Every command imports this module when it starts, so it must stay free of heavy imports.
+Every CLI command imports this module when it starts, so it must stay free of heavy imports.
 """
 
 import re
@@ -11,7 +11,7 @@ from urllib.parse import quote
 FLAG = object()
 """Stands for a query parameter that is sent without a value."""
 _UNESCAPED = re.compile(r"[A-Za-z0-9_.~/:@-]+")
-"""A key that is sent as it is. A node serves those on its fast path."""
+"""A key that needs no percent-encoding, which also lets a node serve it on its fast path."""
 
 
 class RawText(bytes):

@@ -16,7 +16,9 @@ _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
 _SECRET_WITHOUT_SCHEME = re.compile(r"(?<![^\s,='\"/])[\w.%+~-]+:(?!//)\S+@")
 """Matches ``user:password@`` in a URL whose scheme was omitted."""
 _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
+"""Matches the secret in a code from ``kvgossip invite``: the last 32 of 40 hex digits before the @."""
 _URL_SEPARATOR = re.compile(r",(?=\s*(?:\w+://|[\w.-]+:\d+\s*(?:,|$)))|,\s*$")
+"""Matches a comma at the end, or before a URL or ``host:port``. Any other may be part of a password."""
 _HOST_AND_PORT = re.compile(r"[\w.-]+:\d+")
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _SAFE_PATH_CHARACTERS = "/%:!$&'()*+,;=~"

@@ -17,6 +17,7 @@ def utf8_start_offset(name: str | PathLike[str], head: bytes) -> int:
     """
     if head.startswith(GZIP_MAGIC):
         raise SettingError(f"{name} is compressed with gzip; decompress it first")
+    # Without a byte-order mark, UTF-16 shows by the zero byte in each ASCII character.
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) or 0 in head[:HEAD_BYTES]:
         raise SettingError(f"{name} is UTF-16: save it as UTF-8")
     return len(BOM_UTF8) if head.startswith(BOM_UTF8) else 0
