@@ -1,8 +1,14 @@
 """Handles the result of a commit: publishes the batch, or rejects it and all later staged writes.
 
-After a successful commit, clients receive the results of their tickets, peers receive acknowledgments, and
-new entries are gossiped. Entries from a bulk anti-entropy exchange are not gossiped, because the other nodes
-will get them through anti-entropy too.
+Changes are *staged* in memory and committed in batches (``node/write_path/group_commit.py``). One batch is in
+flight to the disk while the next collects changes on top of it. Besides rows, a batch holds the result for
+each client request, identified by a *ticket*, and a *merge job* for each peer message whose entries it
+contains. The job's origin is a gossip push (``RumorOrigin``), or an anti-entropy exchange that this node
+(``FetchOrigin``) or the peer (``GiveOrigin``) initiated.
+
+After a successful commit, clients receive their results, peers receive acknowledgments, and new entries are
+gossiped. Entries from a bulk anti-entropy exchange are not gossiped, because the other nodes will get them
+through anti-entropy too.
 """
 
 from dataclasses import dataclass
@@ -77,6 +83,7 @@ class CommitHandler:
             for ticket, result in pending.results:
                 self._effects.add(Done(ticket, _as_rejected(result, rejection)))
             dropped_jobs += pending.jobs
+            # A removal with a source is a row that an anti-entropy peer reported as deleted long ago.
             if any(row.data is None and row.source is not None for row in pending.rows.values()):
                 self._exchanges.abort()  # the stale rows that its peer identified were not removed
         for job in dropped_jobs:
@@ -104,7 +111,7 @@ class CommitHandler:
             assert is_persisted, "the node's identity is not persisted"
 
     def _report_lags(self, pending: PendingBatch, now: Now) -> None:
-        """Report the replication lag of each entry that came from a peer."""
+        """Report the replication lag of each entry from a peer: the age of its HLC timestamp, at least 0."""
         wall_ms = self._components.clock.wall_ms(now)
         written_at_ms = [
             row.entry.last_stamp >> LOGICAL_BITS for row in pending.rows.values() if row.source and row.entry

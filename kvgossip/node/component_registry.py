@@ -45,7 +45,7 @@ class ComponentHooks:
     handle_committed: Callable[[PendingBatch], None] | None = None
     """Called with each batch that has become durable."""
     stage: Callable[[], None] | None = None
-    """Restages the component's metadata records, which a failed commit may have lost."""
+    """Adds the component's metadata records to the next commit again, after a commit has failed."""
 
 
 class ComponentRegistry:
@@ -69,7 +69,10 @@ class ComponentRegistry:
                 hooks.handle_timer(now)
 
     def is_only_due(self, component: Component, now_ms: int) -> bool:
-        """Return True if all deadlines are cached and only the deadline of ``component`` has passed."""
+        """Return True if all deadlines are cached and only the deadline of ``component`` has passed.
+
+        The replica can then run that component's timer alone, which keeps the frequent gossip timer cheap.
+        """
         cached = self._deadlines_ms
         due = [other for other, at_ms in cached.items() if at_ms is not None and at_ms <= now_ms]
         return len(cached) == len(self._deadline_hooks) and due == [component]

@@ -2,6 +2,11 @@
 
 All components are created once at startup and never replaced. To add one, construct it in ``__init__`` and
 register its hooks in ``_build_registry``.
+
+The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
+``effects``, and *stage* disk changes in ``group_commit``, which means adding them to the next commit. An
+*exchange* is one anti-entropy session with a peer. Where two components depend on each other, the earlier one
+gets a callback that looks up the later one when it is called.
 """
 
 from collections.abc import Callable
@@ -72,7 +77,10 @@ class Components:
         lost_rows: bool,
         now: Now,
     ) -> None:
-        """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable."""
+        """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable.
+
+        ``lost_rows`` is True if the store may have lost rows, so that its node clock cannot be trusted.
+        """
         tuning, now_ms = profile.tuning, now.monotonic_ms
         self.profile, self.store = profile, store
         self.outbox = outbox = Outbox()
@@ -112,6 +120,7 @@ class Components:
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
         load_rumor = partial(self._load_rumor, tuning.rumor_inline_bytes_max)
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_rumor)
+        # The second loader has an inline limit of 0, so it always returns an offer (see ``_load_rumor``).
         cross_zone = ZoneSender(
             tuning, outbox, partial(self._load_rumor, tuning.inline_bytes_max), partial(self._load_rumor, 0)
         )
@@ -127,6 +136,7 @@ class Components:
             return bool(table.peers) or not set(cluster_check.contact_addresses) - {table.local_member.peer}
 
         self.has_found_cluster = has_found_cluster
+        # The wall time up to which expired values had been swept before this start.
         expired_record = store.get_meta(META_EXPIRED)
         expired_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
         resets = CounterResets(group_commit)
@@ -227,6 +237,7 @@ class Components:
             rows,
             clock,
             swept_until_ms=tombstone_collector.swept_until_ms,
+            # A reset resends the whole state, in which keys not copied yet would look deleted.
             may_reset=lambda: profile.serves_incomplete or not bootstrap.is_incomplete,
             tuning=tuning,
         )
@@ -315,7 +326,11 @@ class Components:
         return None if synced_ms is None else now.monotonic_ms - synced_ms
 
     def _build_registry(self) -> ComponentRegistry:
-        """Register the hooks of each component, in the order in which the components react."""
+        """Register the hooks of each component, in the order in which the components react.
+
+        The positional arguments are the component, its ``next_deadline_ms`` and its ``handle_timer``.
+        ``clock.corrected`` adjusts the wall time for this node's skew against its peers.
+        """
         membership, scheduler = self.peers.membership, self.exchanges.scheduler
         seed_discovery = self.peers.cluster_check.seed_discovery
         foreign_nodes = self.peers.cluster_check.foreign_nodes
@@ -366,6 +381,7 @@ class Components:
                     collector,
                     collector.next_deadline_ms,
                     collector.handle_timer,
+                    # A late row is garbage that arrived after the GC horizon already covered it.
                     has_work=lambda: collector.has_new_horizon or collector.has_late_rows,
                     react=collector.react,
                     handle_committed=collector.handle_committed,
@@ -459,7 +475,11 @@ class Components:
         self.registry.invalidate_deadlines(self.writer_id_check)
 
     def _load_rumor(self, inline_bytes_max: int, key: Key) -> InlineEntry | Offer | None:
-        """Load a rumor's payload. A corrupt row ends the rumor, and anti-entropy repairs the row."""
+        """Load a rumor's payload. A corrupt row ends the rumor, and anti-entropy repairs the row.
+
+        An entry above ``inline_bytes_max`` is returned as an ``Offer``: an announcement without the value,
+        which the receiver fetches in chunks if it needs it.
+        """
         try:
             return self.rows.load(key, inline_bytes_max)
         except CorruptRowError as error:

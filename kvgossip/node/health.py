@@ -1,5 +1,9 @@
 """Publishes a node's load and health problems in its member record.
 
+The member record is the metadata that SWIM gossips about a node. Its health problems (``troubles``) are short
+labels such as ``disk-full``, and peers avoid a node that has any. *Staleness* is the time since the node last
+had all the data of at least one peer.
+
 The runtime reports process and host measurements every few seconds, and the rest is read from the replica. A
 fluctuating value is published only when it changes by a threshold, so an idle cluster sends no updates.
 """
@@ -102,6 +106,7 @@ class HealthReporter:
 
     def _sample_write_rate(self, now_ms: int) -> int:
         """Return the client writes per second since the last call, or 0 on the first call."""
+        # Each write takes one dot. Dots for internal history rows are not client writes.
         count = self._group_commit.writer.issued_count - self._group_commit.writer.history_count
         last, self._last_sample = self._last_sample, (now_ms, count)
         if last is None or now_ms <= last[0]:
@@ -128,7 +133,7 @@ class HealthReporter:
 
 
 def _round_staleness(staleness_ms: int) -> int:
-    """Round down to 0, 1, 2, 4, 8, ... minutes."""
+    """Round down to 0, 1, 2, 4, 8, ... minutes, so that growing staleness rarely changes the record."""
     minutes = staleness_ms // MINUTE_MS
     return (1 << minutes.bit_length() >> 1) * MINUTE_MS
 

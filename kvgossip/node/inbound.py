@@ -1,7 +1,11 @@
 """Decodes frames from peers and routes each message to the component that handles it.
 
 A bad frame never crashes the node. Protocol violations are counted and logged, and so are corrupt rows that a
-request touches.
+request reads.
+
+The messages are defined in ``wire/messages.py``. ``Hello`` is the handshake, ``*Ask`` is a request, and
+``*Answer`` or ``*Told`` is its response. ``Frontier*`` messages agree on the GC horizon, and ``MemberNews``
+holds SWIM updates, which can be piggybacked on other messages.
 """
 
 from kvgossip.errors import CorruptRowError, RemoteError
@@ -31,7 +35,8 @@ class InboundDispatcher:
     def receive(self, sender: Address, data: bytes, now: Now) -> bool:
         """Handle a frame from ``sender``. Invalid content never raises an exception.
 
-        Return True if the frame contained only a gossip push or its acknowledgment.
+        Return True if the frame contained only a gossip push or its acknowledgment. Such a frame affects few
+        components, so the caller can skip the others.
         """
         try:
             message, member_updates = codec.decode_frame(data)
@@ -130,10 +135,18 @@ class InboundDispatcher:
             case messages.Hello():
                 raise AssertionError("received before")
             case _:
+                # All remaining messages belong to an anti-entropy exchange.
                 self._components.lag.on_exchange_message(message)
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
 
     def _handle_push(self, sender: Address, push: messages.RumorPush, now: Now) -> None:
+        """Merge a gossip push: its inline entries, and its offers (large entries that must be fetched).
+
+        A push from the sender's replication log has a ``confirmation``. It either says which writes all peers
+        have acknowledged, or is ``REPLAY_MARKER`` for a backlog of writes that this node missed. A backlog is
+        dropped if the sender's release is too old to respect this node's bandwidth limit. Any push is dropped
+        while this node cannot stage entries, and the sender then retries.
+        """
         if push.confirmation == messages.REPLAY_MARKER and self._components.repair_limits.would_ignore_limit(
             sender
         ):

@@ -11,6 +11,7 @@ from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.wire import codec, messages
 
 _BULK = (messages.Compared, messages.Fetched, messages.Give)
+"""The anti-entropy messages that carry entries."""
 _TIMESTAMPED = (messages.Ping, messages.Ack)
 _MEMBERSHIP_MESSAGES = (messages.Hello, *MEMBER_TABLE_MESSAGES)
 
@@ -27,6 +28,12 @@ class OutboundSender:
         self._repair_bytes_per_s = components.profile.tuning.repair_bytes_per_s
 
     def send_all(self, now: Now) -> None:
+        """Send all queued messages, and fill in the fields that are set at send time.
+
+        Probes get the uncorrected wall time, from which peers measure clock skew. Member records get the time
+        for which each absent member has been gone. The handshake (``Hello``) gets the bandwidth limit for
+        repair. Gossip to a peer with a full disk is reduced to its deletes.
+        """
         for to, message in self._outbox.take():
             if isinstance(message, messages.RumorPush) and has_full_disk(self._peers, to):
                 deletes = without_values(message)
@@ -54,6 +61,11 @@ class OutboundSender:
 
 
 def _lane_of(message: messages.Message) -> Lane:
+    """Return the priority of a message: ``CONTROL`` overtakes ``WRITES``, which overtakes ``BULK``.
+
+    Catch-up traffic and values of several chunks are bulk, so that they do not delay new writes. A push
+    numbered from ``REPLAY_SEQUENCE_BASE`` up is catch-up traffic: it replays writes that the peer missed.
+    """
     if isinstance(message, messages.RumorPush):
         return Lane.BULK if message.sequence >= REPLAY_SEQUENCE_BASE else Lane.WRITES
     if isinstance(message, messages.Chunk):

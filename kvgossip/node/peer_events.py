@@ -54,12 +54,18 @@ class PeerEventHandler:
         """How many rejected members have been logged, and the earliest time for the next log event."""
 
     def receive_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
+        """Handle a peer's handshake message.
+
+        It can reveal that the peer has restarted (``is_new``), that this node runs on a cloned data directory
+        (``clone_reason``), or that the peer was a clone and has changed its ID (``previous_replica``).
+        """
         previous_replica = self._peers.address_book.former_replica_id(sender, hello.sender)
         is_new, clone_reason = self._peers.receive_hello(sender, hello, now_ms)
         if clone_reason is not None and self._take_new_identity(clone_reason, now_ms):
             self._peers.send_hello(sender)
         if is_new:
             self._exchanges.handle_peer_restart(sender)
+        # The address book lists the sender only if it was admitted to this cluster.
         if self._peers.address_book.replica_at(sender) == hello.sender.replica:
             self._bootstrap.handle_hello(sender, hello, now_ms)
         if previous_replica is not None:
@@ -83,6 +89,7 @@ class PeerEventHandler:
 
     def react(self, now: Now) -> None:
         """Log the membership changes, and notify the components that depend on them."""
+        # True if this node has switched to another cluster's identity and dropped its former members.
         if self._peers.adopt_identity():
             self._writer_id_check.retry_now()
             self._set_targets(now.monotonic_ms)
@@ -98,6 +105,7 @@ class PeerEventHandler:
         changes = self._peers.take_changes(now)
         if changes:
             self._writer_id_check.retry_now()
+        # A suspect member still counts as live, so a suspicion alone changes no targets.
         if any(change.kind != "suspect" for change in changes):
             self._set_targets(now.monotonic_ms)
             self._peers.vote_on_clock(now)

@@ -6,6 +6,17 @@ Inputs are method calls that carry the current time. Outputs are effect values, 
 and ``node/commit_handler.py`` responds once they are durable. After each input the components react to each
 other (``node/component_registry.py``). The read-only methods are in ``node/replica_queries.py``.
 
+The driver is ``runtime/`` in production and ``sim/`` in the simulator. An operation that cannot finish at
+once returns a ``Ticket``, and a later ``Done`` effect carries that ticket with the result. A write takes
+these steps:
+
+* ``write`` *stages* the change, which adds it to the open batch in memory.
+* ``take_effects`` returns a ``Commit`` of that batch, which the driver writes to disk.
+* The driver calls ``handle_committed``, which produces the ``Done`` and starts the gossip.
+
+The first commit persists the node's new generation (restart count). Until it is durable
+(``Admission.is_started``), the node ignores its peers.
+
 One invariant simplifies everything else: nothing leaves the node before it is durable. Outgoing messages are
 built from committed rows and clocks, and a response that depends on staged rows waits for their commit.
 """
@@ -112,7 +123,8 @@ class Replica(ReplicaQueries):
     def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
         """Run ``body`` as a local transaction. ``Done`` carries ``WriteOutcomes`` once it is durable.
 
-        The first outcome describes the commit and is ``NoChange`` or ``Rejected``. One per write follows.
+        The first outcome describes the commit and is ``NoChange`` or ``Rejected``. The outcome of each write
+        in ``body`` follows.
         """
         ticket, group_commit, corrected = self._take_ticket(), self._group_commit, self._clock.corrected(now)
         staged_store = StagedStore(self._components.store, group_commit)
@@ -239,7 +251,10 @@ class Replica(ReplicaQueries):
         self._react(now)
 
     def forget(self, replica: ReplicaId, now: Now) -> bool:
-        """Have the cluster forget a member that is down or has left. False if it is present, or unknown."""
+        """Permanently remove a member that is down or has left, so that no node waits for it any longer.
+
+        Return False if the member is alive, suspect or unknown.
+        """
         is_forgotten = self._peers.membership.forget(replica)
         self._react(now)
         return is_forgotten
@@ -269,6 +284,7 @@ class Replica(ReplicaQueries):
     def receive(self, sender: Address, data: bytes, now: Now) -> None:
         """Handle a frame from the peer at ``sender``. Invalid content is counted and never raises."""
         if self._admission.is_started:
+            # True if the frame held only a gossip push or its acknowledgment.
             if self._inbound.receive(sender, data, now):
                 self._react_to_gossip(now, self._peers, self._exchanges, self._components.merger)
             else:
@@ -321,7 +337,11 @@ class Replica(ReplicaQueries):
         self._react(now)
 
     def handle_refused(self, now: Now) -> None:
-        """Record that a running peer has rejected a connection from this node."""
+        """Record that a running peer has rejected a connection from this node.
+
+        The peer evidently exists, so a node restored from a backup must not assume that it is the sole
+        survivor.
+        """
         self._bootstrap.handle_rejected(now.monotonic_ms)
 
     def handle_seeds(self, seeds: Sequence[Address], now: Now) -> None:
@@ -353,9 +373,12 @@ class Replica(ReplicaQueries):
     def handle_committed(self, batch: Batch, now: Now) -> None:
         """Report that the batch of the last ``Commit`` is durable."""
         committed = self._commit_handler.finish(batch, now)
+        # After a restart, the stored writer ID is unverified until the members confirm that it is safe to
+        # reuse (``node/lifecycle/writer_id_check.py``).
         is_unverified = self._components.writer_id_check.is_pending
         if is_unverified:
             self._components.writer_id_check.handle_timer(now)
+        # The fast path covers client writes and gossip. Entries from anti-entropy resume an exchange.
         if is_unverified or not all(isinstance(job.origin, RumorOrigin) for job in committed.jobs):
             self._react(now)
         else:

@@ -54,7 +54,7 @@ class ReplicaQueries:
         return self._rows.get(key)
 
     def read(self, key: Key) -> tuple[Entry, str] | None:
-        """Return an entry and its version, which is equal on all nodes that store the same entry.
+        """Like ``get``, but also return the version, a string that is equal on all nodes with this entry.
 
         Raises ``CorruptRowError``.
         """
@@ -115,23 +115,28 @@ class ReplicaQueries:
     def has_lasting_writer(self) -> bool:
         """False while counter increments use a temporary writer ID (``node/write_path/writer_id.py``).
 
-        Such an ID adds a shard to each counter that is incremented under it.
+        A restarted node uses such an ID until its peers confirm that the stored ID is safe to reuse. A
+        counter keeps one shard (subtotal) per writer ID, so each temporary ID enlarges the counters that it
+        increments.
         """
         return not (self._group_commit.has_extended_types and self._components.writer_id_check.is_pending)
 
     @property
     def frontier(self) -> GcHorizon:
-        """The GC horizon in effect on this node."""
+        """The GC horizon in effect here: the writes that all nodes have, whose tombstones can be removed."""
         return self._components.horizon_state.effective
 
     def go_on(self, session: Session, dots: Iterable[Dot]) -> Session:
         """Advance a client's session past a read that returned ``dots``, which is empty for a miss.
 
-        Return ``session`` itself if the read adds nothing to it.
+        A session lists the writes that a node must have to give this client read-your-writes and monotonic
+        reads (``model/tokens/session_token.py``). Return ``session`` itself if the read adds nothing to it.
         """
         horizon_state = self._components.horizon_state
         session = session.with_dots(dots, self._group_commit.committed_clock, horizon_state.effective)
         if horizon_state.is_dropping_stale_rows:
+            # This node missed a tombstone GC, and is dropping rows that were deleted meanwhile. No dot
+            # records those deletes, so only the newer horizon keeps the client from seeing the rows again.
             return session.requiring_horizon(horizon_state.latest_id)
         return session
 
@@ -141,7 +146,7 @@ class ReplicaQueries:
 
     @property
     def checkpoints(self) -> Checkpoints:
-        """The node clock checkpoints that keep this node's watch tokens short."""
+        """Saved node clocks, to which a watch token can refer by ID instead of listing every writer."""
         return self._components.watches.checkpoints
 
     def find_frontier(self, horizon_id: int) -> NodeClock | None:
@@ -241,7 +246,11 @@ class ReplicaQueries:
         return self._components.graceful_leave.count_unconfirmed()
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
-        """Return an upper bound on the writes in ``to_hand_over`` that a leave would still have to send."""
+        """Return an upper bound on the writes in ``to_hand_over`` that a leave would still have to send.
+
+        One up-to-date live peer makes this 0, whereas ``count_unconfirmed`` is 0 only if all members are up
+        to date.
+        """
         return self._components.graceful_leave.count_backlog(to_hand_over)
 
     @property
@@ -266,7 +275,11 @@ class ReplicaQueries:
 
     @property
     def has_majority(self) -> bool:
-        """True if most members that have not left are present. Otherwise none is forgotten automatically."""
+        """True if most members that have not left are alive or suspect.
+
+        Otherwise this node may be the partitioned one, so it does not remove long-absent members
+        automatically.
+        """
         return self._peers.membership.table.has_majority
 
     def is_stranger(self, address: Address) -> bool:
@@ -277,7 +290,7 @@ class ReplicaQueries:
     def may_be_copy(self) -> bool:
         """True if the data directory was last used elsewhere and lists members.
 
-        It may then be a clone, and starting it could disrupt those members.
+        The directory may then be a clone, and running a node on it could disrupt those members.
         """
         return self._group_commit.writer.has_moved and bool(self._peers.membership.table.peers)
 

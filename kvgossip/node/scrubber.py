@@ -1,5 +1,9 @@
 """The background scrubber, which verifies the Merkle tree against the stored rows.
 
+A leaf ``(prefix, bits)`` covers the keys whose hash starts with those ``bits`` bits, and stores the number of
+its rows and the sum of their digests. Writes update these incrementally, so an error would otherwise persist.
+Settings and metrics call a scrub a ``recount``.
+
 Each step recomputes the digest sums of a few leaves from their rows and compares them with the tree. The
 comparison is consistent, because the tree and the rows change only when a batch is published, and a leaf is
 checked within one step. A mismatch is staged as a leaf correction and committed like a write, which also
@@ -40,6 +44,7 @@ ROWS_MAX = 8_192
 A leaf exceeds 64 rows only while the tree is growing.
 """
 _FIRST_INTERNAL_KEY = Key(bytes([max(CLIENT_KINDS) + 1]))
+"""The first byte of a key is its kind. Internal rows, such as history, sort after all client kinds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +74,12 @@ class Scrubber:
         self._tuning = tuning
         self._next_ms = now_ms + tuning.recount_interval_ms
         self._next_hash: int | None = 0
+        """Where the tree check resumes, or None once it has finished the current pass."""
         self._next_key: Key | None = Key(b"")
+        """Where the counting scan resumes, or None once it has finished the current pass."""
         self._partial_counts = EntryCounts()
         self.entry_counts: EntryCounts | None = None
+        """The result of the last counting scan. None before the first, or if a corrupt row ended it."""
         self.completed_count = 0
         self.mismatch_count = 0
 
@@ -81,6 +89,7 @@ class Scrubber:
         if self._admission.is_closed or now_ms < self._next_ms:
             return
         self._next_ms = now_ms + self._tuning.recount_interval_ms
+        # Wait for pending corrections to commit, or the same mismatch could be corrected twice.
         if self._group_commit.has_leaf_corrections:
             return
         problems = [*self._step_tree(), *self._step_entry_counts()]
@@ -95,7 +104,11 @@ class Scrubber:
                 self._effects.log("tree-mended", range=problem.range, rows=problem.row_delta)
 
     def estimate_key_count(self) -> int:
-        """Return the keys and elements counted by the last scan, or an estimate that excludes history."""
+        """Return the number of keys and collection elements that the last scan counted.
+
+        Without a finished scan, use the tree's row count. If that would include internal rows, such as
+        history, use the count of the running scan instead.
+        """
         if self.entry_counts is not None:
             return self.entry_counts.key_count
         with suppress(CorruptRowError):  # the scan will report it
@@ -127,7 +140,8 @@ class Scrubber:
     def _verify_leaves(self, leaves: Sequence[tuple[int, int]]) -> list[LeafMismatch | CorruptRowError]:
         """Compare adjacent leaves with their rows.
 
-        A single scan reads all the rows, because each separate scan might have to skip many deleted rows.
+        A single scan reads all the rows, because each separate scan might have to skip many deleted rows. If
+        it hits a corrupt row, the leaves are retried singly, so that the intact ones are still checked.
         """
         first, last = hash_range(*leaves[0])[0], hash_range(*leaves[-1])[1]
         try:
@@ -138,6 +152,7 @@ class Scrubber:
                 if len(leaves) == 1
                 else [problem for leaf in leaves for problem in self._verify_leaves([leaf])]
             )
+        # If the scan hit its limit, leaves from this hash on were not read in full and cannot be judged.
         read_until = rows[-1].hash if len(rows) == ROWS_MAX else HASH_MAX + 1
         mismatches: list[LeafMismatch | CorruptRowError] = []
         for prefix, bits in leaves:

@@ -39,7 +39,12 @@ KINDS: dict[type, str] = {
     messages.AggregatePush: "aggregate",
     messages.AggregateAnswer: "aggregate",
 }
-"""All other messages count as ``exchange`` (anti-entropy)."""
+"""The metric label of each message type. All other messages count as ``exchange`` (anti-entropy).
+
+``transfer`` is the chunked transfer of large entries, ``check`` is a query about which writes a peer has, and
+``frontier`` is the agreement on the GC horizon. ``*Ask`` is a request, and ``*Answer`` or ``*Told`` a
+response.
+"""
 
 
 class TrafficStats:
@@ -48,6 +53,7 @@ class TrafficStats:
     def __init__(self) -> None:
         kinds = (*dict.fromkeys(KINDS.values()), "exchange")
         self._sent = {kind: [0, 0] for kind in kinds}
+        """``[message count, byte count]`` for each kind, as in ``_received``."""
         self._received = {kind: [0, 0] for kind in kinds}
         self._cross_zone_bytes_sent = 0
         self._cross_zone_bytes_received = 0

@@ -1,4 +1,9 @@
-"""Routes each client operation to the code that stages it, after disk space and version checks."""
+"""Routes each client operation to the code that stages it, after disk space and version checks.
+
+To *stage* a change is to add it to the next group commit. Two checks can reject a change first. A full disk
+rejects everything except changes that free space. During a rolling upgrade, ``feature_rejection`` rejects a
+change that some member's release could not understand.
+"""
 
 from collections.abc import Sequence
 
@@ -21,13 +26,17 @@ from kvgossip.node.write_path.operations import (
 from kvgossip.node.write_path.register_writes import stage_change, stage_write
 
 _LAST_LEGACY_KIND = int(Kind.MV)
-"""The last key kind that release 0.2.0 supports."""
+"""The last key kind (the first byte of a key) that release 0.2.0 supports. Later kinds need the check."""
 
 
 def stage_changes(
     components: Components, changes: Sequence[Change], prefetched: PrefetchedRows, now: Now
 ) -> list[WriteOutcome]:
-    """Stage changes in order. Each succeeds or fails alone. ``now`` must have the corrected wall time."""
+    """Stage changes in order. Each succeeds or fails alone. ``now`` must have the corrected wall time.
+
+    ``prefetched`` has the current rows of the keys, read in one batch. A write under a prefix with a history
+    policy goes through the history recorder, which keeps the key's earlier versions.
+    """
     group_commit, history_prefixes = components.group_commit, components.policy_table.policies.prefixes
     seed, disk_full = group_commit.digest_seed, components.admission.disk_full_rejection()
     outcomes: list[WriteOutcome] = []
@@ -54,6 +63,12 @@ def _stage_other(
     disk_full: Rejected | None,
     now: Now,
 ) -> WriteOutcome:
+    """Stage any change other than a plain put or delete (``node/write_path/operations.py``).
+
+    A ``Touch`` changes a TTL without rewriting the value. ``SetPolicy`` sets how long the history of a prefix
+    is kept, and ``Purge`` erases history.
+    """
+    # A ``keep_ms`` of 0 switches history off, which is exempt from both checks.
     if isinstance(change, SetPolicy) and not change.keep_ms:
         return components.policy_table.stage_change(change, now)
     if isinstance(change, SetPolicy | Purge):

@@ -1,7 +1,8 @@
 """Estimates of how many entries are still to come, made from those that have arrived.
 
-No message says how much its sender has left. But both ways of catching up send in a known order: anti-entropy
-in order of key hash, and the replication log in order of time.
+``node/lag/meter.py`` uses them to report the lag of a node that is catching up. No message says how much its
+sender has left. But both ways of catching up send in a known order: anti-entropy in order of key hash, and
+the replication log in order of time.
 """
 
 from collections import Counter
@@ -27,7 +28,8 @@ class HashCoverage:
 
     Differences are spread evenly over the hashes, whether they are new, overwritten or deleted keys, and they
     are repaired range by range. So the short gaps between the hashes of repaired entries give the density of
-    differences, and the long gaps are the ranges that are still to come.
+    differences, and the long gaps are the ranges that are still to come. For example, if 1,000 repaired
+    entries lie in one quarter of the hash space, about 3,000 are missing.
 
     Ranges that were repaired before this object was created look unvisited, so the estimate is too high for a
     repair that resumes after a restart.
@@ -38,6 +40,7 @@ class HashCoverage:
         self._digests: dict[int, int] = {}
         """The sample, by key hash: the entries whose digest is a multiple of ``_step``."""
         self._step = 1
+        """One entry in this many is sampled. It is a power of two, and doubles when the sample is full."""
 
     def add(self, entries: Iterable[tuple[Key, int]]) -> None:
         """Record repaired entries, each as its key and digest."""
@@ -56,6 +59,7 @@ class HashCoverage:
         hashes = sorted(self._digests)
         gaps = sorted(high - low for low, high in pairwise([*hashes, hashes[0] + HASH_MAX + 1]))
         # The gaps are exponentially distributed, and their median is not distorted by the unvisited ranges.
+        # The mean of such a distribution is its median divided by ln 2.
         limit = UNVISITED_GAPS * gaps[len(gaps) // 2] / log(2)
         visited = [gap for gap in gaps if gap <= limit]
         mean = sum(visited) / len(visited)
@@ -66,10 +70,17 @@ class HashCoverage:
 class LogBacklog:
     """The entries that a peer has yet to replay from its replication log.
 
-    The log replays the last version of each key, in the order of the keys' first writes. The mean number of
-    writes that follow the versions of the first batch is the number of distinct keys, whether each key was
-    written once or keys were overwritten at random. That holds for a later batch only if its keys were not
-    overwritten, so otherwise the estimate is counted down.
+    The log replays the last version of each key, in the order of the keys' first writes. The backlog is
+    therefore the number of distinct keys, not of writes. A writer numbers its writes consecutively in their
+    dots, so the distance from a replayed version to the writer's last write is known. Averaged over the first
+    batch, that distance estimates the number of keys in both typical workloads:
+
+    * If 1,000 keys were written once each, the first batch has the oldest writes, about 1,000 from the end.
+    * If 1,000 keys were overwritten at random, each key's last write is on average 1,000 from the end.
+
+    In the second case the distance does not shrink as the replay proceeds. A later batch thus gives a new
+    estimate only if its dots are nearly consecutive, as in the first case. Otherwise its size is subtracted
+    from the previous estimate.
     """
 
     def __init__(self) -> None:
@@ -80,16 +91,20 @@ class LogBacklog:
     def add(self, batch: Sequence[Sequence[Dot]], *, announced: Dot | None, clock: NodeClock) -> None:
         """Record a batch, given as the dots of each entry.
 
-        ``announced`` is the peer's last write according to its Hello, and ``clock`` is this node's.
+        ``announced`` is the peer's last write according to its handshake, and ``clock`` is the local node
+        clock.
         """
         writers = Counter(dot.writer for dots in batch for dot in dots)
         if not writers:
             return
+        # Entries can also have dots of other writers. The most frequent writer is taken to own the log.
         [(writer, _)] = writers.most_common(1)
         counters = [max(own) for dots in batch if (own := [d.counter for d in dots if d.writer == writer])]
         last_announced = announced.counter if announced is not None and announced.writer == writer else 0
         end = max(last_announced, clock.max_counter(writer))
+        # The mean distance to the end, less the half of this batch that follows its own mean.
         following = max(end - sum(counters) // len(counters) - len(counters) // 2, 0)
+        # Trust ``end`` if the peer announced it, or if a write well beyond this batch has arrived.
         is_end_known = last_announced >= max(counters) or following >= len(counters)
         is_in_order = max(counters) - min(counters) < 2 * len(counters)
         self.count_down(len(batch))

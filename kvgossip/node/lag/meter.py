@@ -9,6 +9,10 @@ until the runtime starts calling ``sample`` once a second. A node is behind whil
 * A peer has announced more entries than this node stores (``node/lag/row_deficit.py``).
 * The transfer of a large value has been running for ``OVERDUE_MS``.
 
+Missed entries arrive by *repair* (anti-entropy) or by *replay*, in which a peer resends the part of its
+replication log that this node missed. A peer that is sending them is a *source*, and its *backlog* is the
+estimated number of entries that it has yet to send.
+
 Each signal has its own estimate of the missing entries (``node/lag/estimates.py``). They overlap, so the
 highest one is reported. Writes on the other side of a network partition are unknown until it heals.
 """
@@ -54,7 +58,9 @@ class _LagSource:
 
     started_ms: int
     last_ms: int
+    """When the latest batch arrived."""
     pause_ms: int = 0
+    """The longest recent gap between batches. An earlier gap is halved with each new batch."""
     overdue_count: int = 0
     overdue_bytes: int = 0
     is_repairing: bool = False
@@ -92,7 +98,10 @@ class LagMeter:
         self._read_bootstrap_phase = read_bootstrap_phase
         self._tuning = tuning
         self._overdue_offset_ms: int | None = None
-        """Added to the monotonic time, it gives the wall time before which a write is overdue."""
+        """Added to the monotonic time, it gives the wall time before which a write is overdue.
+
+        It allows for the largest clock skew of a peer. It is None until the first ``sample``.
+        """
         self._sources: dict[Address, _LagSource] = {}
         self._last_writes: dict[Address, Dot] = {}
         """The last write of each peer, according to its Hello."""
@@ -156,6 +165,7 @@ class LagMeter:
         if not (is_repair or is_replay or _is_older(rows.get(job.updates[0][0]), overdue_ms)):
             return  # the hot path: ordinary gossip
         merged = [row for key, _ in job.updates if (row := rows.get(key)) is not None]
+        # Extrapolate from the first few rows, to keep large batches cheap.
         examined = merged[:FEW_ENTRIES]
         overdue_fraction = sum(_is_older(row, overdue_ms) for row in examined) / max(len(examined), 1)
         sizes = [len(row.key) + len(row.data or b"") for row in merged]
@@ -222,6 +232,7 @@ class LagMeter:
         if reason is not LagReason.BOOTSTRAP or not deficit:  # in a bootstrap, the deficit is exact
             replayed = sum(source.log.count or 0 for source in sources)
             missing = max(deficit, len(transfers), replayed, *(backlog or 0 for backlog in backlogs))
+        # The node is behind, but no signal says by how much. Report "unknown" rather than 0.
         if not missing and (not backlogs or None in backlogs):
             missing = None
         return self._describe(reason, missing, transfers, now_ms)
@@ -229,6 +240,7 @@ class LagMeter:
     def _describe(
         self, reason: LagReason, missing: int | None, transfers: Mapping[VersionId, int], now_ms: int
     ) -> Lag:
+        """Build the report. Missing entries of unknown size are assumed to have the mean size seen so far."""
         progress, pending_bytes = self._progress, sum(transfers.values())
         entry_rate, byte_rate = progress.rates(now_ms)
         known_count = progress.entry_count + len(transfers)
@@ -258,7 +270,11 @@ class LagMeter:
         }
 
     def _announced_count(self) -> int:
-        """Return the highest entry count of a peer. An unhealthy peer may be unable to collect garbage."""
+        """Return the highest entry count that a peer has announced.
+
+        After the bootstrap, only healthy peers (``is_fit``) count. An unhealthy peer may be unable to collect
+        tombstones, and its surplus rows would look like lag here.
+        """
         if self._read_bootstrap_phase() is BootstrapPhase.COPYING:
             return max([self._opened_row_count, *(member.entries for member in self._members().values())])
         return max((peer.member.entries for peer in self._table.live() if peer.member.is_fit), default=0)
@@ -275,10 +291,12 @@ class LagMeter:
         }
 
     def _is_done(self, source: _LagSource, now_ms: int) -> bool:
+        """Return True if ``source`` has gone quiet, unless it has sent a lot and still has a backlog."""
         quiet_ms = WINDOW_MS if source.is_repairing else max(QUIET_MS, 2 * source.pause_ms)
         return now_ms - source.last_ms >= quiet_ms and not (source.is_large and self._backlog_of(source))
 
     def _backlog_of(self, source: _LagSource) -> int | None:
+        """Estimate how many entries ``source`` has yet to send. None means unknown."""
         repairing = self._coverage.estimate_missing() if source.is_repairing else None
         return max((count for count in (repairing, source.log.count) if count is not None), default=None)
 

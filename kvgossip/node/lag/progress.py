@@ -1,4 +1,9 @@
-"""The progress of a catch-up: what has arrived since it began, and at what rate."""
+"""The progress of a catch-up: what has arrived since it began, and at what rate.
+
+A catch-up is a period in which this node receives entries that it has missed. They arrive in batches, which
+are seconds apart on a slow link. ``node/lag/meter.py`` calls ``add`` for each batch and ``sample`` once a
+second, and uses the rates to estimate the remaining time.
+"""
 
 from collections import deque
 from typing import NamedTuple
@@ -6,7 +11,7 @@ from typing import NamedTuple
 WINDOW_MS = 15_000
 """Rates are averages over this time. It is about two batches at 256 kbit/s."""
 SPAN_MS_MIN = 1_000
-"""A shorter time would make the first batch look like a very high rate."""
+"""The shortest time that a rate is averaged over. Otherwise the first batch would give a very high rate."""
 
 
 class _Sample(NamedTuple):
@@ -49,4 +54,5 @@ class CatchUpProgress:
         return (self.entry_count - first.entry_count) / span_s, (self.byte_count - first.byte_count) / span_s
 
     def _has_advanced_twice(self) -> bool:
+        """Return True if the samples show two arrivals (three distinct totals), enough to measure a rate."""
         return len({sample.byte_count for sample in self._samples}) > 2

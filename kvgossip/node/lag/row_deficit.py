@@ -4,7 +4,8 @@ It is a lower bound on the missing entries, because it does not see overwritten 
 healthy nodes also differ, for two reasons that must not count as lag:
 
 * Writes are in flight. A deficit is therefore overdue only if it also exists against an earlier announcement.
-* Garbage collection runs at different times. The comparison therefore uses this node's recent maximum.
+* Garbage collection runs at different times. A node that collects its tombstones first has fewer rows without
+  missing any, so the comparison uses this node's highest count of the last ``PEAK_MS``.
 """
 
 from collections import deque
@@ -34,6 +35,7 @@ class RowDeficit:
             self._samples.popleft()
 
     def count(self, *, announced: int, local_count: int) -> int:
+        """Return by how much ``announced`` exceeds this node's highest recent row count, or 0."""
         return max(announced - max([local_count, *(sample.local_count for sample in self._samples)]), 0)
 
     def is_overdue(self, *, local_count: int, now_ms: int) -> bool:

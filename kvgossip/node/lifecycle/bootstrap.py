@@ -1,7 +1,18 @@
 """Bootstrap: a node that may be missing data stays unready until it has a complete copy.
 
 A missing key looks deleted. A client that finds nothing may write a default, which would replace the real
-value on every node. Two kinds of node bootstrap.
+value on every node. Empty nodes and nodes restored from a backup therefore bootstrap.
+
+This module moves no data. It requests ordinary anti-entropy exchanges, and decides from three inputs when
+they have produced a complete copy:
+
+* A peer's Hello, the handshake message, says which cluster the peer is in and whether that cluster has data.
+* A peer's gossiped member record says whether the peer is *complete*, that is, not bootstrapping itself. A
+  bootstrapping node lists ``starting`` or ``data-incomplete`` among its health problems (``troubles``).
+* ``handle_synced`` reports that an exchange has delivered everything that a peer had.
+
+These inputs arrive in any order. Most of the state below prevents one mistake: trusting an exchange with a
+peer that only looked complete because its member record was out of date.
 
 **An empty node**, which is new or has a new disk. The first Hello from a peer shows whether the cluster has
 data. If not, the node starts serving. If so, it serves only after an anti-entropy exchange with a *source*,
@@ -15,15 +26,17 @@ nodes both accepted writes before they met, the one that adopts the other's clus
 (``node/membership/cluster_check.py``).
 
 Empty nodes that are partitioned from their seeds become complete among themselves. When they later join a
-cluster with data, each of them bootstraps, even if it has accepted writes. A node of an established cluster
-stays ready meanwhile, but counts as incomplete too. Only a peer with the new cluster ID can be a source. The
-peer from which a node learned that the cluster has data is its *introducer*.
+cluster with data, each of them bootstraps, even if it has accepted writes. The exception is a node whose own
+cluster was *established*: it had data, and was the older of the two or had finished seed discovery. Such a
+node stays ready for its clients while it copies, but counts as incomplete too. Only a peer with the new
+cluster ID can be a source. The peer from which a node learned that the cluster has data is its *introducer*.
+The introducer need not be a source, because it may still be copying from a third node.
 
 Discovery continues while a connection to a seed is in progress, for up to ``CONNECT_MS_MAX``. That can be too
 short if the seeds are cached DNS names, which stay stale for half a minute after all nodes restart. With
 ``wait_for_seeds_ms``, a node that has never stored a write waits that long, unless every seed has responded.
-If its seeds resolve only to itself, the list may be stale too. It then waits for another node that is
-serving, and has therefore heard from all of its own seeds.
+If its seeds resolve only to itself, the list may be stale too. The node then waits to be contacted by a peer
+that is already serving, because such a peer has heard from all of its own seeds.
 
 If no complete copy is reachable for ``SOURCE_TIMEOUT_MS``, a copying node serves the data that it has. It
 remains incomplete, and becomes unready again when a source returns. If no complete copy exists because all
@@ -31,12 +44,11 @@ nodes are copying, a node is complete once it has synced with each of them.
 
 **A node restored from a backup** has outdated data. If a client read a value that has since been deleted and
 wrote it back, the delete would be undone permanently. If all nodes were lost, however, there is no peer to
-sync with. The node assumes this once every other member in the backup is down or gone and no seed has
-responded for ``SOURCE_TIMEOUT_MS``. A peer that rejects this node does not count as gone. If the backup lists
-no members, the node waits for its seeds, if it has any.
+sync with. The node assumes that it is the sole survivor, and starts serving, once every other member in the
+backup is down or gone and no seed has responded for ``SOURCE_TIMEOUT_MS``. A peer that rejects this node does
+not count as gone. If the backup lists no members, the node waits for its seeds, if it has any.
 
-Both kinds persist their phase, so a restart resumes the bootstrap. They also announce the health problem
-``starting`` or ``data-incomplete``, so that no peer mistakes their data for a complete copy.
+Both kinds persist their phase, so a restart resumes the bootstrap.
 """
 
 from collections.abc import Callable, Sequence
@@ -55,14 +67,22 @@ from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Hello
 
 META_RESTORED = "restored"
+"""The metadata record that marks a restored data directory until the node has caught up."""
 META_BOOTSTRAP = "first-copy"
-"""Exists on a node with seeds until it is complete. It is ``_RECORD_COPYING`` once a peer has data."""
+"""The metadata record that persists the phase. It exists on a node with seeds until the node is complete.
+
+Its value is ``_RECORD_DISCOVERING`` at first, and ``_RECORD_COPYING`` once a peer has announced data.
+"""
 _RECORD_DISCOVERING, _RECORD_COPYING = b"\x00", b"\x01"
 DISCOVERY_MS = 1_000
-"""How long an empty node waits for its seeds if no connection to one is in progress."""
+"""How long an empty node waits for its seeds if no connection to a seed is in progress.
+
+It is also the time allowed for member records to arrive by gossip, and the interval between repeated Hellos.
+"""
 CONNECT_MS_MAX = 20_000
-"""How long it waits while a connection is in progress. This covers the DNS and connect timeouts."""
+"""How long an empty node waits while it is connecting to a seed. Covers the DNS and connect timeouts."""
 SOURCE_TIMEOUT_MS = 30_000
+"""How long a copying or restored node waits without a source before it serves the data that it has."""
 _BOOTSTRAP_PROBLEMS = frozenset({STARTING, DATA_INCOMPLETE})
 
 
@@ -71,6 +91,7 @@ class BootstrapPhase(StrEnum):
 
     DISCOVERING = "is empty and is checking whether its seeds hold data"
     ALONE = "has not yet reached any of its seeds, which may hold data that it lacks"
+    """Serving, since no peer is known to have data. Unlike ``COMPLETE``, a Hello can still start a copy."""
     COPYING = "is still bootstrapping and has no complete copy of the data yet"
     RESTORED = "was restored from a backup and has not yet synced with another node"
     COMPLETE = ""
@@ -110,6 +131,7 @@ class Bootstrap:
         self._phase_started_ms = now_ms
         """When the current phase began or, in the phase ``ALONE``, when the first live peer appeared."""
         self._has_seen_peer = False
+        """True once a live peer has appeared in the phase ``ALONE``."""
         self._has_own_data = self._store.tree.root.row_count > 0
         """True if this node already had rows before it met any peer."""
         self._source_seen_ms = now_ms
@@ -121,8 +143,9 @@ class Bootstrap:
         self._rejected_ms = -SOURCE_TIMEOUT_MS
         """When a peer last rejected a connection from this node."""
         self._has_timed_out = False
+        """True while a copying node serves partial data, after ``SOURCE_TIMEOUT_MS`` without a source."""
         self._handled_join: BootstrapSource | None = None
-        """The last value of ``ClusterCheck.joined_through`` that this node has reacted to."""
+        """The last switch to another cluster (``ClusterCheck.joined_through``) that has been handled."""
         self._pending_seeds: Sequence[Address] = ()
         """The seeds to which no connection attempt has failed yet."""
         self._hellos: dict[Address, Hello] = {}
@@ -138,7 +161,10 @@ class Bootstrap:
         self._synced_while_empty: set[Address] = set()
         """The peers that announced data, but whose Merkle root matched this node's while it was empty."""
         self._complete_since_ms: dict[Address, int | None] = {}
-        """For each peer that was once incomplete: when it became complete, or None if it has not."""
+        """Since when each peer is known to be complete. Only an exchange from then on ends the bootstrap.
+
+        None means that the peer is incomplete or in doubt. A peer without an entry was never in doubt.
+        """
         self._bootstrapping_peers: set[Address] = set()
         """The peers that were copying when they were last checked."""
         self._synced_replicas: set[ReplicaId | None] = set()
@@ -152,9 +178,11 @@ class Bootstrap:
         is_behind = self.phase in (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
         known = (peer.member.peer for peer in table.peers.values())
         self._unverified_peers = frozenset(known if is_behind else ())
-        """The peers known at startup or when this node joined a cluster with data.
+        """The peers whose exchanges do not count during the first ``DISCOVERY_MS`` of this phase.
 
-        They may be copying too, which their member records will show within ``DISCOVERY_MS``.
+        These are the peers known at startup, or when this node joined a cluster with data. They may be
+        copying too, but their member records do not show that yet: health problems are not stored on disk,
+        and take time to arrive by gossip.
         """
         if self.phase is BootstrapPhase.RESTORED:
             effects.log(
@@ -184,7 +212,11 @@ class Bootstrap:
 
     @property
     def is_incomplete(self) -> bool:
-        """True if this node knows that its cluster has data that it has not copied."""
+        """True if this node knows that its cluster has data that it has not copied.
+
+        Unlike ``is_bootstrapping``, this is False during discovery, and stays True while a copying node
+        serves partial data.
+        """
         return self.phase in _INCOMPLETE
 
     @property
@@ -216,7 +248,8 @@ class Bootstrap:
     def is_sync_candidate(self, other: Member) -> bool:
         """Return True if this node should run anti-entropy with ``other``.
 
-        A bootstrapping peer has little to offer, so only a complete node picks it, in order to send it data.
+        A healthy peer always qualifies. A peer whose only health problem is its own bootstrap has little data
+        to give, so it qualifies only if this node is complete and can supply the peer.
         """
         is_complete = self.phase in (BootstrapPhase.ALONE, BootstrapPhase.COMPLETE)
         return not ({*other.troubles} - _BOOTSTRAP_PROBLEMS if is_complete else other.troubles)
@@ -297,6 +330,7 @@ class Bootstrap:
                 self._bootstrapping_peers.remove(address)
                 self._peers_with_data.add(address)
             self._has_source |= address in self._peers_with_data
+            # The peer has just proved complete. Earlier exchanges with it did not count, so sync again.
             if self._complete_since_ms.get(address, now_ms) is None:
                 self._complete_since_ms[address] = now_ms
                 self._scheduler.request(address, now_ms)
@@ -321,6 +355,7 @@ class Bootstrap:
         replica = self._replica_by_address.get(peer)
         if not any(other.member.replica == replica and _is_complete(other) for other in self._table.live()):
             self._complete_since_ms[peer] = None  # unknown until its member record arrives
+        # The exchange yields a complete copy only if the peer was already complete at ``at_ms``.
         complete_since_ms = self._complete_since_ms.get(peer, at_ms)
         is_verified = peer not in self._unverified_peers
         is_complete = is_verified and complete_since_ms is not None and at_ms >= complete_since_ms
@@ -333,7 +368,9 @@ class Bootstrap:
                 self._synced_replicas.add(replica)
                 self._finish_once_synced_with_all()
             case BootstrapPhase.COPYING:
+                # A complete copy may exist after all, so syncs with partial copies prove nothing.
                 self._synced_replicas.clear()
+            # Without a source, as when all nodes were restored, an incomplete peer has to suffice.
             case BootstrapPhase.RESTORED if is_complete or (is_verified and not self._has_source):
                 self._finish("an anti-entropy round with another node has completed")
 
@@ -364,6 +401,7 @@ class Bootstrap:
             case BootstrapPhase.ALONE if (
                 now_ms >= self._phase_started_ms + DISCOVERY_MS and not self._has_incomplete_peer
             ):
+                # Peers have been live for a while, and none has given this node a reason to copy.
                 self._finish("")
             case BootstrapPhase.COPYING:
                 self._check_source_timeout(now_ms)
@@ -407,8 +445,9 @@ class Bootstrap:
     def _must_copy(self) -> bool:
         """Return True if this node must bootstrap on learning that its own cluster has data.
 
-        A node that has served since the cluster was empty need not, once it has rows. The announcement may
-        come from a node that has just joined, and refer to those same rows.
+        A node in the phase ``ALONE`` has served since the cluster was empty, and does not bootstrap once it
+        has rows. For example, A starts a cluster and accepts a write, and B joins A. The Hello of B now
+        announces data, but that data is what A already has.
         """
         if self.phase is BootstrapPhase.ALONE:
             return not (self._has_own_data or self._store.tree.root.row_count)
@@ -431,9 +470,14 @@ class Bootstrap:
         return hello is not None and hello.cluster == self._cluster_check.identity.id
 
     def _is_confirmed(self, address: Address) -> bool:
-        """False if the peer's member record may call it complete only because that record is out of date.
+        """Return True if the peer's member record can be trusted when it says that the peer is complete.
 
-        The peer may not have joined this cluster yet, or its Hello may have overtaken its new record.
+        While this node is incomplete, it distrusts the record in two cases:
+
+        * The peer's Hello has another cluster ID. The peer is then complete only with respect to that
+          cluster.
+        * The Hello said that the peer was incomplete as of version ``incomplete_version`` of its record, and
+          no later version has arrived. The Hello has overtaken the gossip.
         """
         if not self.is_incomplete:
             return True
@@ -447,7 +491,7 @@ class Bootstrap:
         )
 
     def _confirm_peers(self, now_ms: int) -> None:
-        """Request another Hello from peers not known to be in this cluster, since one can be lost."""
+        """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""
         self._hellos_requested_ms = now_ms
         if self._cluster_check.is_changing:
             return
@@ -466,6 +510,7 @@ class Bootstrap:
         return max(self._wait_for_seeds_ms, CONNECT_MS_MAX if self._is_connecting() else 0)
 
     def _silent_seeds(self) -> list[Address]:
+        """Return the seeds from which no Hello has arrived, except those that lead to this node itself."""
         return self._cluster_check.seed_discovery.seeds_other_than(
             {self._table.local_member.peer, *self._replica_by_address}
         )
@@ -478,6 +523,7 @@ class Bootstrap:
             return False
         if self._cluster_check.seed_discovery.seeds_other_than({self._table.local_member.peer}):
             return bool(self._silent_seeds())
+        # The seeds lead only to this node. Wait for a serving peer to report that the cluster is empty.
         return not any(_is_complete(peer) and self._was_empty(peer) for peer in self._table.live())
 
     def _wait_for_seeds(self, now_ms: int) -> None:
@@ -531,6 +577,7 @@ class Bootstrap:
         elif not (self._introducer or self._replica_by_address or self._other_members() or self._has_seeds()):
             self._finish("there is no other node to catch up with")
         elif not self._has_requested_full_sync and now_ms >= self._source_seen_ms + DISCOVERY_MS:
+            # All nodes may be copying. ``handle_synced`` detects that, but only after an exchange.
             self._has_requested_full_sync = True
             self._scheduler.request_each(now_ms)
         elif not self._has_timed_out and now_ms >= self._source_seen_ms + SOURCE_TIMEOUT_MS:
@@ -545,9 +592,10 @@ class Bootstrap:
     def _is_sufficient_source(self, peer: Address) -> bool:
         """Return True if being in sync with ``peer`` proves that this node has the announced data.
 
-        If both are empty, either all data was deleted and collected, or the first write has not reached
-        ``peer``. This node must then sync with all other peers that announced data, except bootstrapping
-        ones, which would in turn wait for this node.
+        Normally it is enough that ``peer`` announced data. But if both nodes have no rows after the sync,
+        either all data was deleted and collected, or the first write has not reached ``peer``. This node must
+        then sync with all other peers that announced data, except bootstrapping ones, which would in turn
+        wait for this node.
         """
         if self._store.tree.root.row_count or peer not in self._peers_with_data:
             return peer in self._peers_with_data
@@ -556,10 +604,17 @@ class Bootstrap:
         return (self._peers_with_data & live) - self._bootstrapping_peers <= self._synced_while_empty
 
     def _no_complete_copy_exists(self, at_ms: int) -> bool:
-        """Return True if all nodes are accounted for, and none that had data first is complete.
+        """Return True if waiting for a source is pointless, because at best partial copies are left.
 
-        A member whose address another member has taken is gone with its data. A peer known only from its
-        Hello may have everything. So may the introducer, which either has the data or knows who does.
+        This happens if the only complete node loses its disk while the others are copying from it. The result
+        is False as long as any of these nodes might have all the data:
+
+        * The introducer, which either has the data or knows who does.
+        * A peer that announced data in its Hello, but whose member record has not arrived. During the first
+          ``DISCOVERY_MS`` of the copy, such peers are assumed to exist.
+        * A live, complete member, unless its Hello announced no data.
+        * A member that was complete and is not live now, since it may return. If it has been forgotten
+          (removed from the cluster), or a live member has taken its address, it is gone with its data.
         """
         if self._awaits_introducer():
             return False
@@ -588,7 +643,12 @@ class Bootstrap:
             self._finish("an anti-entropy round with another node has completed")
 
     def _awaits_introducer(self) -> bool:
-        """Return True if the introducer may still supply the data and is not known to be gone."""
+        """Return True if the introducer may still supply the data and is not known to be gone.
+
+        An *upstream* introducer was in the cluster before this node, so it cannot be waiting for this node,
+        and waiting for it is safe. With any other live introducer, two copying nodes could wait for each
+        other forever. The introducer is gone once it is forgotten or another replica has its address.
+        """
         if self._introducer is None:
             return False
         address, replica = self._introducer.address, self._introducer.replica
@@ -602,9 +662,9 @@ class Bootstrap:
     def _may_have_unknown_introducer(self) -> bool:
         """Return True if this node restarted while copying, and its introducer may still exist.
 
-        The introducer could be a silent seed that never became a member, or a member that is copying too. The
-        latter counts only for ``SOURCE_TIMEOUT_MS``, or nodes that all restarted would wait for each other
-        forever.
+        The introducer could be a silent seed that never became a member, or a member that is copying too. A
+        copying member is awaited only for ``SOURCE_TIMEOUT_MS``, or nodes that all restarted would wait for
+        each other forever.
         """
         if not self._is_resumed:
             return False
@@ -667,4 +727,5 @@ class Bootstrap:
 
 
 def _is_complete(peer: TrackedMember) -> bool:
+    """Return True if the member record of ``peer``, which may be out of date, shows no bootstrap."""
     return _BOOTSTRAP_PROBLEMS.isdisjoint(peer.member.troubles)

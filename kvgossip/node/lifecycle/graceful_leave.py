@@ -1,13 +1,13 @@
 """Graceful leave: a node hands its data over to the remaining peers, then announces its departure.
 
 The data directory may be deleted afterward, so the node must hand over every write in its node clock,
-including those that it received from other nodes. It requests the committed clocks of live peers, and runs
-anti-entropy with them until those clocks cover its own. A peer that is also leaving says so and does not
-count. A peer that starts to leave after responding must hand the same writes over in turn, so some node is
-always responsible for each write.
+including those that it received from other nodes. It requests the committed clocks of live peers
+(``HandoverAsk``, answered by ``HandoverTold``), and runs anti-entropy with them until those clocks cover its
+own. A peer that is also leaving says so and does not count. A peer that starts to leave after responding must
+hand the same writes over in turn, so some node is always responsible for each write.
 
 Peers of release 0.3.0 do not support the request. The clock from an exchange with such a peer is used
-instead, unless its member record says that it is stopping.
+instead, unless its member record lists ``stopping`` among its health problems (``troubles``).
 
 The node leaves without confirmation in these cases:
 
@@ -49,6 +49,7 @@ PEERS_PER_ROUND = 4
 """How many peers are queried per round, in addition to the first one that responded."""
 
 _InstanceId = tuple[ReplicaId, Generation]
+"""One run of a peer's process. The generation increases with each restart."""
 _EMPTY_CLOCK = NodeClock()
 
 
@@ -56,6 +57,7 @@ _EMPTY_CLOCK = NodeClock()
 class _LeaveState:
     ticket: Ticket
     to_hand_over: NodeClock
+    """The writes that the staying peers must have between them before this node leaves."""
     started_ms: int
     deadline_ms: int
     retry_at_ms: int
@@ -117,6 +119,7 @@ class GracefulLeave:
         if not response.stays:
             leave.leaving.add(instance)
             return
+        # A clock that is too large for a frame is omitted. Use the clock from anti-entropy instead.
         clock = decode_clock(response.clock) if response.clock else self._exchanges.peer_clocks.get(sender)
         if instance in leave.peer_clocks or len(leave.peer_clocks) < len(self._table.peers):
             leave.peer_clocks[instance] = clock.join(leave.peer_clocks.get(instance, _EMPTY_CLOCK))
@@ -142,14 +145,18 @@ class GracefulLeave:
             targets
         )
         if not targets:
+            # The whole cluster is stopping. Wait only for gossip to deliver the latest writes.
             is_finished = is_grace_over or not (
                 self._table.has_live and self._disseminator.unreplicated_count
             )
         elif confirmed is not None or not leave.to_hand_over.ranges:
+            # The normal case: a staying peer has responded, or there is nothing to hand over.
             is_finished = not unreplicated_count
         elif self._knows_members():
+            # No staying member has responded, so earlier exchanges are the only evidence.
             is_finished = is_grace_over and (are_all_unreachable or not unreplicated_count)
         else:
+            # Only seeds are known. Keep trying while any of them may still respond.
             is_finished = are_all_unreachable
         if is_finished or now_ms >= leave.deadline_ms:
             notified_count = len(self._peers.membership.live_addresses())
@@ -169,7 +176,11 @@ class GracefulLeave:
         return self._count_by_earlier_exchanges(self._group_commit.committed_clock, members)
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
-        """Count the writes in ``to_hand_over`` that earlier exchanges do not show to be replicated."""
+        """Count the writes in ``to_hand_over`` that earlier exchanges do not show to be replicated.
+
+        This estimates the work of a leave. Unlike in ``count_unconfirmed``, the most up-to-date live peer
+        decides, because one staying peer is enough for a handover.
+        """
         if not self._knows_members():
             return self._count_by_earlier_exchanges(to_hand_over, self._seeds())
         staying = [
@@ -249,7 +260,8 @@ class GracefulLeave:
     def _count_by_earlier_exchanges(self, to_hand_over: NodeClock, targets: list[Address]) -> int:
         """Return the smallest nonzero number of writes that a target is missing, or 0.
 
-        A peer that has every write does not settle the matter, because it may have left unnoticed.
+        The result is 0 only if every target has every write. One up-to-date target is not enough, because it
+        may have left unnoticed since its last exchange. Targets that miss 0, 3 and 8 writes thus give 3.
         """
         counts = (to_hand_over.count_beyond(self._exchanges.peer_clocks.get(address)) for address in targets)
         return min(filter(None, counts), default=0)
@@ -268,6 +280,8 @@ class GracefulLeave:
             if member.features >= HANDOVER_SINCE:
                 self._outbox.send(member.peer, HandoverAsk())
         legacy_peers = [member for member in live if member.features < HANDOVER_SINCE]
+        # Gossip gets two rounds to deliver the writes before anti-entropy starts. Peers of release 0.3.0 need
+        # an exchange at once, because they report their clocks in no other way.
         partners = [member.peer for member in (responded if leave.round_count > 1 else []) or legacy_peers]
         if partners:
             self._request_exchange(partners, leave.round_count, now_ms)

@@ -1,12 +1,17 @@
 """Verifies after a restart that the stored writer ID can be reused safely.
 
-The ID is safe if no member has seen a later dot under it than this data directory has
+The writer ID is the actor in this node's dots. If the data directory was rolled back, reusing the ID could
+give two writes the same dot, so the node writes under a temporary ID until this check passes.
+
+The stored ID is safe if no member has seen a later dot under it than this data directory has
 (``node/write_path/writer_id.py``). Every member must confirm this, including members that are down and
 members that only peers know of. Any of them may hold a write that this directory has lost, and the next write
 to that key would supersede it unseen. There are two exceptions: a member that has left has handed its writes
 over, and a member whose address another one has taken is gone with its data.
 
-A node clock never shrinks, so it does not matter when a member responds.
+Each response carries a fingerprint of the responder's member list, and counts only if it equals the local
+fingerprint. That rules out members that this node has not heard of. A node clock never shrinks, so it does
+not matter when a member responds.
 """
 
 from collections.abc import Callable, Sequence
@@ -66,6 +71,10 @@ class WriterIdCheck:
         )
 
     def handle_response(self, sender: Address, response: WriterAnswer, now: Now) -> None:
+        """Switch to a new writer ID if the peer has seen a later dot, or else record its confirmation.
+
+        A response that is meant for an earlier start of this node, or for another ID, is ignored.
+        """
         replica, writer = self._replica_at(sender), self._group_commit.writer
         if replica is None or (response.start_number, response.writer) != (
             self._start_number,

@@ -1,7 +1,8 @@
 """The durable record of the peer from which a node learned that its cluster has data.
 
 That peer may fall silent before it becomes a member. Without this record, a restarted node that knows only
-other bootstrapping nodes would conclude that no better copy exists.
+other bootstrapping nodes would conclude that no complete copy of the data exists, and would accept its
+partial copy as complete (``node/lifecycle/bootstrap.py``).
 """
 
 import struct
@@ -21,9 +22,12 @@ class BootstrapSource:
     address: Address
     replica: ReplicaId
     is_upstream: bool
-    """True if the peer was in the cluster before this node. Otherwise it may be waiting for this node."""
+    """True if the peer was in the cluster before this node, so that waiting for it cannot deadlock.
+
+    Otherwise each of the two may have introduced the other, and the peer may be waiting for this node's data.
+    """
     keeps_serving: bool = False
-    """True if this node stays ready while it copies, because it belongs to an established cluster."""
+    """True if this node stays ready while it copies, because its former cluster was already in service."""
 
     def encode(self) -> bytes:
         return _HEADER.pack(self.replica, self.is_upstream, self.keeps_serving) + self.address.encode()

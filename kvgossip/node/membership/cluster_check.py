@@ -9,12 +9,15 @@ neither proves that two nodes belong together. They do if one of these condition
 * One is a seed of the other, and one of them is empty or has not yet *settled* on a cluster
   (``node/membership/seed_discovery.py``). Seeds never merge two settled clusters with data.
 
-Both nodes and all their members then adopt one identity. A settled cluster with data wins, and between two
-such clusters the older one. A node of a foreign cluster receives only a Hello, in case it has its own reason
-to admit this node.
+Both nodes and all their members then adopt one identity. An identity consists of the cluster ID and the
+*digest seed*, which keys the Merkle tree's hashes and is unrelated to seed nodes. IDs start with their
+creation time, so ``a < b`` means that ``a`` is older. The identity of a settled cluster with data wins, and
+between two such clusters the older identity wins. A node of a foreign cluster receives only a Hello (the
+handshake message), in case it has its own reason to admit this node.
 
-An established cluster may never have settled, because it has a single node or a dead seed. If a younger
-cluster with less than half as many entries would outrank it, it settles and absorbs that cluster.
+A long-running cluster may never have settled, because it has a single node or a dead seed. It would then lose
+to any settled cluster, however new. So if the other cluster is younger and has less than half as many entries
+(a *newcomer*), the long-running cluster settles at once, and wins by age.
 
 A node first learns who is at its seeds and only then joins one of them, so it never belongs to two clusters.
 It admits no new peer while it is adopting an identity. If the target cluster changes its identity before the
@@ -43,9 +46,10 @@ from kvgossip.wire.messages import NO_START, DiscoveryState, Hello
 
 META_CLUSTER = "cluster"
 META_FORMER_CLUSTER = "former-cluster"
-"""The cluster ID that a node gave up when it settled.
+"""The metadata record with the cluster ID that this node gave up when it settled.
 
-It adopts only older IDs after that, so no other ID can recur.
+A later merge can lead the node back to that ID, which ``_record_join`` must recognize. A settled node adopts
+only IDs older than its current one, so no other ID can recur.
 """
 
 
@@ -81,6 +85,7 @@ class ClusterCheck:
         self._pending_identity: ClusterIdentity | None = None
         """The identity to adopt as soon as no commit is in flight."""
         self._pending_has_data = False
+        """True if the cluster of the pending identity has data."""
         self.introducer: tuple[Address, ReplicaId] | None = None
         """The peer from which this node adopted the identity of a cluster with data."""
         self.has_joined_cluster_with_data = False
@@ -89,7 +94,7 @@ class ClusterCheck:
         """The peer that last led this node into another cluster with data. Each join makes a new object."""
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
         self._newcomer: StartNumber | None = None
-        """The start number of the peer whose smaller cluster this node settled in order to absorb."""
+        """The start number (ID of one process run) of the peer from the newcomer cluster, if any."""
         self._peers_to_notify: set[Address] = set()
         """The peers that get a new Hello once the adopted identity is durable."""
         stored = store.get_meta(META_CLUSTER)
@@ -117,6 +122,7 @@ class ClusterCheck:
 
         ``admitted_replica`` is the replica that this node has admitted at ``to``, if any.
         """
+        # A join target, a member or a newcomer belongs with this node even if it has settled elsewhere.
         is_definite = self.seed_discovery.is_reached_via(to, self._join_targets) or (
             admitted_replica is not None and self._is_member(admitted_replica)
         )
@@ -164,7 +170,10 @@ class ClusterCheck:
     def admit(self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int) -> bool:
         """Handle a Hello. Return True if ``sender`` is in this cluster and uses the same digest seed.
 
-        The sender's claim that both belong together is ignored if it addresses an earlier start of this node.
+        A sender with another cluster ID is accepted if this node has a reason to (``_recognizes``), or if the
+        sender claims to have one (``is_same_cluster``). The claim is ignored if it addresses an earlier run
+        of this process than ``local_start``. If the sender's identity wins, it becomes pending until
+        ``adopt``.
         """
         remote = ClusterIdentity(hello.cluster, hello.digest_seed)
         local = self._pending_identity or self.identity
@@ -187,6 +196,7 @@ class ClusterCheck:
             if hello.has_data:
                 self.introducer = sender, hello.sender.replica
         self.seed_discovery.record_member(sender)
+        # While the identity is changing, a new peer must wait for the Hello that follows the change.
         if self._pending_identity is not None or self._peers_to_notify:
             self._peers_to_notify.add(sender)
             if not self._is_member(hello.sender.replica):
@@ -278,12 +288,19 @@ class ClusterCheck:
     def _accepts_claim(self, hello: Hello) -> bool:
         """Return True if this node accepts the sender's claim that both belong together.
 
-        The claim may date from before this node joined a different cluster.
+        The claim may date from before this node joined a different cluster. If both nodes are settled, it
+        therefore counts only if it is unconditional, as after ``kvgossip join`` or between known members.
         """
         return not self._is_settled or hello.is_unconditional or hello.discovery is not DiscoveryState.SETTLED
 
     def _should_adopt(self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello) -> bool:
-        """Return True if the remote identity wins over the local one."""
+        """Return True if the remote identity wins over the local one.
+
+        The higher rank wins, and the older identity breaks a tie. A node without data has the lowest rank
+        (False). Nodes with data rank by discovery state: ``LOOKING`` (some seed has not responded) <
+        ``ALONE`` (no seed left to wait for) < ``SETTLED``. With equal IDs, as after a restore, the lower
+        digest seed wins.
+        """
         if remote.id == local.id:
             return remote < local
         local_rank = self._has_data and (
@@ -302,6 +319,12 @@ class ClusterCheck:
     # -- details
 
     def _record_join(self, adopted: ClusterIdentity) -> None:
+        """Set ``joined_through``, which makes ``node/lifecycle/bootstrap.py`` copy the new cluster's data.
+
+        The introducer is *upstream*, meaning that it was in that cluster first, unless this node is returning
+        to its own former ID. A node whose cluster had data, and was settled or the older one, keeps serving
+        while it copies.
+        """
         assert self.introducer is not None
         is_established = self.seed_discovery.has_ever_had_data and (
             self.seed_discovery.is_settled or self.identity < adopted

@@ -1,7 +1,9 @@
 """Tracks and logs the nodes that were rejected because they belong to another cluster.
 
-A seed may advertise a different address from the one that was dialed. Its first Hello then looks foreign, but
-later ones do not. A node is therefore logged only if it is still foreign after ``LOG_DELAY_MS``.
+A seed may advertise a different address from the one that was dialed. Until this node has matched the two
+addresses, it does not recognize the seed's Hello (handshake message) as coming from a seed, and rejects it
+(``node/membership/cluster_check.py``). A later Hello is then accepted. A node is therefore logged only if it
+is still foreign after ``LOG_DELAY_MS``.
 """
 
 from collections.abc import Collection

@@ -1,6 +1,8 @@
 """Members that report a full disk. They discard values, so they are sent only deletes.
 
-This module filters rumors and log pushes; ``protocol/anti_entropy/full_disk_filter.py`` filters exchanges.
+A member announces a full disk among its health problems (``troubles``). This module filters gossip pushes,
+from rumor mongering or the replication log; ``protocol/anti_entropy/full_disk_filter.py`` filters
+anti-entropy.
 """
 
 from kvgossip.model.ids import Address
@@ -32,12 +34,15 @@ def without_values(push: RumorPush) -> RumorPush | None:
 
     A push that loses a value also loses its sequence number. The sender then gets no acknowledgment, just as
     if the peer had received the value and rejected it.
+
+    Offers, which announce entries too large to send inline, are never deletes and are always removed.
     """
     delete_indexes = [index for index, entry in enumerate(push.entries) if is_delete(entry)]
     if len(delete_indexes) == len(push.entries) and not push.offers:
         return push
     if not delete_indexes:
         return None
+    # ``superseded`` lists the dots that each entry overwrote, by the entry's index, so renumber it.
     new_indexes = {index: new_index for new_index, index in enumerate(delete_indexes)}
     superseded = tuple(
         item._replace(item_index=new_indexes[item.item_index])

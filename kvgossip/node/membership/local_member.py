@@ -1,4 +1,8 @@
-"""Builds the member record and the Hello identity by which peers know this node."""
+"""Builds the member record and the Hello identity by which peers know this node.
+
+The member record is the metadata that SWIM gossips about this node. The Hello is the handshake message on
+each connection.
+"""
 
 from dataclasses import replace
 from random import Random
@@ -50,7 +54,11 @@ class LocalMember:
         )
 
     def replica_info(self) -> ReplicaInfo:
-        """Return this node's identity and latest dot counter, for a Hello."""
+        """Return this node's identity and latest dot counter, for a Hello.
+
+        Peers report back what they know of this replica. A later state than this one reveals a cloned data
+        directory.
+        """
         identity = self.identity
         counter = self._group_commit.committed_clock.max_counter(identity.replica)
         return ReplicaInfo(identity.replica, identity.generation, identity.start_number, counter)

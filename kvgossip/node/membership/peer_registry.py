@@ -5,6 +5,10 @@ as a sign of life only for the replica that sent a Hello from its address.
 
 The handshake is complete once each side has reported what it knows about the other. No data is sent before
 that, because the report may reveal that a data directory is a clone.
+
+A member's *claim* is its SWIM state. It is *present* if alive or suspect, and *absent* if it is down, has
+left or is *forgotten*. A forgotten member has been removed from the cluster, and its record remains for a
+while only as a tombstone. To *stage* a record is to add it to the next commit.
 """
 
 from collections.abc import Sequence
@@ -123,7 +127,9 @@ class PeerRegistry:
     def adopt_identity(self) -> bool:
         """Adopt a pending cluster identity, and announce it to all peers once it is durable.
 
-        Return True if this node has dropped all its members in the process.
+        An identity is pending when this node has decided to join a peer's cluster
+        (``node/membership/cluster_check.py``). An empty node that joins a cluster with data first drops all
+        its members, because they may be joining a different cluster. Return True in that case.
         """
         drops_members = self.cluster_check.must_drop_members
         if drops_members:
@@ -293,7 +299,8 @@ class PeerRegistry:
 
         The majority is counted among the members that have not left. Without it, this node may be the one
         that is partitioned. The record of a forgotten member is kept for the same period again, so that a
-        returning node does not bring the member back.
+        returning node does not bring the member back. A member tagged as ephemeral is not expected to return,
+        and is forgotten after only ``FORGET_AFTER_PROBES`` probe intervals.
         """
         if not self._gone_since_ms:
             return
@@ -346,8 +353,9 @@ class PeerRegistry:
     def feature_rejection(self, feature_level: int = TYPES_SINCE) -> Rejected | None:
         """Return a rejection if any member is too old for writes of ``feature_level``, or else None.
 
-        A member that runs release 0.2.0 cannot connect to this node, but could still receive the write
-        through a node that runs 0.3.0.
+        A feature level is the protocol version that a member announces. The default is the level that
+        introduced counters, sets and maps. Members that are down count too: one that runs release 0.2.0
+        cannot connect to this node, but could still receive the write through a node that runs 0.3.0.
         """
         for peer in self.membership.table.expected_members():
             member = peer.member
@@ -406,6 +414,7 @@ class PeerRegistry:
         )
 
     def _stage(self, replica: ReplicaId) -> None:
+        """Stage the stored record of one member, or its deletion if the table no longer has the member."""
         peer = self.membership.table.peers.get(replica)
         name = f"{META_MEMBERS}{format_id(replica)}"
         since_ms = self._gone_since_ms.get(replica, 0)

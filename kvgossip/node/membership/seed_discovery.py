@@ -8,6 +8,10 @@ that started during a network partition can still merge.
 A settled node uses its seeds to reach its own cluster, and admits a seed that is empty or still looking for a
 cluster. A node restored from a backup admits no seed, because an operator may only be testing the backup,
 with seeds that belong to a live cluster.
+
+A seed is *dialed* at its configured address, such as a DNS name, but the node there may *advertise* a
+different one. Members are known by their advertised addresses, so the queries below translate between the
+two.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -20,12 +24,14 @@ from kvgossip.wire.messages import DiscoveryState
 
 META_DISCOVERY = "search"
 ADVERTISED_MAX = 1_024
+"""How many pairs of dialed and advertised address are remembered. The oldest is evicted."""
 
 
 class DiscoveryRecord(Enum):
     """The discovery state that is persisted in the data directory."""
 
     NEW = b"new"
+    """Not settled: a seed may still lead this node into another cluster."""
     SETTLED = b"settled"
     RESTORED = b"parted"
     """The data directory was restored from a backup."""
@@ -73,7 +79,11 @@ class SeedDiscovery:
 
     @property
     def state(self) -> DiscoveryState:
-        """The discovery state to announce in a Hello."""
+        """The discovery state to announce in a Hello, the handshake message.
+
+        An unsettled node is ``LOOKING`` while some seed has not responded as a member, and otherwise
+        ``ALONE``.
+        """
         if self.is_settled:
             return DiscoveryState.SETTLED
         return DiscoveryState.LOOKING if self._has_silent_seeds() else DiscoveryState.ALONE

@@ -1,4 +1,10 @@
-"""Derives the zone map for cross-zone replication from the member table."""
+"""Derives the zone map for cross-zone replication from the member table.
+
+A zone is a site, such as a data center. One member of each zone, its *gateway*, receives the writes of other
+zones. A *relay* forwards writes to a zone that their writer cannot reach. The map has what is needed to
+choose both (``protocol/cross_zone/zone_map.py``): each member's health problems (``troubles``), and whether
+the protocol level of its release (``features``) supports the role.
+"""
 
 from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member

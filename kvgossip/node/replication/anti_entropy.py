@@ -3,6 +3,21 @@
 The protocol is in ``protocol/anti_entropy/``. This module decides when an exchange may run, passes the
 received entries to the merger, and resumes the exchange once they are durable. A node that can no longer
 write still responds from its committed state, but initiates nothing.
+
+An *exchange* is one session between two nodes. Each request of the initiator has a response named in the past
+tense:
+
+* ``ExchangeOpen`` compares the Merkle roots, and ``Compare`` narrows down the ranges that differ.
+* ``Fetch`` pulls entries, and ``Give`` pushes them. A large entry is only announced, as an ``Offer``, and is
+  then fetched in chunks. A *merge job* tracks the entries of one message until they are durable.
+* ``ClockShare`` merges the node clocks once all differences are repaired.
+
+``ExchangeOver`` declines or ends a session. The zone router restricts which nodes sync across zones.
+
+Trees are comparable only under the same GC horizon (``Frontier`` in message names), the agreed set of writes
+whose tombstones may be collected. A node is *behind* if it knows of a newer horizon but lacks some of its
+writes. It may then hold *stale rows*, which all others have deleted and collected, so its peer checks what it
+sends (``node/replication/stale_filter.py``).
 """
 
 from collections.abc import Callable
@@ -130,6 +145,8 @@ class ExchangeManager:
             case messages.ExchangeOpen():
                 root = self._store.tree.root
                 is_equal = (root.sum, root.row_count) == (message.root, message.row_count)
+                # Equal roots cost nothing. Otherwise decline if the data should take another route: the
+                # replication log, or an exchange between other nodes of the two zones.
                 is_routed = is_equal or (
                     not self._would_repeat_gossip(sender, message.row_count, now.monotonic_ms)
                     and self.zone_router.may_accept(sender, now.monotonic_ms)
@@ -324,14 +341,18 @@ class ExchangeManager:
         )
 
     def _would_repeat_gossip(self, peer: Address, row_count: int, now_ms: int) -> bool:
-        """True if an exchange with ``peer``, which has ``row_count`` rows, would send a burst twice."""
+        """True if the rows that ``peer`` lacks are already on their way from the replication log.
+
+        An exchange would send them a second time. ``row_count`` is the number of rows that ``peer`` has.
+        """
         return self._is_delivering(peer, self._store.tree.root.row_count - row_count, now_ms)
 
     def _may_compare(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> bool:
         """Return True if both nodes have the same GC horizon, or ``sender`` knows that it is behind.
 
         Otherwise the node with the older horizon learns of the newer one, and initiates an exchange itself.
-        Requests are also declined during tombstone GC and log replay.
+        Requests are also declined during tombstone GC, and while a replication log is replaying missed
+        writes, because the trees then have differences that are about to disappear.
         """
         local = self._horizon_state.effective
         if request.gc_horizon_id > self._horizon_state.effective_id:
@@ -346,7 +367,11 @@ class ExchangeManager:
         return not self._tombstone_collector.is_collecting and not self._is_replaying_log(now_ms)
 
     def _respond_to_open(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
-        """Accept an exchange, or swap roles if ``sender`` would ignore the bandwidth limit as initiator."""
+        """Accept an exchange, or swap roles if ``sender`` would ignore the bandwidth limit as initiator.
+
+        The initiator paces an exchange, and older releases do not know the limit. To swap roles, this node
+        declines the request and initiates an exchange itself.
+        """
         limits, root = self._limits, self._store.tree.root
         may_swap = not request.is_behind and not self._admission.is_closed
         if may_swap and request.root != root.sum and limits.would_ignore_limit(sender):
@@ -382,6 +407,7 @@ class ExchangeManager:
         if exchange is None or exchange.is_finished:
             return True
         if exchange.has_started:
+            # A slow, bandwidth-limited exchange must not block repair from a peer without a limit.
             may_run_alongside = self._limits.is_limited(exchange.peer) and not self._limits.is_limited(sender)
             return not exchange.may_receive or may_run_alongside
         return exchange.peer != sender or sender < self._local_address

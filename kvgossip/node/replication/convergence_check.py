@@ -1,4 +1,11 @@
-"""The operator's convergence check, which collects and compares the Merkle roots of all members."""
+"""The operator's convergence check, which collects and compares the Merkle roots of all members.
+
+``begin`` sends a ``RootAsk`` to each member. Once all have responded or the check times out, a ``Done``
+effect delivers the report under the caller's ticket (request ID). Equal roots mean equal data.
+
+Under write load the roots rarely match, so the module also records when anti-entropy last delivered all the
+data of each member. ``service/history/sync.py`` uses that to wait until this node has caught up.
+"""
 
 from collections.abc import Callable
 
@@ -68,6 +75,7 @@ class ConvergenceChecks:
             }
 
     def synchronized_since(self, since_ms: int) -> set[ReplicaId]:
+        """Return the members whose entire data, as of some time after ``since_ms``, this node has."""
         return {replica for replica, at_ms in self._synced_ms.items() if at_ms > since_ms}
 
     def finish_due(self, now_ms: int) -> None:

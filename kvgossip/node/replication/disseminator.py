@@ -1,14 +1,21 @@
 """Chooses how each committed update reaches the other nodes: replication log, rumor or gateway.
 
-A client's write goes into the replication log if this node can send it directly to all peers. That requires a
-single zone, at most ``own_fanout`` peers, and gossip that pushes only to the peers that may lack an update
-(``RumorTargets.INFORMED``). Everything else spreads by rumor mongering: writes in any other kind of cluster,
-large entries, and updates received from peers. An update from a peer's log is deferred instead, and is not
-gossiped if that peer confirms that all nodes have it.
+The replication log is an in-memory queue that a writer sends to every peer in order
+(``protocol/gossip/replication_log.py``). A client's write goes into the log if this node can send it directly
+to all peers. That requires a single zone, at most ``own_fanout`` peers, and gossip that pushes only to the
+peers that may lack an update (``RumorTargets.INFORMED``). Everything else spreads by rumor mongering: writes
+in any other kind of cluster, large entries, and updates received from peers. An update from a peer's log is
+deferred instead, and is not gossiped if that peer confirms that all nodes have it. This *delivery
+confirmation* comes with a later push, and is valid only if both nodes have the same fingerprint of the live
+members. A peer that was away gets the entries that it missed as a *replay*, which it does not forward.
 
-Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, which
-gossips it there like a local write. No other node sends it across zones, unless the writer requests a relay
-to zones that it cannot reach, or runs release 0.3.0, which relies on its peers for that.
+Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, the
+*gateway*, which gossips it there like a local write. Other nodes send the write across zones in only two
+cases: the writer cannot reach a zone and asks them to forward (*relay*) the write there, or the writer runs
+release 0.3.0, which relies on its peers for that.
+
+Each update travels with its *superseded dots*: the writes that it overwrote before they had reached all
+nodes, which would otherwise leave gaps in the receivers' node clocks.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -47,6 +54,7 @@ from kvgossip.wire.messages import (
 _Update = tuple[Key, int, StagedRow | None]
 """A key, the digest of its version, and the row that was committed for the key."""
 _new = tuple.__new__
+"""Builds a named tuple without its Python-level constructor, which saves a call for every write."""
 
 
 class Disseminator:
@@ -94,6 +102,7 @@ class Disseminator:
 
     @property
     def suppressed_count(self) -> int:
+        """How many deferred updates needed no gossip, because their writer confirmed their delivery."""
         return self._deferred.suppressed_count
 
     @property
@@ -152,6 +161,7 @@ class Disseminator:
             if job.updates:
                 self._replay_until_ms = now_ms + REPLAY_GRACE_MS
             return
+        # Skip keys that a local client also wrote in this batch: ``handle_written`` has sent those.
         updates = [
             (k, digest, row) for k, digest in job.updates if not ((row := rows.get(k)) and row.should_gossip)
         ]
@@ -161,6 +171,7 @@ class Disseminator:
             and self._deferred.matches_membership(confirmation)
         ):
             if updates and self._live_count > 1:
+                # The sequence number of a log push is the log position after its last entry.
                 start = origin.sequence - len(job.was_new)
                 self._deferred.defer(
                     job.sender, updates, confirmation, start=start, end=origin.sequence, now_ms=now_ms
@@ -208,9 +219,11 @@ class Disseminator:
             self._cross_zone.set_map(self._zones, now_ms)
         other_zones = self._zones.other_zones
         self._rumors.set_targets([peer.address for peer in self._zones.same_zone] if other_zones else targets)
+        # Peers up to release 0.3.0 get one large entry at a time, or their fetches would time out.
         self._rumors.serial_peers = {p.member.peer for p in live if p.member.features < BACKLOG_SINCE}
         self._live_count = len(targets)
         if not self._may_log or other_zones or len(targets) > self._tuning.own_fanout:
+            # The log does not suit this cluster. Without a fingerprint, peers' updates are not deferred.
             self._deferred.members_fingerprint = NOT_ALL_REACHABLE
             self._log.close(now_ms)
             return
@@ -240,6 +253,7 @@ class Disseminator:
             self._deferred.handle_confirmation(sender, confirmation, now_ms)
 
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
+        """Route an acknowledgment. Log, cross-zone and rumor pushes use separate sequence number ranges."""
         if ack.sequence >= LOG_SEQUENCE_BASE:
             self._log.handle_ack(sender, ack, now_ms)
         elif ack.sequence >= ZONE_SEQUENCE_BASE:
@@ -248,6 +262,7 @@ class Disseminator:
             self._rumors.handle_ack(sender, ack, now_ms)
 
     def handle_route(self, sender: Address, message: RouteAsk | RouteAnswer, now_ms: int) -> None:
+        """Handle the question whether this node can relay writes to a zone, or a peer's answer to it."""
         if isinstance(message, RouteAsk):
             self._cross_zone.handle_route_request(sender, message, now_ms)
         else:
@@ -296,6 +311,7 @@ class Disseminator:
     def _gossip_with_zones(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
         """Gossip a peer's updates in a cluster that has live members in other zones."""
         peer = self._zones.find(sender)
+        # An update from another zone has no source here, so that it spreads like a local write.
         source = sender if peer is None or peer.zone == self._zones.zone else None
         for key, digest, row in updates:
             superseded_dots = _superseded_dots_of(row, digest)
@@ -312,10 +328,12 @@ class Disseminator:
 
 
 def _is_replay(confirmation: DeliveryConfirmation) -> bool:
+    """Return True for the marker of a replay. Its ``wait_ms`` varies: it says when more backlog is due."""
     return confirmation.members == NOT_ALL_REACHABLE and confirmation._replace(wait_ms=0) == REPLAY_MARKER
 
 
 def _superseded_dots_of(row: StagedRow | None, digest: int) -> SupersededDots:
+    """Return the superseded dots of ``row``, or none if its batch has replaced the version ``digest``."""
     return NO_SUPERSEDED_DOTS if row is None or row.digest != digest else row.superseded_dots
 
 

@@ -1,9 +1,11 @@
 """Merges the entries that peers send into the staged state.
 
-Each message becomes a merge job. Large entries are only offered in the message, and are fetched first. A job
-waits until all its entries are staged, and finishes when they are durable. An invalid entry is rejected,
-counted and logged without affecting the rest of its message. Data that this node has deleted and collected
-is filtered out before the merge (``node/replication/stale_filter.py``).
+Each message becomes a merge job. Its origin is a gossip push (``RumorOrigin``), or an anti-entropy exchange
+that this node (``FetchOrigin``) or the peer initiated. For a large entry the message has only an *offer*,
+with its key, digest and dots, and the entry is first fetched in chunks (``protocol/chunk_fetcher.py``). A job
+waits until all its entries are *staged*, that is, added to the next group commit, and finishes when they are
+durable. An invalid entry is rejected, counted and logged without affecting the rest of its message. Data that
+this node has deleted and collected is filtered out before the merge (``node/replication/stale_filter.py``).
 
 While the disk is full, only deletes are merged, since they free space. A rumor that contains a value is not
 acknowledged, so its sender retries, and anti-entropy delivers the rest once there is space.
@@ -37,7 +39,9 @@ from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import Chunk, InlineEntry, Offer, SupersededWrites
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
+"""The first byte of the key of a last-write-wins (``kv``) and of a multi-value (``mv``) register."""
 _Decoded = tuple[int, InlineEntry, Entry]
+"""An entry's index in its message, its key and encoded bytes, and its decoded form."""
 
 
 class Merger:
@@ -72,7 +76,8 @@ class Merger:
     ) -> None:
         """Merge the entries of a message. Its job finishes when the group commit makes them durable.
 
-        Raises ``EncodingError``.
+        ``superseded`` has the dots of the writes that each item overwrote. Those writes are no longer
+        gossiped, and would otherwise leave gaps in the node clock. Raises ``EncodingError``.
         """
         job = MergeJob(sender, origin, bytearray(len(entries) + len(offers)))
         job.superseded = {index: decode_clock(data) for index, data in superseded}
@@ -112,7 +117,10 @@ class Merger:
         return taken
 
     def _finish_transfer(self, outcome: TransferOutcome, now: Now) -> None:
-        """Pass the result of a chunked transfer to every job that is waiting for it."""
+        """Pass the result of a chunked transfer to every job that is waiting for it.
+
+        An outcome with neither data nor a failure means that the sender has overwritten the offered version.
+        """
         transfer_id = (outcome.key, outcome.digest)
         if outcome.failure:
             key = repr(outcome.key[1:81])
@@ -140,10 +148,12 @@ class Merger:
         unknown = self._without_known(job, self._decode(job, entries))
         if not unknown:
             return
+        # A summary has a local row's digest and timestamp, without its value.
         summaries = group_commit.prefetch_summaries([entry.key for _, entry, _ in unknown])
         may_use_fast_path = group_commit.disk_full_reason is None and not stale_filter.may_be_stale(
             job.origin
         )
+        # A value that expired by this time may have been collected here, so it must go through the filter.
         swept_until_ms = stale_filter.swept_until_ms(now.wall_ms)
         values: list[LwwRegister] = []
         for index, entry, remote in unknown:
@@ -242,6 +252,9 @@ class Merger:
             return
         job.was_new[index] = 1
         merged, merged_data, is_renewed = update
+        # Record that the store now has rows that older releases cannot read. The extended types are sets and
+        # maps (key kinds above ``mv``), counters (the format in byte 0 of the encoding), and values with a
+        # touch, a TTL change that did not rewrite the value (a flag in byte 1).
         if is_history(key):
             group_commit.mark_history()
         elif (
@@ -278,6 +291,7 @@ class Merger:
 
         ``update`` is None if the local entry is unchanged. Otherwise it has the merged entry, its encoding,
         and whether only the TTL changed. ``local`` is the local entry if the caller has already decoded it.
+        ``is_sender_outdated`` is True if the merge result differs from what the sender has.
 
         For an LWW register, the timestamp in the row summary nearly always decides without reading the row.
         The summary of a counter has no timestamp, because no write supersedes an increment that it has not
@@ -323,6 +337,7 @@ class Merger:
             job.rejected_count += 1
 
     def _has_version(self, offer: Offer) -> bool:
+        """Return True if the local row is exactly the offered entry, and the node clock covers its dots."""
         try:
             summary = self._group_commit.find_summary(offer.key, {})
         except CorruptRowError:
@@ -335,7 +350,10 @@ class Merger:
 
 
 def _is_cross_zone(origin: RumorOrigin) -> bool:
-    """Return True for a push from another zone, which needs an ack even if an offer was overwritten."""
+    """Return True for a push from another zone, which needs an ack even if an offer was overwritten.
+
+    Rumors, cross-zone pushes and log pushes use separate ranges of sequence numbers, in that order.
+    """
     return ZONE_SEQUENCE_BASE <= origin.sequence < LOG_SEQUENCE_BASE
 
 

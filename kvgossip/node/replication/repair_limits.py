@@ -1,9 +1,10 @@
 """Determines the bandwidth limit for repair traffic between this node and each peer.
 
-A node announces its ``repair_bytes_per_s`` in its Hello. The limit then binds both ends, and is enforced by
-whichever node initiates an exchange or fetches a large entry. It applies to every peer except those in the
-same named zone. A node's own limit is one budget shared by all its peers. If both nodes have a limit, the
-lower one applies.
+Repair traffic is the data that a node needs to catch up, as in anti-entropy, rather than the gossip of new
+writes. A node announces its ``repair_bytes_per_s`` in its Hello, the handshake message. The limit then binds
+both ends, and is enforced by whichever node initiates an exchange or fetches a large entry. It applies to
+every peer except those in the same named zone. A node's own limit is one budget shared by all its peers. If
+both nodes have a limit, the lower one applies.
 """
 
 from collections.abc import Callable
@@ -27,6 +28,7 @@ class RepairLimits:
         """Only peers that have a limit or run an earlier release, ordered by their last Hello."""
 
     def handle_hello(self, sender: Address, hello: Hello) -> None:
+        """Record the limit that ``sender`` announces. An unchanged limit keeps its token bucket."""
         bandwidth = self._announced.pop(sender, UNLIMITED).bandwidth
         bytes_per_s = max(hello.repair_bytes_per_s, REPAIR_BYTES_PER_S_MIN)
         if not hello.repair_bytes_per_s:
@@ -40,6 +42,7 @@ class RepairLimits:
                 del self._announced[next(iter(self._announced))]
 
     def link_to(self, peer: Address) -> PeerLink:
+        """Return the limit for ``peer``, and whether its release lets a request cap the response size."""
         return PeerLink(self._announced.get(peer, UNLIMITED).supports_size_limit, self.bandwidth_to(peer))
 
     def bandwidth_to(self, peer: Address) -> BandwidthLimit | None:

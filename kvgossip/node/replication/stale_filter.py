@@ -1,15 +1,26 @@
 """Removes data from a peer's entry that this node has already deleted and garbage-collected.
 
 A CRDT merge relies on tombstones to keep deleted data from returning. Once they are collected, a delayed
-message or a peer that missed the GC horizon could resurrect it. The merger therefore passes entries through
-this filter, which removes:
+message or a peer that is *behind* could resurrect the data. A peer is behind if it has missed the current GC
+horizon, the agreed set of writes whose tombstones may be collected (``node/gc/horizon_state.py``). The merger
+therefore passes entries through this filter, which removes:
 
 * writes that the node clock covers but the local row no longer has (``model/gc/resurrection.py``),
 * expired values whose rows were collected,
 * the totals and the expiry of an earlier counter at the same key (``node/gc/counter_resets.py``), and
-* the elements of a set or map whose expiry is final.
+* the elements of a set or map whose expiry is *final*: the GC horizon has passed the expiry time, so no TTL
+  change can still cancel it.
 
-During anti-entropy the sender learns the result, so that it drops its own stale copy.
+The sender must drop its stale copy too. How it finds out depends on the origin of the entry:
+
+* ``FetchOrigin``, anti-entropy that this node initiated: the tombstones are recreated and sent back.
+* ``GiveOrigin``, anti-entropy that the sender initiated: the response has a verdict for each entry
+  (``stale_results``). ``ROW_DELETED`` says that nothing is left of the row, and ``ROW_REPLACED`` that this
+  node has a different entry to take its place.
+* ``RumorOrigin``, gossip: the entry is skipped, and anti-entropy with the sender is requested.
+
+The TTL of a set or map is a row of its own (``CollectionExpiry``). An expiry is *outdated* if this node has
+already collected it, either because it was canceled or because it passed.
 """
 
 from collections.abc import Callable
@@ -47,7 +58,7 @@ from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob
 from kvgossip.store.interface import RowSummary
 
 OUTLIVED_ROWS_MAX = 1_000
-"""A set or map with more rows than this is assumed to have outlived an outdated expiry."""
+"""Limits the scan in ``_may_have_taken_effect``. In a larger collection, the expiry counts as canceled."""
 
 _MV = int(Kind.MV)
 
@@ -63,7 +74,7 @@ class StaleFilter:
         *,
         swept_until_ms: Callable[[int], int],
     ) -> None:
-        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``."""
+        """``swept_until_ms`` maps the wall time to the latest expiry that the TTL sweep may have handled."""
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._resets = resets
@@ -72,7 +83,11 @@ class StaleFilter:
         """The peers that sent writes which this node considers deleted and garbage-collected."""
 
     def may_be_stale(self, origin: Origin) -> bool:
-        """Return True if even a simple LWW value from ``origin`` may have been deleted and collected."""
+        """Return True if even a simple LWW value from ``origin`` may have been deleted and collected.
+
+        If not, the merger can bypass this filter for such values. Gossip is safe because the merger has
+        already discarded rumors whose dots this node has seen.
+        """
         return not isinstance(origin, RumorOrigin) and (
             origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
         )
@@ -95,6 +110,7 @@ class StaleFilter:
         if isinstance(filtered, CounterEntry):
             local = self._read_local(key, summary)
             filtered = self._correct_counter(job, index, key, local, filtered)
+        # The first byte of a key is its kind. The rows of sets and maps come after both register kinds.
         if key[0] > _MV:
             filtered = self._without_expired(key, filtered)
         return filtered, local
@@ -116,10 +132,13 @@ class StaleFilter:
     ) -> Entry | None:
         """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
         origin, has_horizon_changed = job.origin, False
+        # Do not store a tombstone that has nothing to delete here and is already due for collection.
         is_collectable = summary is None and self._horizon_state.can_collect(remote)
         if is_collectable and not isinstance(remote, CollectionExpiry):
             return None
         if isinstance(origin, RumorOrigin):  # an untouched ``kv`` rumor gets here only if its dot is new
+            # A touch (a TTL change that does not rewrite the value) has a dot of its own, so a new touch can
+            # carry an old, deleted value. Other types also mix old and new dots.
             may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None
         else:
             # The horizon can advance while a large entry is being fetched.
@@ -177,7 +196,12 @@ class StaleFilter:
     def _may_have_taken_effect(self, collection: Key, row: CollectionExpiry) -> bool:
         """Return True if an outdated expiry may have been reached here, rather than canceled.
 
-        The sender then keeps it, and so removes the earlier elements that only the sender has.
+        This node no longer has the expiry row, so it infers the answer. The expiry was canceled if it is
+        later than ``cleared_ms``, the time up to which all nodes have emptied expired collections, or if an
+        element that it would have removed still exists.
+
+        Otherwise the expiry is not reported as deleted. The sender keeps the expiry, and applies it to any
+        older elements that never reached another node.
         """
         gc_horizon = self._horizon_state.effective
         if row.expiry.at_ms > gc_horizon.cleared_ms:

@@ -1,8 +1,10 @@
 """Write acknowledgments: lets a client wait until enough replicas have its write on disk.
 
-The node sends the write's dot to the members, and each checks it against its committed node clock. A member
-that is missing the write delays its response until the write arrives. A query without a goal only reports the
-current state, so members respond to it immediately.
+The node sends the write's dot to the members (``WriteAsk``, or ``RangeAsk`` for consecutive writes). Each
+checks the dot against its committed node clock, and responds with ``WriteTold``. The write itself travels by
+ordinary replication. A member that is missing the write delays its response until the write arrives. A
+query's *goal* is the number of replicas to wait for. A query without a goal only reports the current state,
+so members respond to it immediately.
 
 In a large cluster a write reaches a few disks long before it reaches all. Only ``INITIAL_FANOUT`` members are
 therefore queried at first, and the others only if that was not enough.
@@ -76,7 +78,7 @@ class _AckQuery:
     eligible: frozenset[ReplicaId]
     """The members that count toward the goal."""
     required: int | None
-    """How many of them must acknowledge the write. None for a query without a goal."""
+    """How many eligible members must acknowledge the write. None for a query without a goal."""
     deadline_ms: int
     retry_at_ms: int
     pending: dict[Address, ReplicaId]
@@ -120,10 +122,12 @@ class WriteAckTracker:
         self._rng = rng
         self._queries: dict[int, _AckQuery] = {}
         self._next_query_id = start_number >> 1
-        """Derived from the start number, so that a response from before a restart matches no query."""
+        """Starts at a different number in each process run, so that a response from before matches no query.
+        """
         self._waiting: dict[tuple[Address, int], tuple[WriteAsk | RangeAsk, int]] = {}
         """The peer requests that are waiting for a write, each with its deadline."""
         self._wake_ms: int | None = None
+        """When to run ``handle_timer``: no later than the earliest retry or deadline."""
 
     # -- the requesting node
 
@@ -160,6 +164,7 @@ class WriteAckTracker:
             goal is not None and isinstance(goal.count, Quorum) and not self._has_found_cluster()
         )
         if is_size_unknown or (query.required is not None and query.required > len(query.eligible)):
+            # Require more replicas than exist, so that the report cannot claim success.
             query.required = len(query.eligible) + 1
             self._finish(query_id, query)  # the goal is unreachable
         elif not self._finish_if_complete(query_id, query):
