@@ -23,6 +23,7 @@ _EXPONENT_MAX = 4_932
 """The largest decimal exponent of a C ``long double``, which Redis uses for float arithmetic."""
 _DECIMALS = Context(prec=40, traps=[])
 _TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
+"""One glob token: an escaped character, a ``[class]`` with an optional ``^``, or any other character."""
 _CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
@@ -69,7 +70,12 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 @lru_cache(maxsize=256)
 def compile_glob(pattern: bytes) -> Callable[[bytes], object]:
-    """Compile a glob-style pattern. The part after a star is never matched twice, so nothing backtracks."""
+    """Compile a glob-style pattern into a function whose result is truthy for a match.
+
+    A naive translation can take exponential time. Here each part between two stars is an atomic group, which
+    commits to its first match: ``a*b*c`` becomes ``a(?>.*?b).*c``. No match is lost, because the earliest
+    position leaves the most text for the remaining parts.
+    """
     if len(pattern) > PATTERN_BYTES_MAX:
         raise CommandError(
             f"ERR the pattern is {len(pattern)} bytes long, but the limit is {PATTERN_BYTES_MAX}"
@@ -89,6 +95,7 @@ def compile_glob(pattern: bytes) -> Callable[[bytes], object]:
 
 
 def _character_class(members: bytes, *, is_negated: bool) -> bytes:
+    """Translate the inside of ``[...]`` into byte ranges. ``z-a`` means ``a-z``, and ``a`` means ``a-a``."""
     ranges = [
         sorted(first + last if first else 2 * (escaped or character))
         for escaped, first, last, character in _CLASS_ITEM.findall(members)

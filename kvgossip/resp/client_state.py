@@ -1,4 +1,8 @@
-"""The state that Redis command handlers use: the command table, each client, and the shared server state."""
+"""The state that Redis command handlers use: the command table, each client, and the shared server state.
+
+A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
+other clients, and returns its reply.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -41,7 +45,10 @@ class RedisCommand(NamedTuple):
     """The number of arguments including the name. As in Redis, -N means at least N."""
     mode: CommandMode
     keys: tuple[int, int, int]
-    """The positions of the first and the last key, and the step between keys."""
+    """The positions of the first and the last key, and the step between keys.
+
+    The command name is at position 0, and -1 is the last argument. MSET, for example, has ``(1, -1, 2)``.
+    """
 
     def keys_in(self, arguments: Sequence[bytes]) -> Sequence[bytes]:
         first, last, step = self.keys
@@ -128,6 +135,7 @@ class TransactionQueue:
     argument_count: int = 0
     size: int = 0
     has_failed: bool = False
+    """True if a command could not be queued, so that EXEC must abort."""
 
 
 class RedisClient:
@@ -151,19 +159,23 @@ class RedisClient:
             Caller(self.node, is_disconnected=lambda: self.is_disconnected or self.is_half_closed)
         )
         self.needs_auth = self.node.guard is not None
-        """True until a client that needs an account has authenticated."""
+        """True until the client has authenticated, if the node has an authenticator (``guard``)."""
         self.protocol = 2
         self.labels: dict[str, bytes] = {}
         """The ``name``, ``lib-name`` and ``lib-ver`` that the client has given itself."""
         self.last_command = "NULL"
         self.are_replies_off = False
         self.skipped_replies = 0
+        """How many of the next replies to suppress, for CLIENT REPLY SKIP."""
         self.is_quitting = False
         self.queue: TransactionQueue | None = None
+        """The commands queued since MULTI, or None outside a transaction."""
         self.watched: dict[bytes, KeyFingerprint] = {}
+        """The state of each key at the time of its WATCH, which EXEC compares with the current state."""
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, Callable[[bytes], object]] = {}
         self.notifier: asyncio.Task[None] | None = None
+        """The task that pushes keyspace notifications to this client, while it subscribes to any."""
 
     @property
     def subscription_count(self) -> int:
@@ -185,6 +197,7 @@ class RedisClient:
         """Return to the state of a new connection, and release all that the client holds."""
         self.stop_notifier()
         self.server.service.access.release(self.keyspace.caller.permit)
+        # The permit holds the account's permissions. ``needs_auth`` blocks data access until the next AUTH.
         self.keyspace.caller.permit, self.needs_auth = UNRESTRICTED, self.node.guard is not None
         self.protocol, self.are_replies_off, self.skipped_replies, self.queue = 2, False, 0, None
         self.watched, self.channels, self.patterns = {}, {}, {}

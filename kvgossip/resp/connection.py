@@ -1,5 +1,10 @@
 """One connection of a Redis client: it feeds the pipeline, sends the replies, and applies backpressure.
 
+The pipeline (``resp/pipeline.py``) executes commands in bounded *runs*. After each run, it tells the
+connection what it needs next: more input, a transaction for its writes, the end of a blocking command, or a
+new time slice after other clients have had their turn. Replies are *blocked* while the client does not read
+them and the socket buffer is full, and no commands run during that time.
+
 Reading pauses while ``WAITING_BYTES_MAX`` of commands are waiting to run. Many clients send an entire
 pipeline before they read its first reply, so while replies are blocked, the limit is
 ``UNREAD_PIPELINE_BYTES_MAX`` instead.
@@ -45,12 +50,13 @@ class ConnectionOwner(Protocol):
 class RedisConnection(asyncio.Protocol):
     def __init__(self, owner: ConnectionOwner) -> None:
         self.progress = 0
-        """Grows whenever the client completes a command or reads enough of its replies."""
+        """Grows when the client completes a command or reads replies. The server polls it for timeouts."""
         self.received_bytes = 0
         """Excludes the requests that were served from the read cache."""
         self.is_busy = False
         """True while waiting for a commit, a time slice or a blocking command."""
         self.blocked_since_s = inf
+        """The monotonic time since which replies have been blocked, or infinity if they are not blocked."""
         self._owner = owner
         self._parser = CommandParser()
         self._can_use_cache = False
@@ -58,12 +64,11 @@ class RedisConnection(asyncio.Protocol):
         self._is_reading = True
         self._is_memory_tracked = False
         self._closing_error: str | None = None
-        """The error to send before closing, empty for a clean close, or None while the connection stays
-        open.
-        """
+        """The error to send before closing, empty for a clean close, or None while the connection is open."""
         self._closing: LingeringClose | None = None
         self._task: asyncio.Task[None] | None = None
         self._after_commit: NextStep | None = None
+        """The step to take after the current transaction commits. None if its body has not run."""
         self._is_writable = asyncio.Event()
         self._is_writable.set()
 
@@ -129,12 +134,14 @@ class RedisConnection(asyncio.Protocol):
         return self._transport.get_write_buffer_size()
 
     async def push(self, data: bytes) -> None:
+        """Send pub/sub messages, waiting while replies are blocked."""
         await self._is_writable.wait()
         if not self.client.is_disconnected:
             self._transport.write(data)
             self._apply_backpressure()
 
     def end(self, error: str = "") -> None:
+        """Close gracefully: wait for a pending commit, send its replies and ``error``, then close."""
         if self._closing_error is None:
             self._closing_error, self._can_use_cache = error, False
             self.client.is_quitting = True
@@ -144,6 +151,7 @@ class RedisConnection(asyncio.Protocol):
                 self._close()
 
     def abort(self) -> None:
+        """Close immediately, and discard unsent replies."""
         self._release()
         self._transport.abort()
 
@@ -169,6 +177,8 @@ class RedisConnection(asyncio.Protocol):
             return
         client = self.client
         self.is_busy = step is not NextStep.INPUT
+        # A cached reply bypasses the pipeline. It must not overtake an earlier command, and is wrong in any
+        # state that changes what GET does: before AUTH, after CLIENT REPLY, in MULTI or subscribed.
         self._can_use_cache = (
             not (self.is_busy or client.needs_auth or client.are_replies_off or client.skipped_replies)
             and not (client.queue is not None or client.channels or client.patterns)
@@ -204,6 +214,7 @@ class RedisConnection(asyncio.Protocol):
         elif self._parser.is_empty and step is NextStep.INPUT:
             self._start_next_step(step)
         else:
+            # Input that arrived during the commit triggers no further callback, so schedule a run for it.
             self._start_next_step(NextStep.YIELD if step is NextStep.INPUT else step)
 
     async def _resume_after(self, wait: Callable[[], Awaitable[None]]) -> None:

@@ -20,14 +20,16 @@ ANONYMOUS_BYTES_MAX = 16 << 10
 """The limits before a client has authenticated."""
 DECLARED_COUNT_MAX = (1 << 31) - 1
 DECLARED_BYTES_MAX = 512 << 20
-"""These are also the limits in Redis, so anything larger is a malformed frame."""
+"""The largest count and length that a header may declare. As in Redis, more is a malformed frame."""
 ARGUMENT_OVERHEAD_BYTES = 48
+"""The memory charged for each argument besides its bytes, so that many tiny arguments also hit the limit."""
 NOAUTH = "NOAUTH Authentication required."
 
 _HEADER_BYTES_MAX = 24
 _STAR, _DOLLAR = b"*$"
 _HTTP = re.compile(rb"(?i)(?:post|host:)(?:\s|$)|[a-z]+ \S+ HTTP/[0-9]\.[0-9]$")
 _WORD = re.compile(rb"""([^\s"']*+)(?:"((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)')?(?:\s++|$)""", re.DOTALL)
+"""One inline argument: unquoted text, then optionally a double-quoted or a single-quoted part."""
 _ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
@@ -45,6 +47,7 @@ class CommandParser:
         self.clear()
 
     def clear(self) -> None:
+        # ``_data`` is the buffer being parsed. Later input waits in ``_chunks`` until it is needed.
         self._chunks: deque[bytes] = deque()
         self._chunk_bytes = 0
         self._data = b""
@@ -179,6 +182,7 @@ class CommandParser:
         return not remaining
 
     def _skip(self, length: int) -> None:
+        """Discard an argument of ``length`` bytes and its CRLF. Raises ``CommandError`` once per command."""
         if length > DECLARED_BYTES_MAX:
             raise ProtocolError("invalid bulk length")
         self._bytes_to_skip = length + 2

@@ -3,6 +3,14 @@
 A run ends when no complete command is left, or when it has used up its cost budget. Reads see the committed
 rows. From the first write on, a run is one transaction: all its commands share a commit, each sees the
 earlier ones, and their replies wait until that commit is durable. A long command continues in the next run.
+
+The budget keeps one client from blocking the event loop. Handlers add their work to ``Keyspace.cost``, in
+units of one row read (``service/keyspace/keyspace.py``). A handler that may take long is a generator
+(``Steps``), and can be interrupted at each ``yield``. An interrupted command spans several commits, so if a
+later part fails, its error says that it was only partly applied.
+
+``resp/connection.py`` calls ``run`` and performs the returned ``NextStep``. After a transaction, it calls
+``confirm`` or ``fail``.
 """
 
 from collections.abc import Coroutine
@@ -33,7 +41,7 @@ from kvgossip.service.keyspace.keyspace import Steps
 RUN_COST = 2_000
 """The cost budget of a run: a few hundred writes, or 2,000 row reads."""
 ATOMIC_COST = 10_000
-"""A command is not interrupted before it has cost this much, which is at least 500 small keys."""
+"""A command is not interrupted before it has cost this much, so one with up to 500 small keys is atomic."""
 RUN_REPLY_BYTES = 256 << 10
 
 _SCALAR_REPLY_TYPES = (EncodedReply, bytes, int, type(None))
@@ -78,6 +86,7 @@ class CommandPipeline:
         self._current: tuple[RedisCommand, list[bytes]] | None = None
         """The command that is next, or that was interrupted."""
         self._steps: Steps[Reply] | None = None
+        """The generator of the current command, or None if the command has not started."""
         self._earlier_cost = 0
         """The cost of the current command in earlier runs."""
         self._has_written = False
@@ -147,7 +156,11 @@ class CommandPipeline:
         self._uncommitted_replies.clear()
 
     def fail(self, error: Exception, *, has_run: bool) -> None:
-        """Handle a rejected or lost transaction: replace all replies that depend on it with errors."""
+        """Handle a rejected or lost transaction: replace all replies that depend on it with errors.
+
+        ``has_run`` is False if the transaction was rejected before ``run`` was called. The write command that
+        needed it then fails. A command that was interrupted in the transaction fails too.
+        """
         for position in self._uncommitted_replies:
             is_partial = self._resumes_partial_write and position == self._uncommitted_replies[0]
             self.replies[position] = self._encode_error(
@@ -179,6 +192,7 @@ class CommandPipeline:
             self._metrics.redis_commands["unknown" if command is None else command.name] += 1
             if command is None:
                 raise _unknown_command_error(arguments)
+            # As in Redis, an arity of -N means at least N arguments.
             if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
                 raise wrong_arity(command.name)
             if client.needs_auth or client.queue is not None or client.channels or client.patterns:
@@ -266,6 +280,7 @@ class CommandPipeline:
             self._reply_bytes += len(data)
 
     def _wants_reply(self) -> bool:
+        """Return False if CLIENT REPLY suppresses the next reply. Each call uses up one pending skip."""
         client = self._client
         if client.skipped_replies:
             client.skipped_replies -= 1

@@ -28,6 +28,11 @@ _ERROR_PREFIXES = {
     Reason.OUT_OF_RANGE: "ERR increment or decrement would overflow:",
     Reason.OUTCOME_UNKNOWN: "ERR outcome unknown:",
 }
+"""The Redis error code for each service error, by which clients decide whether to retry.
+
+``BEHIND`` means that the node lacks writes that the client's session has seen. ``INCOMPLETE`` means that it
+has not copied all of its cluster's data, and cannot tell whether a key exists.
+"""
 
 
 class CommandError(KvGossipError):
@@ -91,6 +96,7 @@ def format_argument(argument: bytes) -> str:
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
+    """Encode a reply. ``protocol`` is the RESP version, 2 or 3."""
     if isinstance(reply, bytes):
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     if isinstance(reply, EncodedReply):
@@ -109,7 +115,11 @@ def encode(reply: Reply, protocol: int) -> bytes:
 def encode_in_steps(
     reply: Sequence[Reply] | Mapping[bytes, Reply], protocol: int, keyspace: Keyspace
 ) -> Steps[Reply]:
-    """Encode a long array or map incrementally, so that it does not block the event loop."""
+    """Encode a long array or map incrementally, so that it does not block the event loop.
+
+    The generator yields after each batch, and ``resp/pipeline.py`` pauses it once ``keyspace.cost`` exceeds a
+    budget. The unit of cost is one row read, and 16 encoded items count as one.
+    """
     head, items = _header_and_items(reply, protocol)
     parts = [head]
     for item in items:

@@ -1,4 +1,8 @@
-"""The Redis listener of a node, which enforces connection limits, memory limits and timeouts."""
+"""The Redis listener of a node, which enforces connection limits, memory limits and timeouts.
+
+Connections have no timeout timers of their own. A periodic *sweep* compares each connection's counters with
+those of the previous sweep.
+"""
 
 import asyncio
 import socket
@@ -23,10 +27,11 @@ from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
 BUFFERED_BYTES_MAX = 128 << 20
-"""The limit on buffered commands and replies across all connections. Above it, the largest is closed."""
+"""The limit on all buffered commands and replies. Above it, the connection that holds the most is closed."""
 COMMAND_TIMEOUT_S = 60.0
 """How long one command may take to arrive. It also times out after ``HEAD_TIMEOUT_S`` without any data."""
 LINGERING_MAX = 100
+"""How many closing connections may linger, so that their clients can still read the last reply."""
 SWEEP_INTERVAL_S = 1.0
 _POLL_S = 0.01
 _TLS_REQUIRED_REPLY = encode_error("ERR this port requires TLS; use rediss:// instead of redis:// in the URL")
@@ -40,7 +45,9 @@ class _Activity:
     received_bytes: int = 0
     unsent_bytes: int = 0
     received_s: float = 0.0
+    """When the current command last received bytes."""
     last_idle_s: float = 0.0
+    """When the connection was last idle or made progress, which is about when the current command began."""
 
 
 class RedisConnections:
@@ -61,10 +68,12 @@ class RedisConnections:
 
     @property
     def count(self) -> int:
+        """The connections that count toward ``CONNECTIONS_MAX``. Subscribers have a limit of their own."""
         return len(self.server.clients) - self.server.subscriber_count
 
     def admit(self, connection: RedisConnection) -> bool:
         """Accept a connection. Return False if the limit is reached and no idle connection can be evicted."""
+        # Connections that are still tracked but are no longer clients are lingering.
         if len(self._activity) + len(self._rejected) - len(self.server.clients) >= LINGERING_MAX:
             next(
                 candidate
@@ -126,6 +135,7 @@ class RedisConnections:
             connection.abort()
 
     def _evict_idle(self) -> bool:
+        """Close the connection that has been idle longest, if any has been idle for ``RECLAIM_AFTER_S``."""
         cutoff_s = monotonic() - RECLAIM_AFTER_S
         idle = [
             candidate
@@ -153,6 +163,7 @@ class RedisConnections:
             self._schedule_sweep()
 
     def _check_timeouts(self, connection: RedisConnection, activity: _Activity, now_s: float) -> None:
+        """Close a connection that stays idle, does not read its replies, or sends a command too slowly."""
         client = connection.client
         has_read = connection.unsent_bytes < activity.unsent_bytes
         if connection.progress != activity.progress or connection.is_busy or has_read:

@@ -8,14 +8,14 @@ An operator copies the invitation from the inviting node to the new host::
 It contains nothing derived from the secret. Both sides authenticate their messages with a MAC under the key,
 which is never sent. The connection uses TLS, but the client cannot validate the certificate. Each side
 therefore includes the certificate's hash in its messages, which exposes a man in the middle to both. The
-client also includes the TLS channel binding, so the server detects even a relay that has its certificate and
-private key.
+client also includes the TLS channel binding, a value unique to the TLS session, so the server detects even a
+man in the middle who has the server's certificate and private key.
 
 The protocol has two requests on one connection:
 
 * **Identify.** The response authenticates the inviting node and names its cluster.
 * **Redeem.** The client sends a random *applicant ID*, which it has saved beforehand. The response contains
-  the secret. If it is lost, only the same applicant can retry.
+  the secret. If the response is lost, only the same applicant can retry.
 
 The applicant ID is sent only after the server is authenticated, because together with a used invitation it
 would let an attacker impersonate the new node.

@@ -1,4 +1,10 @@
-"""Connection commands: PING, AUTH, HELLO, CLIENT, WAIT and related ones."""
+"""Connection commands: PING, AUTH, HELLO, CLIENT, WAIT and related ones.
+
+``COMMANDS.add`` takes the arity as Redis counts it: including the command name, with -N for at least N.
+``CommandMode.WAIT`` marks any handler that is a coroutine. ``node.guard`` is the node's authenticator, which
+is None if it has no accounts. A client's *permit* holds the permissions of its account
+(``service/access.py``).
+"""
 
 from base64 import b64encode
 from time import monotonic
@@ -82,6 +88,7 @@ async def hello(client: RedisClient, version: bytes | None = None, *arguments: b
         raise CommandError("NOPROTO unsupported protocol version")
     options: dict[bytes, tuple[bytes, ...]] = {}
     while arguments:
+        # The number of operands. An unknown option gets a count that fails the check below.
         count = {b"auth": 2, b"setname": 1}.get(arguments[0].lower(), len(arguments))
         if count >= len(arguments) or arguments[0].lower() in options:
             raise CommandError(f"ERR Syntax error in HELLO option '{format_argument(arguments[0])}'")
@@ -127,6 +134,7 @@ def client_(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply:
         case b"reply", (b"on" | b"off") as state:
             client.are_replies_off, client.skipped_replies = state == b"off", 0
         case b"reply", b"skip":
+            # Skip the reply to this command and to the next one.
             client.skipped_replies = 2
         case b"no-evict" | b"no-touch", b"on" | b"off":
             pass  # nothing is evicted
@@ -160,7 +168,11 @@ async def waitaof(client: RedisClient, local: bytes, replicas: bytes, timeout: b
 
 @COMMANDS.add("kvgossip", -2, CommandMode.WAIT)
 async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Reply:
-    """``KVGOSSIP SESSION [token]``: wait for a session, and return a token covering this node's writes."""
+    """``KVGOSSIP SESSION [token]``: wait for a session, and return a token covering this node's writes.
+
+    This gives read-your-writes across nodes. A client takes a token from one node and presents it to another,
+    which replies only once it has all writes in that token.
+    """
     if subcommand.lower() != b"session" or len(token) > 1:
         raise unknown_subcommand("kvgossip", subcommand)
     node, resumed = (
@@ -168,6 +180,7 @@ async def kvgossip(client: RedisClient, subcommand: bytes, *token: bytes) -> Rep
         client.server.service.sessions.read(token[0].decode("latin-1")) if token else None,
     )
     await Caller(node, session=resumed).wait_until_servable(DEFAULT_WAIT_S)
+    # ``go_on`` advances a session past a read. The token is encoded against the GC horizon (``frontier``).
     session = node.replica.go_on(Session(node.replica.clock), ())
     return encode_session(node.secret, session, node.replica.frontier).encode()
 
@@ -177,6 +190,9 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
 
     Clients send the user name ``default`` if they were given only a password. In that case, the secret may
     also be the token of any account.
+
+    The credentials are formatted as an HTTP ``Authorization`` header, because both ports share one
+    authenticator. If the account later loses its access, ``revoke`` closes the connection.
     """
     access, address, caller = client.server.service.access, client.address[0], client.keyspace.caller
     credentials = f"Bearer {secret.decode('latin-1')}"

@@ -1,4 +1,9 @@
-"""Redis hash commands (HSET, HGET, HSCAN and so on). A hash is stored as a replicated map."""
+"""Redis hash commands (HSET, HGET, HSCAN and so on). A hash is stored as a replicated map.
+
+A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
+other clients, and returns its reply. ``COMMANDS.add`` takes the arity as Redis counts it: including the
+command name, with -N for at least N.
+"""
 
 from functools import partial
 
@@ -133,4 +138,5 @@ def hrandfield(
 
 
 def _open_hash(client: RedisClient, name: bytes, action: Action = Action.READ) -> Steps[Key]:
+    """Check the permission and the type of ``name``, and return the storage key of the hash."""
     return collections.open_collection(client.keyspace, Kind.MAP, name, action)

@@ -1,4 +1,14 @@
-"""Commands for keys of any type: deletion, expiry, listing and copying."""
+"""Commands for keys of any type: deletion, expiry, listing and copying.
+
+A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
+other clients, and returns its reply. ``COMMANDS.add`` takes the arity as Redis counts it: including the
+command name, with -N for at least N. Its last argument gives the key positions as (first, last, step).
+
+An *incomplete* node has not finished copying the data of its cluster, so a key that it lacks may still exist
+(``service/completeness.py``). On such a node, ``require_known`` rejects a key without a local value, and
+``require_no_collection`` rejects a hash or set, which could be deleted only in part. These checks and the
+permission check ``require_write`` come before the first write, because there is no rollback.
+"""
 
 from functools import partial
 
@@ -61,6 +71,7 @@ def type_(client: RedisClient, name: bytes) -> Steps[Reply]:
 
 
 def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *arguments: bytes) -> Steps[Reply]:
+    """Run EXPIRE or a variant. The prefix ``p`` means milliseconds, and the suffix ``at`` a Unix time."""
     keyspace, options = client.keyspace, {argument.lower() for argument in arguments}
     for argument in arguments:
         if argument.lower() not in (b"nx", b"xx", b"gt", b"lt"):
@@ -90,6 +101,7 @@ def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *argume
 
 
 def _ttl(command: str, client: RedisClient, name: bytes) -> Steps[Reply]:
+    """Run TTL or a variant. As in Redis, -2 means that the key is missing, and -1 that it has no TTL."""
     existing = yield from generic.find(client.keyspace, name)
     if existing is None or not existing.expires_ms:
         return -2 if existing is None else -1
@@ -121,6 +133,7 @@ def keys_(client: RedisClient, pattern: bytes) -> Steps[Reply]:
 @COMMANDS.add("scan", -2, CommandMode.READ, NO_KEYS)
 def scan(client: RedisClient, cursor: bytes, *arguments: bytes) -> Steps[Reply]:
     options = parse_scan(cursor, arguments, b"type")
+    # Keys are stored in order, so a scan with a prefix reads only that range and can use the largest page.
     count = COUNT_MAX if literal_prefix(options.pattern) else options.page_size
     next_cursor, matched = yield from _list_keys(
         client, options.pattern, options.extra_operand, options.cursor, count
@@ -215,6 +228,7 @@ def _list_keys(
     keyspace, matches, matched = client.keyspace, compile_glob(pattern), list[bytes]()
 
     def visit(kind: Kind, name: bytes) -> None:
+        # Charge for the worst case of the match: 4,096 byte comparisons count as one row read.
         keyspace.cost += len(pattern) * len(name) >> 12
         if matches(name) and (type_name is None or type_name == _TYPE_NAMES[kind].encode()):
             keyspace.charge_result(len(name))

@@ -1,4 +1,8 @@
-"""Subscriptions. Only the channels of keyspace notifications carry messages, since there is no PUBLISH."""
+"""Subscriptions. Only the channels of keyspace notifications carry messages, since there is no PUBLISH.
+
+A client that subscribes to such a channel gets a *notifier*, a task that turns the node's key changes into
+messages. ``time_slices.take`` lets other clients run during long loops.
+"""
 
 import asyncio
 from functools import partial
@@ -15,6 +19,11 @@ PATTERNS_MAX = 256
 PUSH_BATCH_SIZE = 64
 _CHANNEL_PREFIX = b"__key"
 _ALL_CLASSES = b"g$lshzxetd"
+"""The event classes for which ``A`` stands in the Redis setting ``notify-keyspace-events``.
+
+``g`` is for generic events such as ``del``. The flags ``K`` and ``E`` enable the ``__keyspace`` and the
+``__keyevent`` channels.
+"""
 _CLASS_BY_EVENT = {"set": b"$", "hset": b"h", "hdel": b"h", "sadd": b"s", "srem": b"s", "expired": b"x"}
 
 
@@ -40,6 +49,8 @@ async def _subscribe(command: bytes, client: RedisClient, *names: bytes) -> Repl
     for name in names if is_pattern else ():
         await client.node.streams.time_slices.take()
         matchers[name] = compile_glob(name)
+    # Start the notifier only if a name can match a ``__key...`` channel. The NUL ends an exact name, so that
+    # the pattern ``__k*`` qualifies but the channel ``__k`` does not.
     prefixes = [literal_prefix(name) if is_pattern else name + b"\0" for name in names]
     if client.notifier is None and any(
         _CHANNEL_PREFIX.startswith(prefix[: len(_CHANNEL_PREFIX)]) for prefix in prefixes

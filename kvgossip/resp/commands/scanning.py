@@ -1,4 +1,9 @@
-"""Option parsing shared by SCAN, HSCAN and SSCAN, and random sampling of hashes and sets."""
+"""Option parsing shared by SCAN, HSCAN and SSCAN, and random sampling of hashes and sets.
+
+A function that returns ``Steps`` is a generator, which ``resp/pipeline.py`` can pause at a ``yield`` once it
+has used up its budget. Work is added to ``keyspace.cost``, in units of one row read. Separately,
+``charge_result(bytes, items)`` adds to the size of the reply, and raises an error if that gets too large.
+"""
 
 from collections.abc import Sequence
 from random import choice, sample
@@ -12,7 +17,7 @@ from kvgossip.service.keyspace import collections, listing
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 
 COUNT_MIN = 128
-"""COUNT is a hint. A smaller page would cost nearly as much."""
+"""The smallest page size. COUNT is only a hint, and a smaller page would cost nearly as much."""
 COUNT_MAX = 10_000
 
 
@@ -25,6 +30,7 @@ class ScanOptions(NamedTuple):
 
 
 def parse_scan(cursor: bytes, arguments: Sequence[bytes], extra_option: bytes = b"") -> ScanOptions:
+    """Parse the cursor, MATCH, COUNT and ``extra_option``: TYPE for SCAN, or NOVALUES for HSCAN."""
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > ID_MAX:
         raise CommandError("ERR invalid cursor")
     pattern, count, extra_operand, remaining = b"*", COUNT_MIN, None, iter(arguments)
@@ -59,6 +65,7 @@ def scan_collection(keyspace: Keyspace, kind: Kind, name: bytes, options: ScanOp
 
 
 def parse_sample_size(text: bytes, *, has_values: bool = False) -> int:
+    """Parse the count of SRANDMEMBER or HRANDFIELD. WITHVALUES doubles the reply, so it halves the range."""
     count = parse_integer(text)
     if abs(count) > (INT64_MAX // 2 if has_values else INT64_MAX):
         raise CommandError("ERR value is out of range")
@@ -70,11 +77,13 @@ def sample_elements(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -
     elements = list(items)
     if count >= 0 or not elements:
         return sample(elements, min(abs(count), len(elements)))
+    # Charge for the number of items first, so that a huge count fails before any work is done.
     keyspace.charge_result(0, -count)
     sampled = []
     for _ in range(-count):
         sampled.append(element := choice(elements))
         keyspace.charge_result(len(element) + len(items[element]), 0)
+        # Four samples count as one row read.
         keyspace.cost += len(sampled) % 4 == 0
         yield
     return sampled

@@ -1,4 +1,7 @@
-"""The server commands that client libraries and tools rely on: INFO, CONFIG, COMMAND, TIME and FUNCTION."""
+"""The server commands that client libraries and tools rely on: INFO, CONFIG, COMMAND, TIME and FUNCTION.
+
+``COMMANDS.add`` takes the arity as Redis counts it: including the command name, with -N for at least N.
+"""
 
 import re
 import sys
@@ -24,7 +27,7 @@ COMMANDS = CommandTable()
 REDIS_VERSION = "7.2.4"
 """The Redis version whose replies are emulated. Clients use it to decide which commands to send."""
 EXACT_KEYS_MAX = 500
-"""Above this many keys, INFO reports a cached count, because some clients send it on every connect."""
+"""Above this many keys, INFO reports a cached count, because some clients send INFO on every connect."""
 _EVENTS = b"notify-keyspace-events"
 _ZONE = b"availability-zone"
 _SIZE = re.compile(rb"[0-9]{1,20}(?:[kmg]b?|b)?", re.IGNORECASE)
@@ -62,6 +65,10 @@ def function(_: RedisClient, subcommand: bytes, *__: bytes) -> Reply:
 
 @COMMANDS.add("info", -1, CommandMode.NO_DATA)
 def info(client: RedisClient, *section_names: bytes) -> Steps[Reply]:
+    """Report the requested sections, as a generator that can be paused while it counts keys.
+
+    A node that is still copying its cluster's data (``can_report_absence`` is False) omits the key count.
+    """
     node, metrics, requested = (
         client.node,
         client.node.measures,
@@ -181,6 +188,7 @@ def _configure(client: RedisClient, settings: dict[bytes, bytes]) -> None:
 
 
 def _describe(command: RedisCommand | None) -> Reply:
+    """Build a COMMAND INFO entry. ACL categories, tips, key specifications and subcommands are empty."""
     if command is None:
         return None
     return [command.name.encode(), command.arity, [status(command.mode.value)], *command.keys, [], [], [], []]

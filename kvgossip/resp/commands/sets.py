@@ -1,4 +1,11 @@
-"""Redis set commands (SADD, SMEMBERS, SINTER and so on), backed by replicated add-wins sets."""
+"""Redis set commands (SADD, SMEMBERS, SINTER and so on), backed by replicated add-wins sets.
+
+Sets share the code for hashes, so a member appears as an element with an empty value.
+
+A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
+other clients, and returns its reply. ``COMMANDS.add`` takes the arity as Redis counts it: including the
+command name, with -N for at least N.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -106,6 +113,7 @@ def _parse_limit(arguments: Sequence[bytes]) -> int:
 
 
 def _open_set(client: RedisClient, name: bytes, action: Action = Action.READ) -> Steps[Key]:
+    """Check the permission and the type of ``name``, and return the storage key of the set."""
     return collections.open_collection(client.keyspace, Kind.SET, name, action)
 
 

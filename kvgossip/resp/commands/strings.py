@@ -1,4 +1,16 @@
-"""Redis string and counter commands: GET, SET, INCR and their variants."""
+"""Redis string and counter commands: GET, SET, INCR and their variants.
+
+A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
+other clients, and returns its reply. Plain GET and SET avoid the cost of a generator where they can.
+``charge_result`` counts bytes toward the size limit of a reply. ``COMMANDS.add`` takes the arity as Redis
+counts it: including the command name, with -N for at least N.
+
+An *incomplete* node has not finished copying the data of its cluster, so a key that it lacks may still exist
+(``service/completeness.py``). Commands whose result depends on such a key fail.
+
+SET NX can succeed on two nodes at once. Its values are tagged with ``NX_CONTENT_TYPE``, so that such
+conflicts can be counted (``runtime/telemetry/nx_conflicts.py``).
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -19,6 +31,7 @@ from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
 
 COMMANDS = CommandTable()
 _PAIRS = (1, -1, 2)
+"""The key positions of MSET as (first, last, step): every second argument."""
 _EXPIRY_OPTIONS = {b"ex": (1_000, True), b"px": (1, True), b"exat": (1_000, False), b"pxat": (1, False)}
 """The unit of each option, and whether it counts from now."""
 
@@ -27,9 +40,11 @@ class SetOptions(NamedTuple):
     """The parsed options of SET or GETEX."""
 
     condition: bytes = b""
+    """``nx``, ``xx``, ``ifeq`` or empty. ``expected`` is the operand of ``ifeq``."""
     expected: bytes = b""
     returns_old: bool = False
     time_option: bytes = b""
+    """One of ``_EXPIRY_OPTIONS`` with ``time`` as its operand, ``keepttl``, ``persist`` or empty."""
     time: bytes = b""
 
 
@@ -46,6 +61,7 @@ def get(client: RedisClient, name: bytes) -> Reply | Steps[Reply]:
             if keyspace.may_be_collection(name) or not can_report_absence(keyspace.caller)
             else None
         )
+    # Cache only committed data. Inside a transaction, ``rows`` also shows uncommitted writes.
     if keyspace.rows is client.node.replica:
         cached_gets.store(client, view)
     keyspace.charge_result(len(view.value.body))
@@ -84,6 +100,7 @@ def set_(client: RedisClient, name: bytes, body: bytes, *arguments: bytes) -> Re
     keyspace = client.keyspace
     if arguments or keyspace.is_incomplete:
         return _set_with_options(keyspace, name, body, *arguments)
+    # Steps remain only if a hash or set of the same name may have to be deleted.
     remaining_steps = strings.put_one(keyspace, strings.prepare(keyspace, name, body))
     return OK if remaining_steps is None else _ok_after(remaining_steps)
 
@@ -234,6 +251,7 @@ def incrbyfloat(client: RedisClient, name: bytes, amount: bytes) -> Steps[Reply]
 
 
 def _get_missing(keyspace: Keyspace, name: bytes) -> Steps[Reply]:
+    """Finish a GET that found no string. It fails for a hash or set, and on an incomplete node."""
     return _body_of((yield from strings.get(keyspace, name)))
 
 

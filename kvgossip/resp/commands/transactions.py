@@ -1,4 +1,13 @@
-"""MULTI, EXEC and WATCH. A transaction runs without interruption, as a single commit on this node."""
+"""MULTI, EXEC and WATCH. A transaction runs without interruption, as a single commit on this node.
+
+Command handlers are generators (``Steps``) that can normally be paused, but EXEC runs each to its end. It
+therefore limits their total *cost*, the work that they add to ``Keyspace.cost`` in units of one row read.
+There is no rollback, so EXEC checks as much as it can before the first write.
+
+An *incomplete* node has not finished copying the data of its cluster, so a key that it lacks may still exist
+(``service/completeness.py``). On such a node, a transaction may depend only on *known* keys: those that have
+a local value, or that the transaction itself has written.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -40,8 +49,11 @@ QUEUED = status("QUEUED")
 QUEUED_ARGUMENTS_MAX = 60_000
 """A transaction blocks the node while it runs, so its size is limited. This allows 20,000 SETs."""
 EXEC_COST_MAX = 300_000
+"""The cost budget for the read commands of one EXEC. Its write commands get twice as much."""
 REPLACED_ELEMENTS_MAX = 20_000
+"""How many hash fields and set members a transaction may delete or copy through commands on whole keys."""
 _SHORT_REPLY_BYTES = 256
+"""A reply up to this size, such as the OK of a write, is sent even if the total exceeds the size limit."""
 WATCHED_MAX = 10_000
 _DELETES = frozenset({"del", "unlink", "getdel", "hdel", "srem", "flushdb", "flushall"})
 _STRING_WRITES = frozenset({"set", "setex", "psetex", "mset", "incr", "decr", "incrby", "decrby"})
@@ -63,6 +75,7 @@ def enqueue(
             f" and {COMMAND_BYTES_MAX >> 20} MiB; {_TOO_LARGE_HINT}"
         )
     for position, name in enumerate(command.keys_in(arguments)):
+        # ``key_of`` validates the name and checks the permission. COPY only reads its first key.
         is_written = command.mode is CommandMode.WRITE and (command.name, position) != ("copy", 0)
         keyspace.key_of(name, Action.WRITE if is_written else Action.READ)
     queue.size = size
@@ -125,6 +138,7 @@ def exec_(client: RedisClient) -> Reply:
     if not can_report_absence(keyspace.caller) and any(
         command.mode is CommandMode.WRITE for command, _ in queue.commands
     ):
+        # The check spends a copy of the budget, so that the commands themselves keep all of it.
         replace(read_budget).run_to_completion(_require_known_keys(keyspace, queue))
         try:
             return _run_all(client, queue, partial(_run_on_known_keys, set()), read_budget, write_budget)
@@ -144,6 +158,7 @@ def _run_all(
     replies, size = [b"*%d\r\n" % len(queue.commands)], 0
     for command, arguments in queue.commands:
         budget = write_budget if command.mode is CommandMode.WRITE else read_budget
+        # Earlier replies count toward the size limit of a read, but must not make a write fail.
         keyspace.result_bytes = 0 if budget is write_budget else size
         try:
             reply = encode(budget.run_to_completion(run(client, command, arguments)), client.protocol)
@@ -191,7 +206,8 @@ def _run_on_known_keys(
 ) -> Steps[Reply]:
     """Run a command on an incomplete node, where a key is absent only if this transaction deleted it.
 
-    ``known`` collects the strings that have had a value during the transaction.
+    ``known`` collects the strings that have had a value during the transaction. If all keys of the command
+    are among them, ``allows_partial`` lets it treat a missing key as nonexistent.
     """
     keyspace, keys = client.keyspace, command.keys_in(arguments)
     known.update(name for name in keys if keyspace.read(keyspace.key_of(name)).value is not None)
@@ -203,13 +219,17 @@ def _require_known_keys(keyspace: Keyspace, queue: TransactionQueue) -> Steps[No
     """Abort before the first write if a command may depend on data that an incomplete node lacks.
 
     There is no rollback, so a client could not safely retry a transaction that failed halfway. This assumes
-    that each write succeeds. After one that does not, ``_run_on_known_keys`` fails the dependent commands.
+    that each write succeeds. If a write fails, ``_run_on_known_keys`` later fails the commands that depend on
+    it.
+
+    ``check_complete`` always raises on such a node, so each call below rejects the transaction.
     """
     strings, collections = set[bytes](), set[bytes]()
     for command, arguments in queue.commands:
         keys = command.keys_in(arguments)
         is_conditional = command.name == "set" and not is_unconditional_set(keyspace, arguments[3:])
         if command.name in _STRING_WRITES and not is_conditional:
+            # A string would replace a hash or set, of which this node may have only a part.
             if not collections.isdisjoint(keys):
                 check_complete(keyspace.caller)
             strings.update(keys)
@@ -248,6 +268,7 @@ def _check_size(client: RedisClient, queue: TransactionQueue, budget: _CostBudge
 def _keeps_elements(command: RedisCommand, arguments: list[bytes], wall_ms: int) -> bool:
     """True for a write that cannot delete or copy a whole hash or set."""
     if "expire" in command.name and is_integer(arguments[2]):
+        # The EXPIRE commands delete the key unless the time is in the future.
         unit_ms = 1 if command.name.startswith("p") else 1_000
         return int(arguments[2]) * unit_ms > (wall_ms if command.name.endswith("at") else 0)
     return command.name.startswith("h") or command.name in ("sadd", "srem", "persist")

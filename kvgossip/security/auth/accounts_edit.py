@@ -1,4 +1,9 @@
-"""Edits the text of an accounts file while preserving its comments and order."""
+"""Edits the text of an accounts file while preserving its comments and order.
+
+An account is an ``account NAME`` line followed by lines that each start with a keyword, such as ``password``
+or ``write`` (``accounts_file.py``). An ``AccountDefinition`` holds line numbers, so it must have been parsed
+from the same text.
+"""
 
 from collections.abc import Callable, Sequence
 
@@ -47,6 +52,7 @@ def with_lines(
     insert_at = replaced[0] if replaced else same_kind[-1] + 1 if same_kind else account.last_line + 1
     sample = lines[body[0]] if body else INDENT
     indent = sample[: len(sample) - len(sample.lstrip())]
+    # The lines were split at LF, so in a CRLF file each new line needs its own CR.
     newline = _newline_of(text).removesuffix("\n")
     kept = [line for index, line in enumerate(lines) if index not in replaced]
     kept[insert_at:insert_at] = [indent + line + newline for line in new_lines]

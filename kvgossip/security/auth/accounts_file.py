@@ -256,8 +256,9 @@ def _check_not_truncated(
 ) -> None:
     """Raise ``AccountsError`` if the last line looks like a truncated previous permission.
 
-    A full disk or an interrupted copy can truncate the file, and a prefix of ``write app/`` grants more than
-    the full line. A missing final newline alone proves nothing, because many editors omit it.
+    A full disk or an interrupted copy can truncate the file, and a truncated line grants more: ``write app/``
+    cut to ``write a`` covers every key that starts with ``a``. A missing final newline alone proves nothing,
+    because many editors omit it.
     """
     line = text.rpartition("\n")[2].strip()
     if last_account.name not in previous or not line.startswith((Action.READ, Action.WRITE)):

@@ -67,7 +67,7 @@ class Authenticator:
         return self._reload_error is not None
 
     def authenticate_cached(self, authorization: str, client_ip: str) -> Account | None:
-        """Authenticate without hashing a password. Return None if that is not enough, or it fails.
+        """Authenticate without hashing a password. If this returns None, call ``authenticate``.
 
         While ``client_ip`` is throttled, a cached password is accepted only if that address has used it
         before. Otherwise an immediate response would reveal a correct guess and bypass the throttle.

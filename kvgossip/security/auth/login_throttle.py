@@ -5,7 +5,7 @@ few attempts are not delayed. After that, each failure doubles the delay, up to 
 minutes without a failure reset the count.
 
 The table of sources is bounded, and evicts the oldest first. An attacker with enough addresses to overflow it
-gains nothing from the eviction.
+gains nothing from the eviction, because each new address gets undelayed attempts anyway.
 """
 
 from collections import OrderedDict

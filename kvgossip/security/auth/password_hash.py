@@ -75,6 +75,7 @@ class PasswordHash:
             raise CredentialFormatError("the hash of the password is damaged")
         if (
             parsed.log_n > 30
+            # scrypt allocates N + p + 2 blocks of 128 * r bytes.
             or 128 * parsed.r * ((1 << parsed.log_n) + parsed.p + 2) > SCRYPT_BYTES_MAX
             or parsed.r * parsed.p * ((1 << parsed.log_n) + 16) > SCRYPT_WORK_MAX
         ):

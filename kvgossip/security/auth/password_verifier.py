@@ -1,8 +1,9 @@
 """Verifies credentials that are not cached, with protection against password guessing.
 
 **Checks are serialized.** The slow hash runs on one dedicated thread. The throttle therefore sees the results
-of all earlier attempts, even concurrent ones. After several failures from one source, further attempts are
-first delayed and then rejected with a retry time.
+of all earlier attempts, even concurrent ones. After several failures from one *source* (an IPv4 address or
+IPv6 /64 prefix, see ``login_throttle.py``), further attempts are first delayed and then rejected with a retry
+time.
 
 **A repeated failure counts once.** A client that keeps sending an outdated password neither occupies the
 thread nor locks out others at its address.
@@ -78,6 +79,7 @@ class PasswordVerifier:
                     account = self._cache.find(credentials)  # another request may have verified them
                     if account is not None:
                         return account
+                    # Other attempts may have failed while this one waited for the lock. If so, start over.
                     if attempt not in self._failed_attempts and not self._throttle.wait_s(
                         source, self._clock()
                     ):
@@ -106,6 +108,7 @@ class PasswordVerifier:
             account = self._cache.add_verified(credentials, credentials.name, matched_hash)
             if account is not None:
                 return account
+        # Cache the failure only if no reload during the check could have made the credentials valid.
         if accounts is self._cache.accounts:
             self._queued_failures.add(digest)
             self._failed_attempts[attempt] = None
@@ -117,7 +120,11 @@ class PasswordVerifier:
         raise _invalid_credentials(credentials)
 
     async def _compare(self, name: str, password: str) -> str | None:
-        """Return the account's stored hash that matches ``password``, or None."""
+        """Return the account's stored hash that matches ``password``, or None.
+
+        For an unknown name, another account's hashes are checked as decoys to take the same time, and the
+        result is discarded.
+        """
         decoy_seed = int.from_bytes(self._cache.keyed_hash(name), "big")
         hashes, are_genuine = self._cache.accounts.passwords_to_try(name, decoy_seed)
 

@@ -135,11 +135,11 @@ def peer_certificate_hash(connection: ssl.SSLObject | ssl.SSLSocket | None) -> b
 def channel_binding(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bytes:
     """Return a value unique to this TLS session and equal on both ends, or empty without TLS.
 
-    A decrypting relay has two sessions with different values, whichever certificate it presents. The value is
-    the first Finished message, a MAC over the entire TLS handshake: ``tls-unique`` of RFC 5929, the only
-    binding that Python offers. The RFC defines it up to TLS 1.2, and Python returns the same message in 1.3.
-    In TLS 1.2 a relay can give two *resumed* sessions the same value (RFC 7627), so the dialer neither
-    resumes nor renegotiates.
+    A man in the middle who decrypts the traffic has two sessions with different values, whichever certificate
+    it presents. The value is the first Finished message, a MAC over the entire TLS handshake: ``tls-unique``
+    of RFC 5929, the only binding that Python offers. The RFC defines it up to TLS 1.2, and Python returns the
+    same message in 1.3. In TLS 1.2 such an attacker can give two *resumed* sessions the same value (RFC
+    7627), so the dialer neither resumes nor renegotiates.
     """
     return b"" if connection is None else connection.get_channel_binding("tls-unique") or b""
 
@@ -167,6 +167,7 @@ def _check_pem_format(files: CertificateFiles) -> None:
 
 
 def _der_remedy(text: bytes, tool: str, path: Path) -> str:
+    """Return a conversion hint if the file looks like DER, which starts with the ASN.1 SEQUENCE tag 0x30."""
     command = f"openssl {tool} -inform der -in {quote(str(path))} -out NEW.pem"
     return f": convert it with `{command}`" if text.startswith(b"\x30") else ""
 

@@ -43,6 +43,7 @@ _COMMON_NAME_MAX = 64
 _LABEL = "[a-z0-9_][a-z0-9_-]{0,62}"
 """One DNS label. Clients accept a wildcard only if at least two labels follow it."""
 _HOST = re.compile(rf"(?=.{{1,253}}$)(?!.*\.\d+$)(\*\.{_LABEL}\.)?{_LABEL}(\.{_LABEL})*", re.IGNORECASE)
+"""A host name of up to 253 characters, optionally with a wildcard, that does not end like an IPv4 address."""
 
 
 class IssuanceError(LocalError):

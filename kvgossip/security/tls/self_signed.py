@@ -1,8 +1,8 @@
 """The ephemeral self-signed certificate that a node uses for peer links if none is configured.
 
 Peers do not need to trust it. They authenticate with the cluster secret, and their proofs cover the
-connection's certificate (``runtime/transport/handshake.py``). It therefore carries no identity and never
-expires. Each process generates a new one.
+connection's certificate (``runtime/transport/handshake.py``). A man in the middle with another certificate is
+thus detected. The certificate itself carries no identity and never expires. Each process generates a new one.
 
 Python loads certificates and keys only from paths. They are passed through pipes under ``/dev/fd``, so the
 private key never reaches a file system.
