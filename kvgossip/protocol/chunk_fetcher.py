@@ -1,8 +1,9 @@
 """Fetches large entries in chunks (lazy push): a peer offers an entry, and this node pulls it.
 
-An entry is merged only once it is complete. It is never split by sibling, because merging some siblings under
-the full version vector would erase the others. Pulling lets the receiver bound its own memory. An entry is
-identified by its digest, so chunks of two versions never mix.
+An entry is merged only once it is complete. It is split into byte ranges and never by sibling (concurrent
+value): a part with only some siblings but the full version vector would imply that the others were
+overwritten. Pulling lets the receiver bound its own memory. An entry is identified by its digest, so chunks
+of two versions never mix.
 
 All transfers from one peer share a congestion window (``flow_control/congestion_window.py``) and a timer.
 They proceed in the order of their offers, except that entries smaller than a chunk go first. Any chunk from
@@ -89,7 +90,10 @@ class _Source:
     small: deque[_Transfer] = field(default_factory=deque)
     large: deque[_Transfer] = field(default_factory=deque)
     paced: deque[_Transfer] = field(default_factory=deque)
-    """With ``small`` and ``large``, the transfers that have chunks left to request."""
+    """The transfers under a bandwidth limit. The others are in ``small`` (less than a chunk) or ``large``.
+
+    A transfer stays in its queue while it has chunks left to request.
+    """
     resume_at_ms: int | None = None
     """When the bandwidth limit allows the next request. None unless only that limit is delaying it."""
     requests: dict[tuple[_Transfer, int], _ChunkRequest] = field(default_factory=dict)
@@ -98,8 +102,9 @@ class _Source:
     timed_out: set[_Transfer] = field(default_factory=set)
     """The transfers whose ``tries`` are reset by the next chunk."""
     stalls: int = 0
-    """Timeouts since a chunk arrived that was requested only once."""
+    """The exponent of the backoff: timeouts since the last chunk that arrived without a retransmission."""
     waiting_since_ms: int = 0
+    """When the retransmission timer was last restarted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +169,8 @@ class ChunkFetcher:
         if transfer is None:
             return None
         is_missing = chunk.offset in _offsets_of(transfer.offer) and chunk.offset not in transfer.chunks
+        # The alternate may still answer a request from before the two swapped roles. Its data is welcome, but
+        # its empty chunk ("this version is gone") says nothing about the current source.
         if not is_missing or not (sender == transfer.source or (sender == transfer.alternate and chunk.data)):
             return None
         source = self._sources[transfer.source]
@@ -247,7 +254,8 @@ class ChunkFetcher:
         source.stalls = 0
         delay_ms = now_ms - request.sent_ms
         source.window.handle_response(len(chunk.data), delay_ms=delay_ms, in_flight=source.bytes_in_flight)
-        # The timer cannot notice a lost chunk while others keep arriving.
+        # The timer cannot notice a lost chunk while others keep arriving. So resend every request that is
+        # much older than the one just answered.
         while next(iter(source.requests.values())).sent_ms < request.sent_ms - STALL_MS_MAX:
             self._retransmit(source, 1, now_ms)
 
@@ -307,6 +315,7 @@ class ChunkFetcher:
         return source
 
     def _detach(self, source: _Source, removed: set[_Transfer]) -> None:
+        """Remove transfers from the queues of ``source``, and forget their outstanding requests."""
         source.small = deque(transfer for transfer in source.small if transfer not in removed)
         source.large = deque(transfer for transfer in source.large if transfer not in removed)
         source.paced = deque(transfer for transfer in source.paced if transfer not in removed)
@@ -398,6 +407,7 @@ class ChunkFetcher:
         source.timed_out.update(transfers)
         failed = {t for t in transfers if t.tries >= (BUSY_TRIES_MAX if is_busy else TRIES_MAX)}
         self._detach(source, failed | {t for t in transfers if t.alternate is not None})
+        # On a busy link the chunks may only be queued. On an idle link, resend twice as many each time.
         self._retransmit(source, 1 if is_busy else 1 << source.stalls, now_ms)
         source.waiting_since_ms, source.stalls = now_ms, min(source.stalls + 1, TRIES_MAX)
         outcomes = []

@@ -10,16 +10,17 @@ A correction stays in effect until a later vote changes it, even if the voters g
 advances with the monotonic clock, so setting the wall clock does not affect it. If only one peer is left and
 its clock is close to the agreed time, the agreed time follows that clock, so that it does not drift.
 
-A node whose wall clock was confirmed by a vote uses that clock. If it then **jumps** relative to the
-monotonic clock, the node immediately continues from the time before the jump. This correction is only a hint
-(see below) until the next vote: if an operator has reset all clocks in turn, the clocks agree again, and the
-jump is accepted. A node without live peers trusts its wall clock.
+A node whose wall clock was confirmed by a vote uses that clock. If that clock then **jumps** relative to the
+monotonic clock, the node ignores the jump and continues from the time before it. This correction is
+provisional until the next vote. For example, an operator sets the clocks of A, B and C forward by an hour,
+one after another. A ignores its jump at first, and accepts it once the median has moved too. A node without
+live peers trusts its wall clock.
 
-After a restart, the previous correction is a **hint**, because the clock may have been fixed. One peer is
-then enough to decide. If the peer agrees with the local clock, the hint is dropped. If it agrees with the
-hint, the correction is applied immediately. If it agrees with neither, a vote must decide. A node that
-restarts alone uses its own clock until it hears from a peer, because an operator can fix a wrong clock but
-not a wrong hint.
+A provisional correction is called a **hint**. The correction from before a restart is also a hint, because
+the clock may have been fixed meanwhile. One peer is enough to decide on a hint. If the peer agrees with the
+local clock, the hint is dropped. If it agrees with the hint, the correction is applied immediately. If it
+agrees with neither, a vote must decide. A node that restarts alone uses its own clock until it hears from a
+peer, because an operator can fix a wrong clock but not a wrong hint.
 """
 
 from collections.abc import Collection
@@ -43,7 +44,7 @@ class ClockOffsets:
         self._is_confirmed = False
         """True if the last vote confirmed the local clock, and some peer is still live."""
         self._is_suspect = False
-        """True if the local clock has jumped since, and neither a vote nor a peer has resolved the jump."""
+        """True if a confirmed wall clock has jumped, and neither a vote nor a peer has resolved the jump."""
         self._wall_base_ms: int | None = None
         """Wall time minus monotonic time at the last reading. It changes when the wall clock jumps."""
         self._agreed_base_ms: int | None = None
@@ -82,6 +83,7 @@ class ClockOffsets:
         """The wall time that this node should use."""
         if self._agreed_base_ms is not None:
             return self._agreed_base_ms + monotonic_ms
+        # Ignore a jump even before ``record_sample`` or ``vote`` has noticed it.
         if self._wall_base_ms is not None and self._is_confirmed and self._has_jumped(wall_ms - monotonic_ms):
             return self._wall_base_ms + monotonic_ms
         return wall_ms
@@ -113,6 +115,8 @@ class ClockOffsets:
         wall_base_ms = wall_ms - monotonic_ms
         if self._wall_base_ms is not None and self._has_jumped(wall_base_ms):
             self._offsets_ms.clear()
+            # The clock was right until it jumped, so the time before the jump becomes the agreed time. The
+            # hint is the correction that undoes the jump.
             if self._is_confirmed:
                 self._agreed_base_ms, self._is_confirmed, self._is_suspect = self._wall_base_ms, False, True
             if self._agreed_base_ms is not None and self._is_suspect:
@@ -140,11 +144,14 @@ class ClockOffsets:
         """
         (other_ms,) = self._offsets_ms.values()
         if (self._hint_ms or self._is_suspect) and abs(other_ms) <= self._drift_ms_max:
+            # The peer agrees with the local wall clock, so no correction is needed.
             agreed_ms, self._hint_ms, self._is_suspect = None, 0, False
         elif self._hint_ms and abs(other_ms - self._hint_ms) <= self._drift_ms_max:
+            # The peer agrees with the hint, so the local wall clock is wrong.
             agreed_ms = other_ms
-            if not self._is_suspect:  # after a jump, the peer's clock may be about to be reset too
+            if not self._is_suspect:  # after a jump, keep the hint: the peer's clock may be set next
                 self._hint_ms = 0
+        # Follow a peer that is close to the agreed time, which would otherwise drift.
         if agreed_ms is not None and abs(other_ms - agreed_ms) <= self._drift_ms_max:
             return other_ms
         return agreed_ms

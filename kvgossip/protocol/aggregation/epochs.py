@@ -13,9 +13,10 @@ membership changes (Jelasity, Montresor, Babaoglu, "Gossip-based Aggregation in 
 
 A faulty member can do limited damage. Epoch numbers jump by at most ``EPOCH_JUMP_MAX``, and a node joins at
 most ``JOINS_MAX`` epochs per interval. While a member keeps restarting epochs, the last estimate is retained,
-and its age reveals the problem. A node that was drawn into an epoch without the others counts fewer than half
-of its known members. It then discards its epoch ID and joins the next epoch that it learns of, regardless of
-the number.
+and its age reveals the problem. A faulty member may also draw node A alone into an epoch with a high number,
+after which A would reject the other nodes' epochs as old. A notices this because the epoch's estimate of the
+node count is at most half of the members that A knows. A then discards its epoch ID, and joins the next epoch
+that it learns of, regardless of the number.
 """
 
 from collections import deque
@@ -85,7 +86,10 @@ class Aggregation:
         self._read_load = read_load
         self._epoch = _NO_EPOCH
         self._reported_epoch = _NO_EPOCH
-        """A later epoch that a peer has reported, but that this node has not joined."""
+        """A later epoch that a peer has reported, but that this node has not joined.
+
+        If this node starts the next epoch, it continues from that number, so that its peers accept the epoch.
+        """
         self._running: PushSum | None = None
         self._estimate: Estimate | None = None
         self._sequences = count(rng.randrange(1 << 24))
@@ -93,7 +97,7 @@ class Aggregation:
         self._sampled_ms = now_ms
         """When this node joined the epoch and sampled its own values."""
         self._live_at_start: frozenset[ReplicaId] = frozenset()
-        """The members that were live when this node joined the epoch."""
+        """The members that were live when this node joined the epoch, to count the changes during it."""
         self._next_round_ms = now_ms
         self._next_epoch_ms = now_ms + START_DELAY_MS
         self._is_taking_over = False
@@ -148,6 +152,8 @@ class Aggregation:
         if not live and self._count_members() > 1:
             self._next_epoch_ms = now_ms + START_DELAY_MS
         elif self._is_taking_over or not rank:
+            # It is this node's turn: it has the lowest ID, or has already waited for the lower ones. In a
+            # cluster of one node, the epoch needs no rounds and ends at once.
             last = self._epoch if self._reported_epoch == _NO_EPOCH else self._reported_epoch
             remaining_ms = epoch_ms(self._count_members()) if live else 0
             self._join(
@@ -164,8 +170,9 @@ class Aggregation:
         """
         epoch = EpochId(push.epoch, push.starter)
         if push.remaining_ms and self._may_join(epoch, now_ms):
-            # A node that joins late only relays mass. Its own values would not spread in time, and it has not
-            # tracked the membership changes since the epoch started.
+            # A node that joins in the second half of an epoch passes shares on, but adds no values of its
+            # own. They would not spread in time, and the node has not tracked the membership changes since
+            # the epoch started.
             is_early = 2 * push.remaining_ms >= epoch_ms(self._count_members())
             mass = initial_mass(self._read_load(), is_starter=False) if is_early else NO_MASS
             self._join(epoch, mass, push.remaining_ms, now_ms)

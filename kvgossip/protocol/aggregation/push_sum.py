@@ -1,8 +1,10 @@
 """One epoch of push-sum: in each round, a node sends half of its mass to a random peer.
 
 An *epoch* is one run of the algorithm (``epochs.py``). A node's *mass* is its portion of the cluster's metric
-sums, node count and weight, whose ratios give the estimates (``model/aggregate.py``). The half that it sends
-is a *share*. ``AggregatePush`` carries a share, and ``AggregateAnswer`` acknowledges it.
+sums, node count and weight, whose ratios give the estimates (``model/aggregate.py``). Every node starts with
+its own metrics and a count of 1, but only the node that starts the epoch has a weight of 1. On every node,
+sum / weight thus converges to the cluster's total, and sum / count to its average. The half of its mass that
+a node sends is a *share*. ``AggregatePush`` carries a share, and ``AggregateAnswer`` acknowledges it.
 
 This is Push-Sum with uniform gossip, from Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate
 Information" (2003). Unlike the paper, we do not assume a reliable network. A lost share would bias the
@@ -103,6 +105,7 @@ class PushSum:
         if share_id in self._accepted:
             return True
         merged = self.mass.plus(push.mass)
+        # Only a faulty peer can cause an impossibly large weight or node count, or this many shares.
         if not merged.is_bounded or len(self._accepted) >= SHARES_MAX:
             return False
         self._accepted.add(share_id)

@@ -4,10 +4,11 @@ Such a peer discards values, so without this filter every exchange would resend 
 probe helps a peer whose last commit failed: it reports a full disk until a commit succeeds, and needs at
 least one value to attempt that commit.
 
-The report may be stale, in which case the peer rejects nothing and cannot detect that entries are missing.
-The sender is therefore responsible for marking the repair as incomplete: once it has withheld an entry, it
-does not share its node clock (the version vector of all writes that it has applied). The peer would otherwise
-adopt that clock at the end of the exchange, and claim to have writes that it never received.
+The peer's disk may have recovered since its report. The peer then accepts everything that arrives, and cannot
+tell that values were withheld. The sender is therefore responsible for marking the repair as incomplete: once
+it has withheld an entry, it does not share its node clock (the version vector of all writes that it has
+applied). The peer would otherwise adopt that clock at the end of the exchange, and claim to have writes that
+it never received.
 
 Entries travel in the responses ``Compared`` and ``Fetched``, and in the initiator's push, ``Give`` (see
 ``initiator.py``). Each is sent inline or, if it is large, as an *offer*: an announcement that the receiver

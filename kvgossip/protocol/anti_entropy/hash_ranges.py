@@ -142,6 +142,8 @@ def _row_bytes(hash_range: HashRange) -> int:
 def is_newer(rows: dict[int, int], other_rows: dict[int, int]) -> bool:
     """Return True if each side lists one row at a hash, and ``rows`` has the later timestamp.
 
+    Each argument is one node's inner dictionary of a ``RowListing``: digest to timestamp, at that hash.
+
     The newer row supersedes the other only if both have the same key. A listing contains no keys, so the node
     that receives the newer row must check for a hash collision.
 

@@ -76,7 +76,10 @@ PROBES_MAX = 128
 """The most unanswered probes that are remembered. The oldest is forgotten first."""
 
 KeysByHash = Mapping[int, Key]
-"""One local key for each hash at which a response may return entries. Used to detect collisions."""
+"""This node's key at each key hash for which a response may return entries.
+
+If the peer returns another key with the same hash, ``merkle_diff.py`` recognizes a hash collision.
+"""
 NO_KEYS: KeysByHash = {}
 
 
@@ -91,7 +94,7 @@ class PendingRequest:
     reservation: WindowReservation | None
     """Its share of the congestion window. None for ``ExchangeOpen`` and ``ClockShare``, which bypass it."""
     first_probe_sequence: int
-    """Probes with this sequence number or a later one were sent after it."""
+    """Probes from this sequence number on followed the request's latest copy, and can prove its loss."""
     send_count: int = 1
     was_lost: bool = False
     """True if a probe showed that the previous copy was lost. The next timeout then skips the probe."""
@@ -135,6 +138,8 @@ class InFlightRequests:
         """True if no request may be sent: the window is used up, or too many responses await their merge."""
         if len(self._requests) >= self.window.requests_max or not self.window.has_capacity:
             return True
+        # A high-latency link raises ``requests_max``, but the disk is no faster for it. The number of waiting
+        # merges therefore stays within the request limit of a LAN.
         return sum(request.is_merging for request in self._requests.values()) >= self.window.lan_requests
 
     @property
@@ -150,6 +155,7 @@ class InFlightRequests:
         self, message: ExchangeOpen | ExchangeRequest, now_ms: int, local_keys: KeysByHash = NO_KEYS
     ) -> None:
         """Send a message that was built with ``next_sequence``."""
+        # No response was due until now, so the peer's earlier silence does not count toward a timeout.
         if not self._unanswered():
             self._last_response_ms = self._last_frame_ms = now_ms
             self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
@@ -169,7 +175,10 @@ class InFlightRequests:
             )
 
     def handle_opened(self, link: PeerLink, now_ms: int, *, missing_count: int) -> None:
-        """Size the window once the session is open. One side lacks at least ``missing_count`` entries."""
+        """Size the window once the peer has responded to ``ExchangeOpen``.
+
+        ``missing_count`` is the difference between the nodes' row counts, a lower bound on the transfer.
+        """
         opening = self._requests.pop(OPENING_SEQUENCE)
         round_trip_ms = now_ms - opening.sent_ms
         self.window = RequestWindow(
@@ -232,6 +241,8 @@ class InFlightRequests:
         if unanswered and now_ms >= self._timeout_at_ms:
             self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
             oldest = unanswered[0]
+            # Skip the probe for ``ExchangeOpen`` and ``ClockShare`` (no reservation), and after a proven
+            # loss.
             if oldest.reservation is None or oldest.was_lost:
                 self._resend(oldest, now_ms, was_lost=False)
             else:
@@ -281,7 +292,11 @@ class InFlightRequests:
         return min(self._last_frame_ms + silence_ms, self._last_response_ms + limit_ms)
 
     def _probe(self, unanswered: list[PendingRequest], now_ms: int) -> None:
-        """Send loss probes. ``Give`` uses a separate send queue, so it needs its own probe."""
+        """Send loss probes.
+
+        The transport puts ``Give`` in a separate send queue, and keeps the order only within a queue. An
+        unanswered ``Give`` therefore needs a probe of its own type.
+        """
         self._send_probe(Fetch(self._session, self.next_sequence, b"", b""), now_ms)
         if any(isinstance(request.message, Give) for request in unanswered):
             self._send_probe(Give(self._session, self.next_sequence, (), ()), now_ms)
@@ -304,6 +319,8 @@ class InFlightRequests:
                 or response.sequence < request.first_probe_sequence
             ):
                 continue
+            # A ``Give`` with offers is answered out of order, once its entries are fetched. The probe
+            # therefore proves no loss, and the ``Give`` is resent only if the peer has stopped fetching.
             if not request.offered_keys or probed_ms >= self._fetching_until_ms:
                 self._resend(request, now_ms, was_lost=not request.offered_keys)
                 self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms

@@ -18,31 +18,37 @@ an entry crosses the wire once. A range that is empty on one side is streamed wi
 
 **Hash collisions.** A small range is compared by listing its rows, and a listing has hashes, not keys. If
 each side has one row at a hash, they are assumed to be versions of one key, and only one entry is sent: the
-newer one, or else the peer's. Its receiver compares the keys before the difference counts as repaired:
+initiator's if its timestamp is later, and otherwise the peer's. The node that receives the entry compares the
+keys before the difference counts as repaired:
 
 * If a response carries a different key than the local one, the initiator pushes all its rows at that hash.
 * If the initiator pushes an entry that it marks as newer, the peer reports whether it has other keys at
   that hash, and the initiator then fetches all rows there.
 
-Both sides then have all the rows. The peer checks its committed rows after the merge, so concurrent updates,
-a rejected entry and a retransmitted push are all harmless. A side that lists fewer rows at a hash than the
-other always receives all of them.
+Both sides then have all the rows. The peer looks for other keys among its committed rows, after the merge.
+Its report is therefore right despite concurrent updates, a rejected entry or a retransmitted push. If one
+node lists fewer rows at a hash than the other, it is always sent all of the other node's rows there.
 
 **Adopting the peer's node clock.** A node clock is the version vector of all writes that a node has applied.
 After a full repair, each side has the other's writes, and *adopts* the other's clock by merging it into its
-own. The nodes share the clocks that they had committed when the session *opened*. Every comparison used that
-state or a later one, so the repair covers it: at every hash, the rows were equal, were versions of one key
-that are now merged, or were all transferred. A clock read any later could cover entries that were never
-compared. The initiator adopts the peer's clock only if it durably merged everything that it fetched, and
-sends its own only if the peer durably merged everything that was pushed.
+own. A clock must not cover a write that the adopting node lacks, so the nodes share the clocks that they had
+committed when the session *opened*. Every write in those clocks was stored before the first comparison, and
+is therefore repaired: at every hash, the rows were equal, were versions of one key that are now merged, or
+were all transferred. A later clock could include a write to a range that had already been compared.
+
+The initiator adopts the peer's clock only if it durably merged everything that it fetched, and sends its own
+only if the peer durably merged everything that was pushed.
 
 **GC horizons.** A GC horizon is a set of writes that all members have seen, whose tombstones may be removed.
 Both nodes must have collected the same tombstones, or a collected row would look like a missing one. An
-exchange therefore normally requires the same GC horizon on both sides (``model/gc/horizon.py``). A node that
-has missed a horizon, and has not seen enough writes to adopt it, is *behind*: it may store values whose
-tombstones the others have already removed. Such a node initiates its exchanges itself. The peer checks each
-pushed entry, and the initiator drops those that turn out to be deleted. If each node has missed the other's
-horizon, the initiator also checks the entries that it fetches, and pushes tombstones for the deleted ones.
+exchange therefore normally requires the same GC horizon on both sides (``model/gc/horizon.py``).
+
+The exception is a node that is *behind*: it knows of a newer horizon, but lacks some of the writes in it.
+Suppose that A is restored from an old backup, and stores a key that B has since deleted and whose tombstone B
+has removed. A must be the initiator, and declares that it is behind. When A pushes the key, B finds the write
+in its node clock but not in its store, and responds that it was deleted. A then drops the key. After a long
+partition, B may also be behind A's horizon. A then applies the same test to the entries that it fetches, and
+pushes tombstones for the deleted ones.
 
 **Full disks.** A peer that reports a full disk is sent only tombstones (``full_disk_filter.py``).
 
@@ -92,7 +98,11 @@ from kvgossip.wire.messages import (
 )
 
 CLOCK_PART_REPLICAS = 128
-"""Replicas in one part of a clock. With ``CLOCK_RANGES_MAX`` ranges each they fill half a frame."""
+"""The most replicas in one part of a node clock, which is sent in parts so that each fits in a frame.
+
+A clock has up to ``CLOCK_RANGES_MAX`` ranges of write counters per replica. Even then, a part fills only half
+a frame.
+"""
 CLOCK_PARTS_MAX = 1_024
 """The most parts in a clock. Without a limit, a peer could keep the session open forever."""
 
@@ -120,6 +130,7 @@ class ExchangeSnapshot:
     row_count: int
     clock: NodeClock
     clock_hash: int
+    """A hash of ``clock``. If the peer reports the same hash, the clock swap is skipped."""
     gc_horizon: GcHorizon = INITIAL_HORIZON
     """The GC horizon in effect."""
     is_behind: bool = False
@@ -156,7 +167,10 @@ class Exchange:
         self.roots_differ_at_end = False
         """True if the roots still differed at the clock swap, usually because of concurrent writes."""
         self.is_peer_behind = False
-        """True if the peer lacks writes within this node's GC horizon, which indicates a long partition."""
+        """True if the peer lacks writes within this node's GC horizon, which indicates a long partition.
+
+        The caller must then check the fetched entries for values that this node has deleted.
+        """
         self._snapshot = snapshot
         self._store = store
         self._outbox = outbox
@@ -213,9 +227,10 @@ class Exchange:
 
     @property
     def common_clock(self) -> NodeClock | None:
-        """The clock that both nodes had committed at the start, or None unless complete with equal clocks.
+        """The node clock that both nodes are known to have committed, or None.
 
-        Having sent a clock to the peer proves nothing, because the peer responds before committing it.
+        It is known only if the session completed and the clocks were equal from the start. A clock swap is no
+        proof, because the peer responds to ``ClockShare`` before it commits the received clock.
         """
         return (
             self._snapshot.clock if self.phase is ExchangePhase.COMPLETE and not self._clocks_differ else None
@@ -228,8 +243,10 @@ class Exchange:
     ) -> None:
         """Process the peer's Merkle root and, if the roots differ, the first level of its tree.
 
-        ``may_receive`` is False while another exchange is receiving entries. A difference then postpones this
-        one. Raises ``RemoteError`` or ``CorruptRowError``, which fails the session.
+        ``may_receive`` is False if this node must not fetch now, for example because another exchange is
+        delivering entries. If the roots differ, this exchange is then postponed. ``link`` gives the peer's
+        capabilities and bandwidth limit. Raises ``RemoteError`` or ``CorruptRowError``, which fails the
+        session.
         """
         if self.phase is not ExchangePhase.OPENING:
             return
@@ -267,6 +284,7 @@ class Exchange:
     ) -> None:
         """Continue once the entries of a response are durable.
 
+        Of those entries, ``changed_count`` changed the local state and ``rejected_count`` were not merged.
         ``stale_on_peer`` lists the keys whose merged state must be pushed back. Raises ``CorruptRowError``,
         which fails the session.
         """
@@ -274,6 +292,8 @@ class Exchange:
             return
         self.repaired_count += changed_count
         if rejected_count:
+            # This node lacks the rejected writes. Nor did a merge show whether the peer lacks this node's
+            # versions of those keys, so neither clock is safe to adopt.
             self._may_adopt_clock = self._may_send_clock = False
         self._repair_queue.push_keys(stale_on_peer)
         with self._fail_on_error():
@@ -345,6 +365,7 @@ class Exchange:
 
     def _start_repair(self, opened: ExchangeOpened) -> None:
         self._clocks_differ = opened.clock_hash != self._snapshot.clock_hash
+        # The peer includes its node clock only if this node has declared that it is behind.
         if opened.clock:
             self.is_peer_behind = not decode_clock(opened.clock).includes(self._snapshot.gc_horizon.seen)
         self.phase = ExchangePhase.REPAIRING
@@ -391,8 +412,9 @@ class Exchange:
     def _record_undelivered(self) -> None:
         """Record that the peer did not merge an entry, and so did not check whether it was deleted.
 
-        A node that is behind the GC horizon must not adopt the peer's clock in that case. It would advance to
-        the horizon while it may still store a deleted value, which no peer would check afterward.
+        The peer lacks the write, so it must not get this node's clock. If this node is behind the GC horizon,
+        it must not adopt the peer's clock either. With that clock it would no longer count as behind, and
+        peers would stop checking its entries. The unchecked entry could then resurrect a deleted value.
         """
         self._may_send_clock = False
         self._may_adopt_clock &= not self._snapshot.is_behind
@@ -401,6 +423,9 @@ class Exchange:
         """Drop the entries that the peer reports as deleted, and fetch those that it has replaced.
 
         ``decisions`` is empty or has one ``ROW_*`` byte per pushed item (``model/gc/resurrection.py``).
+
+        ``ROW_REPLACED`` means that all or part of the pushed entry was deleted, and that the peer has another
+        entry for the key. An LWW register holds a single value, so it is dropped whole.
         """
         items: tuple[InlineEntry | Offer, ...] = (*give.entries, *give.offers)
         for item, decision in zip(items, decisions, strict=False):
@@ -411,6 +436,7 @@ class Exchange:
                 self._repair_queue.fetch(key_hash, key_hash, local_key=item.key)
 
     def _handle_clock_part(self, response: ClockShared, now_ms: int) -> NodeClock | None:
+        """Request the next part or complete the session. Return the received part if it may be adopted."""
         if response.part_count > CLOCK_PARTS_MAX:
             raise RemoteError(
                 f"a version vector of {response.part_count} parts: at most {CLOCK_PARTS_MAX} are allowed"
@@ -434,6 +460,7 @@ class Exchange:
 
     def _finish(self, phase: ExchangePhase) -> None:
         """End the session, and notify the peer, so that it is free for others."""
+        # ``handle_opened`` postpones while the phase is still OPENING, but the peer has a session by then.
         was_open = self.phase is not ExchangePhase.OPENING or phase is ExchangePhase.POSTPONED
         self.phase = phase
         # An exchange that completes with equal roots blocks nothing on the peer, so it needs no message.
@@ -467,6 +494,7 @@ class Exchange:
             return
         if self._resume_at_ms is not None:
             return
+        # No work is queued, throttled or in flight, so the repair is over.
         if not self._clocks_differ:
             self._finish(ExchangePhase.COMPLETE)
         elif self._may_adopt_clock or self._may_send_clock:
@@ -476,6 +504,7 @@ class Exchange:
             self._finish(ExchangePhase.FAILED)
 
     def _share_clock(self, now_ms: int) -> None:
+        """Swap the next clock part. An empty ``clock`` requests the peer's part without sending ours."""
         parts = self._clock_parts
         sends_part = self._may_send_clock and self._part_index < len(parts)
         clock = parts[self._part_index] if sends_part else b""

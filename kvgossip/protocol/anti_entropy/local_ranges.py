@@ -53,7 +53,10 @@ class RangeComparison(NamedTuple):
 
 
 class RangeDescriptions(NamedTuple):
-    """Range descriptions for one message. ``listed`` contains the rows that ``rows`` encodes."""
+    """Range descriptions for one message: by child fingerprints (``children``) or by listing (``rows``).
+
+    ``listed`` is not sent. It has the local rows of each listing, including the keys, which a listing omits.
+    """
 
     children: tuple[RangeChildren, ...]
     rows: tuple[RangeRows, ...]
@@ -74,7 +77,10 @@ def colliding_hashes(store: Store, positions: Sequence[TreePosition]) -> list[in
 
 
 class RangeView:
-    """Describes ranges of the store under the salt of one exchange."""
+    """Describes ranges of the store under the salt of one exchange.
+
+    ``rows_listed_max`` is the *listing limit*: a range with more rows is described by its children.
+    """
 
     def __init__(self, store: Store, salt: int, *, rows_listed_max: int) -> None:
         self._store = store
@@ -161,8 +167,9 @@ class RangeView:
     ) -> list[RangeComparison]:
         """Pair each of the peer's row listings with the local rows. Raises ``RemoteError``.
 
-        If a local range is too large to list, only its first rows are read. ``read_all_listed`` also reads
-        the rows at every hash that the peer listed.
+        If a local range is too large to list, only its first rows are read. That is enough for the responder,
+        which splits such a range further. The initiator repairs the range at once, so it passes
+        ``read_all_listed`` to also read the local rows at every hash that the peer listed.
         """
         ranges = [checked_range(listed.prefix, listed.bits) for listed in described]
         listings = [

@@ -75,8 +75,8 @@ class MerkleDiff:
             self._diff_rows(comparison)
         # These ranges differ too, but their descriptions did not fit in the response.
         self._repair_queue.compare(unpack_ranges(response.undescribed))
-        # First come the hashes at which the peer lacks a row, then ``earlier_count`` at which its row is
-        # older.
+        # ``wanted`` lists the hashes whose rows the peer asks for. At the last ``earlier_count`` of them, the
+        # peer has an older row. At the others, it lacks a row.
         wanted = unpack_hashes(response.wanted)
         missing_count = max(len(wanted) - response.earlier_count, 0)
         for key_hash in wanted[:missing_count]:
@@ -131,7 +131,8 @@ class MerkleDiff:
     def _push_vanished(self, request: Fetch, response: Fetched, local_keys: KeysByHash) -> None:
         """Push the local rows at hashes whose remote row was garbage collected after the comparison.
 
-        No entry arrives for such a hash, so no merge would reveal that the peer lacks our row.
+        When both nodes have a row, this node fetches the peer's, merges it, and pushes the result back if it
+        differs. If the peer's row has vanished, nothing is merged, and the local row would never be pushed.
         """
         if not local_keys:
             return
@@ -145,6 +146,7 @@ class MerkleDiff:
                 self._repair_queue.push(key_hash, key_hash)
 
     def _descend(self, hash_range: HashRange, remote: bytes) -> None:
+        """Queue the children of a range whose fingerprints differ from the peer's (``remote``)."""
         for child, is_empty_on_peer in self._view.differing_children(hash_range, remote):
             if is_empty_on_peer:
                 self._repair_queue.push(child.first, child.last)
@@ -157,12 +159,15 @@ class MerkleDiff:
         Rows that are newer here or exist only here are pushed. All other differing rows are fetched.
         """
         hash_range, remote, local = comparison.range, comparison.remote, comparison.local
+        # Both listings map key hash -> row digest -> timestamp. An unmatched row is a local row whose digest
+        # the peer did not list.
         unmatched_keys = {row.hash: row.key for row in comparison.unmatched_rows}
         for key_hash, remote_rows in sorted(remote.items()):
             local_rows = local.get(key_hash, {})
             if key_hash in unmatched_keys and is_newer(local_rows, remote_rows):
                 self._repair_queue.push_newer(unmatched_keys[key_hash])
-            elif not remote_rows.keys() <= local_rows.keys():  # the merge will show if the peer is stale
+            elif not remote_rows.keys() <= local_rows.keys():
+                # The peer has a version that is unknown here. The merge shows whether to push ours back.
                 self._repair_queue.fetch(key_hash, key_hash, local_key=unmatched_keys.get(key_hash))
             if len(local_rows) > len(remote_rows):  # a hash collision, and the peer lacks a key
                 self._repair_queue.push(key_hash, key_hash)

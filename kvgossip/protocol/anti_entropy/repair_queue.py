@@ -26,7 +26,9 @@ from kvgossip.wire.messages import Compare, Fetch, Give, InlineEntry, Offer
 COMPARED_RANGES_MAX = 128
 """A request compares no more ranges than this, to bound the time that either side spends on it."""
 FETCH_WEIGHT_MAX = 512
-"""The budget of one ``Fetch``: it fits 512 single hashes, 16 wider ranges, or one streamed range.
+"""The most total weight in one ``Fetch``. A range's *weight* stands for the expected size of its rows.
+
+A single hash weighs 1, a wider range 32, and a range queued by ``stream`` the whole budget.
 
 Comparison pauses while the queued fetches weigh this much, or this many pushes are queued.
 """
@@ -34,7 +36,8 @@ COMPARED_RANGE_BYTES = 256
 FETCHED_HASH_BYTES = 384
 """The estimated response bytes per range or hash.
 
-A request for a small batch includes fewer of them, because the excess would have to be requested again.
+If congestion control allows only a small response, a request names only as many ranges or hashes as are
+likely to fit in it. The rest would have to be requested again.
 """
 DEFERRED_PUSHES_MAX = 64
 """The most keys or ranges whose push is deferred until the comparisons finish."""
@@ -54,7 +57,7 @@ class _FetchRange:
     """A range to fetch, resuming after the key ``after`` if its first rows have already arrived.
 
     ``weight`` determines how many ranges share a request. If the range is a single hash, ``local_key`` is
-    this node's key at that hash.
+    this node's key at that hash. If the peer returns another key, the two keys have colliding hashes.
     """
 
     first: int
@@ -92,7 +95,10 @@ class RepairQueue:
         """Ranges that are expanded into ``_keys_to_push`` one scan at a time."""
         self._keys_to_push: deque[Key] = deque()
         self._newer_keys: deque[Key] = deque()
-        """The keys from ``push_newer``. They go first in a ``Give``, which marks them only by their count."""
+        """The keys from ``push_newer``, which the peer must check for hash collisions.
+
+        A ``Give`` has no flag per entry, so it lists these keys first and says how many there are.
+        """
 
     def __len__(self) -> int:
         """Return the number of queued ranges and keys."""
@@ -129,6 +135,7 @@ class RepairQueue:
         self._to_push.append(_PushRange(first, last, excluded or set()))
 
     def push_keys(self, keys: list[Key]) -> None:
+        """Queue a push of entries whose keys are known, so that no range has to be scanned."""
         self._keys_to_push.extend(keys)
 
     def push_newer(self, key: Key) -> None:
@@ -193,6 +200,7 @@ class RepairQueue:
         while not is_full and (keys := self._next_keys_to_push()):
             for item in self._load(list(islice(keys, min(read_count, rows_max - len(entries))))):
                 key = keys.popleft()
+                # ``item`` is None if the row was removed after it was queued.
                 newer_count += keys is self._newer_keys and item is not None
                 if isinstance(item, InlineEntry):
                     entries.append(item)

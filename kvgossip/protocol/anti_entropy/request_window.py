@@ -51,6 +51,7 @@ ROUND_TRIP_MS_PER_REQUEST = 4
 FULL_BATCH_REQUESTS = 12
 """The most concurrent requests to an older peer, which cannot be asked for less than a full batch."""
 _ITEM_OVERHEAD_BYTES = 6
+"""The approximate encoding overhead of one entry or range in a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +85,9 @@ class RequestWindow:
     def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, missing_count: int = 0) -> None:
         """``round_trip_ms`` was measured on ``ExchangeOpen``.
 
-        ``missing_count`` is the difference between the two nodes' row counts. If it indicates a large
-        transfer, more requests are allowed, to make up for each batch being split into several messages.
+        ``missing_count`` is the difference between the two nodes' row counts. Repair splits a full batch into
+        ``per_batch`` smaller messages, so that clients are served in between. If ``missing_count`` indicates
+        a large transfer, the request limit is multiplied by the same factor to keep the throughput.
         """
         is_large = link.supports_size_limit and missing_count > LAN_REQUESTS * tuning.batch_rows_max
         self.lan_requests = LAN_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
@@ -103,7 +105,10 @@ class RequestWindow:
         self._fastest_push_ms: int | None = None
         """The shortest time that a ``Give`` took. It includes a commit, which a slow disk makes long."""
         self._fill_ratios: dict[type, float] = {Compare: 0.25, Fetch: 1.0, Give: 0.0}
-        """The fraction of a batch that recent responses to each type of request have filled."""
+        """The fraction of a batch that recent responses to each type of request have filled.
+
+        ``reserve`` predicts the size of a response from it. It rises at once and decays gradually.
+        """
 
     @property
     def requests_max(self) -> int:
@@ -186,6 +191,8 @@ class RequestWindow:
         )
         # The delivery rate while this request was outstanding, multiplied by that time.
         target_size = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(elapsed_ms, 1)
+        # Move toward ``target_size``. A timely response adds at most twice the bytes that it delivered, and a
+        # slow response removes at most a quarter of the window.
         if elapsed_ms <= target_ms:
             self._size = max(self._size, min(target_size, self._size + 2 * delivered, WINDOW_BYTES_MAX))
         elif not _is_fingerprints_only(request):  # shrink gradually: one lost packet also adds delay

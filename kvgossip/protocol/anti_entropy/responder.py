@@ -10,8 +10,10 @@ An initiator is *behind* the GC horizon (``model/gc/horizon.py``) if it has miss
 may then push values that the other nodes have deleted, and for which no tombstone remains.
 
 The only protocol state of a session is the Merkle root and node clock that this node had committed before the
-first comparison. A duplicate ``ExchangeOpen`` gets the original response, because a fresh clock could be
-newer than the fingerprints already compared. See ``initiator.py`` for the protocol and why it is correct.
+first comparison. The initiator merges that clock into its own once every difference is repaired. A duplicate
+``ExchangeOpen`` therefore gets the original response: a fresh clock could include a write to a range that was
+already compared, and the initiator would claim a write that it never received. See ``initiator.py`` for the
+protocol and why it is correct.
 
 Invariants: there are at most ``exchange_sessions_max`` sessions, and idle ones expire after
 ``SESSION_IDLE_MS``. A response contains at most one batch of entries and ``DESCRIBED_RANGES_MAX`` range
@@ -90,7 +92,10 @@ class _Session:
     clock: NodeClock
     expires_at_ms: int
     may_push: bool
-    """True while the initiator may push entries to this node."""
+    """True while the session is expected to push entries here, and so blocks others that would too.
+
+    The flag only affects the admission of sessions. A ``Give`` is accepted either way.
+    """
     active_ms: int
     """When the last request arrived. It is backdated by ``ACTIVE_MS`` to make the session inactive at once.
     """
@@ -156,7 +161,10 @@ class _ResponseBatch:
 
 
 class ExchangeResponder:
-    """The sessions that other nodes opened here."""
+    """The sessions that other nodes opened here.
+
+    ``load`` reads committed entries in wire form, and ``is_full`` tells whether a peer reports a full disk.
+    """
 
     def __init__(
         self,
@@ -176,7 +184,7 @@ class ExchangeResponder:
         self._is_full = is_full
         self._sessions: dict[tuple[Address, int], _Session] = {}
         self._evicted: dict[tuple[Address, int], int] = {}
-        """Sessions that were evicted to admit another one, and when each of these records expires."""
+        """Sessions that were evicted to admit another one, and until when each may not be reopened."""
 
     # -- inputs
 
@@ -202,9 +210,12 @@ class ExchangeResponder:
     ) -> None:
         """Open a session, or respond "busy" if it could push entries while another exchange is doing so.
 
-        ``may_receive`` is False while an exchange that this node initiated is receiving entries. A session
-        under a bandwidth limit (``is_limited``) may take hours, so it blocks only other limited sessions.
-        Sessions that share this node's limit (``uses_own_limit``) run one at a time even if they only fetch.
+        ``may_receive`` is False while an exchange that this node initiated is receiving entries.
+
+        ``is_limited`` means that a bandwidth limit on repair, set on either node, applies to ``sender``. Such
+        a session may take hours, so it blocks only other limited sessions. ``uses_own_limit`` means that the
+        session counts against this node's limit. Each initiator paces only its own session, so these sessions
+        run one at a time even if they only fetch.
         """
         session = self._sessions.get((sender, message.session))
         if session is not None:
@@ -215,12 +226,15 @@ class ExchangeResponder:
         is_equal = (root.sum, root.row_count) == (message.root, message.row_count)
         view = RangeView(self._store, message.salt, rows_listed_max=self._tuning.rows_listed_max)
         fingerprints = b"" if is_equal else view.children(FULL_RANGE)
+        # An initiator that is behind uses this clock to tell whether this node has missed a GC round too.
         encoded_clock = encode_clock(clock) if message.is_behind else b""
         opened = ExchangeOpened(
             message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
         )
         # If both the data and the clocks are equal, no request follows, so no session is stored.
         if not is_equal or clock_hash != message.clock_hash:
+            # An initiator without rows has nothing to push. It still counts as pushing if it uses this node's
+            # bandwidth limit, so that such sessions run one at a time.
             may_push = not is_equal and (message.row_count > 0 or uses_own_limit)
             self._supersede_sessions_of(sender)
             is_busy = may_push and (not may_receive or self.is_receiving(now_ms, include_limited=is_limited))
@@ -230,8 +244,8 @@ class ExchangeResponder:
             if not self._ensure_capacity(now_ms):  # an empty node should try another peer, not wait
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy=message.row_count > 0))
                 return
-            # If the clocks are equal, the initiator sends no ``ClockShare``, so it could not learn that
-            # entries were withheld.
+            # Values are withheld from an initiator with a full disk only if the node clocks differ. This node
+            # reports the incomplete repair by refusing ``ClockShare``, which is not sent if they are equal.
             clocks_differ = clock_hash != message.clock_hash
             full_disk_filter = FullDiskFilter(lambda: clocks_differ and self._is_full(sender))
             self._sessions[(sender, message.session)] = _Session(
@@ -297,7 +311,10 @@ class ExchangeResponder:
     ) -> int:
         """Acknowledge a ``Give`` once it is durable. Return the session's total of repaired entries.
 
-        ``newer`` contains the tree positions of the entries that were marked as newer than the local rows.
+        ``newer`` has the (hash, key) of each entry that the initiator took for a newer version of a row here.
+        The initiator compared only hashes, so that row may belong to another key. The response reports such
+        collisions, and the initiator then fetches the rows.
+
         ``stale_decisions`` tells an initiator that is behind the GC horizon which of its entries were deleted
         or replaced. Raises ``CorruptRowError``, without responding.
         """
@@ -361,11 +378,12 @@ class ExchangeResponder:
     def _ensure_capacity(self, now_ms: int) -> bool:
         """Return True if another session fits, evicting an idle or finished one if necessary.
 
-        An evicted session cannot be reopened, because its new clock could cover rows that were never
-        compared.
+        A delayed duplicate of ``ExchangeOpen`` must not reopen an evicted session. The session would get a
+        fresh node clock, which could cover rows that were never compared.
         """
         if len(self._sessions) < self._tuning.exchange_sessions_max:
             return True
+        # Prefer a session that expects no pushes, and among those the one that has been idle longest.
         session_key, idle = min(
             self._sessions.items(), key=lambda item: (item[1].may_push, item[1].active_ms)
         )
@@ -388,6 +406,12 @@ class ExchangeResponder:
         return _ResponseBatch(rows_max, min(request.bytes_max or bytes_max, bytes_max))
 
     def _compare(self, view: RangeView, request: Compare) -> Compared:
+        """Compare the initiator's ranges with the local ones.
+
+        The initiator describes a large range by the fingerprints of its children, and a small range by
+        listing its rows. The response describes the differing children in turn. For a listed range, it
+        carries the entries that the initiator needs, and the hashes of the rows that this node needs.
+        """
         if len(request.children) + len(request.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges to compare")
         differing: list[HashRange] = []
@@ -423,12 +447,15 @@ class ExchangeResponder:
         """Compare a listed range, and add the local entries that are newer, different or extra to ``batch``.
 
         ``missing`` and ``outdated`` collect the hashes at which this node lacks a row or has an older one. If
-        the entries do not fit, the range is added to ``differing`` instead, and the initiator resolves it.
+        the range has too many local rows, or its entries do not fit, it is added to ``differing`` instead. It
+        is then described to the initiator, which follows up with further requests.
         """
         if batch.is_full or comparison.row_count > self._tuning.rows_listed_max:
             differing.append(comparison.range)
             return
         remote, local = comparison.remote, comparison.local
+        # Both listings map key hash -> row digest -> timestamp. Send the local rows that the initiator did
+        # not list (``unmatched_rows``), except where its own row is newer (``superseded``).
         superseded = {h for h, remote_rows in remote.items() if is_newer(remote_rows, local.get(h, {}))}
         items = self._load([row.key for row in comparison.unmatched_rows if row.hash not in superseded])
         if not batch.add_all(items):
@@ -456,6 +483,7 @@ class ExchangeResponder:
                 added_count = self._fill(batch, rows)
                 if added_count:
                     next_hash, after = rows[added_count - 1]
+                # If the batch filled up, the initiator resumes here. Otherwise a short scan ends the range.
                 if added_count < len(rows):
                     return self._build_fetched(request, batch, index, next_hash, after)
                 if len(rows) < rows_max:

@@ -3,14 +3,14 @@
 An *exchange* is one session of Merkle tree repair with one peer (``initiator.py``).
 
 A periodic, jittered timer starts an exchange with a random live peer. An immediate exchange is requested at
-startup, after a join, when a partition heals, and when a rumor was dropped. An exchange that ends with
-different roots, because of concurrent writes, is repeated at most once. An exchange that was postponed
+startup, after a join, when a partition heals, and when gossip had to drop an update. An exchange that ends
+with different roots, because of concurrent writes, is repeated at most once. An exchange that was postponed
 because either side was busy is retried soon.
 
 After a failed exchange, another peer is tried immediately. The failed peer is retried with exponential
-backoff, alternating with requested exchanges, and is not chosen at random while other peers are available. It
-may be alive according to the other members but unreachable from this node, and waiting for it would starve
-the reachable peers.
+backoff, alternating with requested exchanges, and is not chosen at random while other peers are available.
+The failed peer may be alive according to the other members but unreachable from this node, and waiting for it
+would starve the reachable peers.
 
 In a cluster with zones, an ``ExchangeRouter`` may delay or replace an exchange with another zone.
 """
@@ -38,7 +38,11 @@ BACKOFF_DOUBLINGS_MAX = 4
 StartExchange = Callable[[Address, int], Exchange]
 """Opens an exchange, given the peer and the current time."""
 IsReceiving = Callable[[int], bool]
-"""Returns True while a peer's exchange is pushing entries here. Local exchanges must wait for it."""
+"""Given the current time, returns True while this node must not start an exchange.
+
+That is the case while a peer's exchange is pushing entries here, during a tombstone GC pass, and during a
+replay of missed writes (``protocol/gossip/log_replay.py``).
+"""
 OnSynced = Callable[[Address, int], None]
 """Called when this node has all the data that a peer had at the given time."""
 
@@ -86,7 +90,7 @@ class ExchangeScheduler:
         self._is_receiving = is_receiving
         self._on_synced = on_synced
         self._recheck_at_ms: int | None = None
-        """When to try again to start an exchange that is waiting for a peer to finish pushing here."""
+        """When to try again to start an exchange that ``is_receiving`` has held back."""
         self._targets: Sequence[Address] = ()
         self._same_zone: Sequence[Address] = ()
         self._other_zone: Sequence[Address] = ()
@@ -108,6 +112,8 @@ class ExchangeScheduler:
         self.has_synced = False
         """True once an exchange, initiated by either side, has brought this node in sync with a peer."""
         self.peer_clocks = PeerClocks()
+        """The writes that each peer is known to have committed. A leaving node checks its own against them.
+        """
         self.completed_count = 0
         self.failed_count = 0
         self.postponed_count = 0
@@ -199,7 +205,7 @@ class ExchangeScheduler:
 
     @property
     def has_next(self) -> bool:
-        """True if the current exchange has finished, or none is running and one is pending."""
+        """True if ``handle_progress`` has work: an exchange has finished, or none runs and one is pending."""
         if self.current is not None:
             return self.current.is_finished
         return bool(self._requested or self._backoffs or self._recheck_at_ms is not None)
@@ -223,6 +229,7 @@ class ExchangeScheduler:
             self._was_retry = peer not in self._requested
             self._is_repeat = self._requested.pop(peer, False)
             if self._router is not None and peer != self._urgent and not self._router.may_open(peer, now_ms):
+                # The router has refused this peer and arranges a replacement, so do not retry it here.
                 self._backoffs.pop(peer, None)
                 continue
             self._started_ms = now_ms
@@ -283,11 +290,12 @@ class ExchangeScheduler:
             case ExchangePhase.COMPLETE:
                 self.has_synced = True
                 self.completed_count += 1
+                # ``common_clock`` is the nodes' version vector, if both had the same one from the start.
                 if ended.common_clock is not None:
                     self.peer_clocks.record(peer, ended.common_clock, now_ms)
                 self.record_synced(peer, self._started_ms)
                 if ended.roots_differ_at_end and not self._is_repeat and peer in self._targets:
-                    self._requested.setdefault(peer, True)
+                    self._requested.setdefault(peer, True)  # True marks the exchange as the one repeat
             case ExchangePhase.POSTPONED:
                 self.postponed_count += 1
                 if peer in self._targets:
@@ -306,6 +314,7 @@ class ExchangeScheduler:
             self._router.handle_ended(peer, ended.phase, now_ms)
 
     def _choose_without_backoff(self) -> list[Address]:
+        """Like ``_choose``, but skip the peers whose last exchange failed."""
         return self._choose(lambda peer: peer not in self._backoffs)
 
     def _choose(self, is_eligible: Callable[[Address], bool] = lambda _: True) -> list[Address]:

@@ -7,8 +7,8 @@ valid only if the writer and this node have the same set of live members. Confir
 are dropped. So that no write depends on its writer alone, an unconfirmed update becomes a rumor, which this
 node gossips:
 
-* after ``rumor_interval_ms`` without a push, or longer if the last push requested it, because the
-  writer may have crashed;
+* after ``rumor_interval_ms`` without a push, because the writer may have crashed (a writer with slow peers
+  asks for more time in the confirmation's ``wait_ms``);
 * after ``rumor_timeout_ms`` at the latest, because the writer may be unaware that a peer is unreachable.
 
 Each push extends the wait, because a busy cluster acknowledges slowly and gossip would add to its load.
@@ -42,6 +42,7 @@ class _Origin(Generic[T]):
     """The deferred updates from one writer."""
 
     wait_until_ms: int = 0
+    """When all batches become rumors, unless another push from the writer arrives first."""
     batches: deque[_DeferredBatch[T]] = field(default_factory=deque)
 
 
@@ -53,7 +54,7 @@ class DeferredRumors(Generic[T]):
         self._forward = forward
         self._origins: dict[Address, _Origin[T]] = {}
         self.members_fingerprint = NOT_ALL_REACHABLE
-        """The fingerprint of the live members, including this node."""
+        """A hash of the set of live cluster members, including this node. The owner keeps it up to date."""
         self.deferred_count = 0
         self.suppressed_count = 0
         """The number of updates that were never gossiped, because their delivery was confirmed."""

@@ -1,17 +1,18 @@
 """Replays the local writes that a returning peer has missed (see ``replication_log.py``).
 
 This resembles hinted handoff. The *backlog* is the latest version of each key that the peer has missed, and
-is sent in batches called *pushes*. The peer gossips a small backlog onward like any other rumor. A large
-backlog (over ``hot_after_exchange_max`` entries) is not forwarded, because each node replays its own writes.
-Both sides then postpone anti-entropy, which would send the same entries again, until the last push has
-arrived.
+is sent in batches called *pushes*. The peer gossips a small backlog onward like any other rumor. It does not
+gossip a *large* backlog, because every writer replays its own writes to each node that missed them. (The
+threshold is ``hot_after_exchange_max`` entries, as for entries received by anti-entropy.) Until the last push
+of a large backlog has arrived, both sides postpone anti-entropy, which would send the same entries again.
 
 A congestion window (``protocol/flow_control/congestion_window.py``) limits the number and size of the pushes.
 After a timeout on a busy link, an empty push is sent as a probe. The peer acknowledges in order, so the
 pushes are lost only if the probe is acknowledged before them.
 
-Each batch of a large backlog is split into several pushes (``protocol/flow_control/repair_batch.py``).
-Proportionally more may be in flight, so a round trip carries as much as it would with unsplit batches.
+A node serves no clients while it merges a push, so a full batch (``batch_rows_max`` entries) is split into
+several smaller pushes (``protocol/flow_control/repair_batch.py``). The limit on pushes in flight is
+multiplied by the same factor, so a round trip carries as many entries as it would without the split.
 
 A peer is often marked live before it is connected, so lost pushes are resent when a frame arrives from it.
 After ``TRIES_MAX`` consecutive attempts without an acknowledgment, the rest is left to anti-entropy.
@@ -33,7 +34,7 @@ from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, Rumo
 LOG_BYTES_MAX = 32 << 20
 """The size limit of the replication log, and of a replay to one peer."""
 REPLAY_SEQUENCE_BASE = 1 << 63
-"""The first sequence number of replay pushes."""
+"""Replay pushes are numbered from here up, which tells their acknowledgments from those of other pushes."""
 PUSHES_MAX = 4
 """The most unacknowledged pushes on a low-latency link. Splitting the batches multiplies the limit."""
 HIGH_LATENCY_PUSHES_MAX = 16
@@ -91,8 +92,8 @@ class LogReplay:
         self._has_acked = True
         """False from the peer's return until its first acknowledgment.
 
-        In an asymmetric partition, the peer therefore gets one push at a time, and postpones anti-entropy
-        only once.
+        Meanwhile, only one push is in flight, and another ``begin`` does not postpone anti-entropy again. In
+        an asymmetric partition, a peer may seem to return again and again without ever acknowledging a push.
         """
         self.busy_until_ms = 0
         """Anti-entropy is postponed until this time."""
@@ -111,7 +112,7 @@ class LogReplay:
         Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy, which transfers
         from one peer at a time. Replay would have all peers send their writes at once.
         """
-        # Reset the attempts, unless an earlier replay is still waiting for its first acknowledgment.
+        # Grant new attempts, unless an earlier replay is still waiting for its first acknowledgment.
         if self._has_acked or not len(self):  # otherwise a slow link would get endless retransmissions
             self._tries_left = TRIES_MAX
         self._requeue_unacked()
@@ -164,6 +165,7 @@ class LogReplay:
     def handle_timer(self, now_ms: int) -> None:
         if not self._pushes or now_ms < self._timer.deadline_ms:
             return
+        # ``extend`` succeeds if the link is busy, so that the pushes may merely be queued. Then probe.
         if not self._timer.extend(now_ms):
             self.handle_lost()
             return
@@ -176,6 +178,12 @@ class LogReplay:
         assert len(self) <= self._tuning.rumors_hot_max
 
     def _send(self, now_ms: int) -> None:
+        """Send as many pushes as the window allows.
+
+        While anti-entropy is postponed, each push but the last carries a wait hint. The hint allows for a
+        timeout, plus the time that the push may take on a slow link. Before the first push, the hint is also
+        sent alone, in an empty push with sequence number 0 that the peer does not acknowledge.
+        """
         if not self._pushes:
             self._timer.restart(now_ms)
         while self._unsent and self._has_capacity():

@@ -2,13 +2,14 @@
 
 Rumor mongering tracks each update for each peer. The log keeps only one position per peer, which
 acknowledgments advance, so the bookkeeping per write does not grow with the number of peers. Only the number
-of frames does. A *push* is one batch of entries for one peer. It also carries their *superseded dots*, the
-IDs of the writes that they overwrote before those were sent, so that the peer's version vector has no gaps
-(``model/superseded_dots.py``).
+of frames does. A *push* is one batch of entries for one peer. A *position* is the serial number of an entry
+in the log.
 
-**Delivery confirmations.** Each push carries a ``DeliveryConfirmation`` with the positions that all live
-peers have acknowledged, and a fingerprint of those peers. A receiver with the same live members need not
-gossip these writes (``deferred_rumors.py``). If no push follows soon, an empty one carries the confirmation.
+**Delivery confirmations.** A peer that receives a write would normally gossip it, in case this node fails
+before it reaches the others. To spare that traffic, each push carries a ``DeliveryConfirmation``, which says
+"all my live peers have acknowledged the positions from x to y", with a fingerprint (hash) of the live
+members. A receiver that sees the same members then does not gossip those writes (``deferred_rumors.py``). If
+no push follows soon, an empty push carries the confirmation.
 
 **Replay.** The position of an unresponsive or down peer is retained, together with the entries after it. When
 the peer returns, it resumes at the end of the log, and the missed entries are replayed alongside new writes
@@ -19,11 +20,12 @@ the peer returns, it resumes at the end of the log, and the missed entries are r
 acknowledges in order, so the pushes are retransmitted only if the probe is acknowledged before them.
 
 A push is a ``RumorPush`` whose sequence number is the position after its last entry. The first position
-differs for each process start and is far above the sequence numbers of rumors, so acknowledgments cannot be
-confused.
+differs for each process start and is far above the sequence numbers of rumors, so an acknowledgment
+(``RumorAnswer``) for a rumor or for an earlier process cannot be mistaken for one of this log.
 
-Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX`` bytes. For a live peer,
-``start <= acked <= sent <= end``, and it has acknowledged every position from ``start`` to ``acked``.
+Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX`` bytes. For the
+``_PeerCursor`` of a live peer, ``start <= acked <= sent <= end``, and the peer has acknowledged every
+position from ``start`` to ``acked``.
 """
 
 from collections import deque
@@ -119,7 +121,10 @@ class _PeerCursor:
     timeouts: int = 0
     """How many times in a row the pushes to this peer were given up as lost."""
     behind_since_ms: int | None = None
-    """Since when more than a batch has been unacknowledged. None once the peer has nearly caught up."""
+    """When the current burst began: the time at which more than a batch became unacknowledged.
+
+    None once the peer has nearly caught up. ``is_delivering`` uses it to enforce ``BURST_MS_MAX``.
+    """
     retry_at_ms: int = 0
     """No push is sent before this time."""
 
@@ -133,7 +138,7 @@ class _PeerCursor:
 
     @property
     def has_capacity(self) -> bool:
-        """True if it may be sent another push."""
+        """True if the peer may be sent another push. Only a high-latency link may exceed ``PUSHES_MAX``."""
         if len(self.pushes) < PUSHES_MAX:
             return True
         is_open = self.window.is_high_latency and len(self.pushes) < HIGH_LATENCY_PUSHES_MAX
@@ -150,13 +155,20 @@ class ReplicationLog:
         start_number: StartNumber,
         is_limited: Callable[[Address], bool] = lambda _: False,
     ) -> None:
-        """``is_limited`` tells whether a bandwidth limit applies to repair with a peer."""
+        """``is_limited`` tells whether a bandwidth limit applies to repair with a peer.
+
+        If such a peer has missed many writes, they are left to anti-entropy instead of being replayed.
+        """
         self._is_limited = is_limited
         self._tuning = tuning
         self._outbox = outbox
         self._entries: list[InlineEntry] = []
         self._superseded: dict[int, tuple[Dot, ...]] = {}
-        """The superseded dots, by position, of the few entries that overwrote others within one commit."""
+        """By position, the dots (write IDs) of the writes that an entry overwrote within its own commit.
+
+        If one commit writes a key twice, only the second write is logged. The first write's dot is sent with
+        it, so that the peer's version vector has no gap (``model/superseded_dots.py``). Few entries have any.
+        """
         # The log holds the positions [_first, _end). ``start_number`` is a random 64-bit ID of this process.
         # Cutting it to 61 bits keeps the positions well below ``REPLAY_SEQUENCE_BASE``.
         self._first = self._end = LOG_SEQUENCE_BASE + (start_number >> 3)
@@ -191,8 +203,11 @@ class ReplicationLog:
     def unreplicated_count(self) -> int:
         """The number of entries that even the most up-to-date live peer still lacks.
 
-        A peer that has skipped ahead counts only while its missed entries are being replayed, because its
-        position alone would overstate what it has.
+        A node that stops together with its whole cluster waits for this to reach 0.
+
+        When a peer joins, returns or falls too far behind, its ``acked`` jumps to the end of the log, past
+        entries that it never received. While another live peer has yet to acknowledge those entries (``start
+        > _acked_by_all``), the peer is left out, unless its replay tells how many it lacks.
         """
         cursors = [
             cursor
@@ -212,8 +227,9 @@ class ReplicationLog:
     def is_delivering(self, address: Address, missing_count: int, now_ms: int) -> bool:
         """True while a burst of writes is on its way to a slow peer, which anti-entropy would send again.
 
-        ``missing_count`` is the number of entries that the peer lacks. If the log has fewer left to deliver,
-        for example because the peer has just joined, anti-entropy is needed and the result is False.
+        ``missing_count`` is how many rows fewer than this node the peer has. If the log has fewer entries
+        than that left to deliver, for example because the peer has just joined, anti-entropy is needed and
+        the result is False.
         """
         cursor = self._cursors.get(address)
         if cursor is None or cursor.behind_since_ms is None or cursor.timeouts or not cursor.pushes:
@@ -236,6 +252,7 @@ class ReplicationLog:
         for peer in live:
             cursor = previous.get(peer.address)
             if cursor is None or cursor.peer != peer:
+                # A returning member is replayed the log from its old position. A new member has no replay.
                 position = positions.get(peer.replica, self._end)
                 replay = LogReplay(
                     peer.address,
@@ -316,6 +333,8 @@ class ReplicationLog:
             cursor.acked, cursor.timeouts = pushes.popleft().sequence, 0
             cursor.timer.restart(now_ms)
         self._update_acked_by_all(now_ms)
+        # The ack has made room for a push. If a round of pushes to all peers is already scheduled, less than
+        # a full batch waits for that round.
         if self._send_at_ms is None or self._end - cursor.sent >= self._tuning.batch_rows_max:
             self._send(cursor, now_ms)
         elif cursor.sent < self._end:
@@ -386,11 +405,13 @@ class ReplicationLog:
             self._send_at_ms = at_ms
 
     def _schedule_round(self, now_ms: int) -> None:
+        """Schedule a push to every peer, after the coalescing delay and any pause (``log_pacing.py``)."""
         self._schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
 
     def _send(self, cursor: _PeerCursor, now_ms: int) -> None:
         """Send a peer as many pushes as its window allows."""
         rows_max = self._tuning.batch_rows_max
+        # A burst ends when few entries remain. ``hot_after_exchange_max`` is the threshold for bulk data.
         if self._end - cursor.acked <= self._tuning.hot_after_exchange_max:
             cursor.behind_since_ms = None
         elif cursor.behind_since_ms is None and self._end - cursor.acked > rows_max:
@@ -450,6 +471,11 @@ class ReplicationLog:
     # -- delivery confirmations
 
     def _build_confirmation(self) -> DeliveryConfirmation:
+        """Return the range of positions that every live peer has acknowledged.
+
+        It begins at the highest ``start``, because that peer may lack earlier entries. While pushes to some
+        peer are being lost, nothing is confirmed, and ``NOT_ALL_REACHABLE`` makes the receivers gossip.
+        """
         cursors = self._cursors.values()
         if any(cursor.timeouts for cursor in cursors):
             return DeliveryConfirmation(NOT_ALL_REACHABLE, 0, 0)
@@ -472,6 +498,7 @@ class ReplicationLog:
             return
         confirmation = self._build_confirmation()
         for address, cursor in self._cursors.items():
+            # Send only a range that is nonempty and new to the peer. No ack follows, so the sequence is 0.
             if confirmation.acked_to > max(confirmation.acked_from, cursor.confirmed):
                 cursor.confirmed = confirmation.acked_to
                 self._outbox.send(address, RumorPush(0, (), (), (), confirmation))
@@ -490,6 +517,8 @@ class ReplicationLog:
     def _enforce_size_limit(self, now_ms: int) -> None:
         """Shrink an oversized log. The peers furthest behind skip to its end and rely on anti-entropy."""
         while len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
+            # Give up on every member, down or live, that still needs the oldest entry.
+            # ``_update_acked_by_all`` can then truncate the log.
             self._down_positions = {
                 replica: position
                 for replica, position in self._down_positions.items()

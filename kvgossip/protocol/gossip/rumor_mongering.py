@@ -2,17 +2,21 @@
 
 Source: Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry, "Epidemic Algorithms for
 Replicated Database Maintenance" (1987), section 1.4. An update is *hot* while this node is spreading it. A
-contact is *useful* if the update was new to the peer.
+*contact* is one delivery of the update to one peer, and is *useful* if the update was new to that peer. A
+``Rumor`` tracks one hot update, that is, one *version* (state) of a key's entry. In each of its *rounds*, it
+is sent to ``fanout`` random peers.
 
 A *push* is one batch of rumors for one peer. It carries small entries inline, and large entries as *offers*:
 announcements that the peer follows up by fetching the entry in chunks (``protocol/chunk_fetcher.py``).
 
 The default variant is push with feedback and a counter: a node stops spreading an update after ``rumor_k``
-useless contacts. The counter of useless contacts is kept per *version* and is reset by a useful contact;
+useless contacts. The counter of useless contacts is kept per version and is reset by a useful contact;
 otherwise the residue (the fraction of nodes that a rumor misses) would be 50% higher. A timeout counts as
 neither useful nor useless, so that a partition does not end hot rumors. The paper's other variants are
 configurable: pull and push-pull (which side initiates), blind (every contact counts as useless), coin
-(interest is lost with probability 1/k) and uniform targets.
+(interest is lost with probability 1/k) and uniform targets (any peer may be chosen, even one known to have
+the update). So is *direct mail* (``RumorTargets.MAIL``, section 1.2), in which the *origin*, the node that
+accepted a write, sends it to every peer, and the peers normally do not forward it.
 
 We depart from the paper in three ways:
 
@@ -20,13 +24,13 @@ We depart from the paper in three ways:
   peer is known to have it.
 * Rounds are event-driven. One starts a few milliseconds after the first new update and includes all
   others that have arrived, so the round interval bounds cost, not latency.
-* The node that accepted a write also sends it to ``own_fanout`` peers immediately, as in direct mail
-  (section 1.2). If that reaches every peer, the others start a round later, and most writes never become
-  rumors (``replication_log.py``).
+* The origin's first round goes to more peers (``own_fanout`` instead of ``fanout``). If that covers every
+  peer, the receivers wait a round before they forward the update. In such a small cluster, most writes
+  bypass this module and travel in ``replication_log.py``.
 
 After two consecutive timeouts, a peer is skipped until any frame arrives from it. Its return triggers
-anti-entropy, which repairs what it missed. In direct-mail mode only the origin sends an update, so it retains
-the update until the peer is declared down.
+anti-entropy, which repairs what it missed. In direct-mail mode only the origin sends an update, so the origin
+retains the update until the skipped peer returns or is declared down.
 
 On a slow link, a push is not retransmitted while it may still be queued, or while the peer is fetching the
 entries that it offers (``protocol/flow_control/retransmission.py``). An empty push is sent as a probe
@@ -87,11 +91,15 @@ class Rumor:
     is_scheduled: bool = False
     """True while the rumor is waiting for its next round."""
     is_unsent_local_write: bool = False
-    """True if this version did not come from a peer in this zone, and has not been sent to any peer yet."""
-    superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
-    """The IDs of undelivered writes that this version overwrote (``model/superseded_dots.py``).
+    """True until the first round of a version that came from a client or from another zone.
 
-    They are sent with the entry, so that the peer's version vector has no gaps.
+    This node introduces such a version to its zone, so that round goes to ``own_fanout`` peers.
+    """
+    superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
+    """The dots (write IDs) of this version and of the undelivered versions that it overwrote.
+
+    If write 8 overwrites write 7 before a peer has received 7, the peer gets only 8. Dot 7 is sent along, so
+    that the peer's version vector has no gap (``model/superseded_dots.py``).
     """
 
 
@@ -107,6 +115,10 @@ class _Push:
     is_large: bool
     """True if it offers entries of a chunk or more, and so counts toward ``LARGE_PUSHES_MAX``."""
     is_being_fetched: bool = False
+    """True once the peer has requested a chunk of this push's offers, or of an offer ahead of them.
+
+    The acknowledgment then waits for the transfer, so a probe that overtakes it proves no loss.
+    """
 
 
 @dataclass(slots=True)
@@ -135,7 +147,11 @@ class RumorMonger:
         self._first_rounds: deque[tuple[int, Rumor]] = deque()
         """The send times of new rumors, in ascending order."""
         self._later_rounds: deque[tuple[int, Rumor]] = deque()
-        """The send times of all other rumors, in ascending order."""
+        """The send times of all other rumors, in ascending order.
+
+        Each of the two queues has one fixed delay, so appending keeps it sorted without a heap. Only
+        ``_forget_peer`` appends out of order, and its rumors wait for those ahead of them.
+        """
         self._peers: dict[Address, _PeerState] = {}
         self._pushes: dict[int, _Push] = {}
         """The unacknowledged pushes by sequence number, in the order of their deadlines.
@@ -216,6 +232,8 @@ class RumorMonger:
         version has become hot in the meantime, the deferred version is ignored.
         """
         old = self._hot.get(key)
+        # Digests have no order, so the dots decide: ``includes`` is True if the hot version (``old``) already
+        # incorporates the deferred version.
         if (
             was_deferred
             and old is not None
@@ -223,6 +241,7 @@ class RumorMonger:
             and old.superseded_dots.includes(superseded_dots)
         ):
             return
+        # Remove and reinsert the key, which makes it the last to be evicted.
         self._hot.pop(key, None)
         if old is not None and old.version == version:
             self._hot[key] = old
@@ -237,6 +256,7 @@ class RumorMonger:
         if self._uses_direct_mail and source is not None and old is None:
             return  # only the origin sends direct mail, but an already hot key is resent in merged form
         self._made_hot_count += 1
+        # A peer that lacks the old version will never be sent it now, so the new version carries its dots.
         if old is not None and any(address not in old.known_by for address in targets):
             superseded_dots = superseded_dots.superseding(old.superseded_dots)
         known_by = set() if source is None else {source}
@@ -458,6 +478,7 @@ class RumorMonger:
         return peer is not None and peer.timeouts >= TIMEOUTS_MAX
 
     def _flush_peer(self, address: Address, now_ms: int) -> None:
+        """Send the peer's queued rumors, as far as the limits on unacknowledged pushes allow."""
         peer = self._peers.get(address)
         if peer is None:
             return
@@ -477,6 +498,8 @@ class RumorMonger:
         offers: list[tuple[Rumor, Offer]] = []
         size = count = 0
         while peer.queue and size < self._tuning.batch_bytes_max and count < self._tuning.batch_rows_max:
+            # A rumor holds no data. Since it was queued, it may have been overwritten or retired, its row may
+            # have gone, or the peer may have obtained it elsewhere.
             rumor = peer.queue[0]
             is_hot = self._hot.get(rumor.key) is rumor
             item = self._load(rumor.key) if is_hot else None
@@ -505,6 +528,7 @@ class RumorMonger:
 
     def _queue_large(self, peer: _PeerState, rumor: Rumor, offer: Offer) -> None:
         """Queue an offer, and drop obsolete ones so that they do not pile up behind a slow transfer."""
+        # At this length at least half of the queue is obsolete, which amortizes the cost of the scan.
         if len(peer.large_queue) >= 2 * len(self._hot):
             peer.large_queue = deque(
                 pair for pair in peer.large_queue if self._hot.get(pair[0].key) is pair[0]
@@ -565,7 +589,8 @@ class RumorMonger:
     def _time_out(self, sequence: int, push: _Push, now_ms: int) -> None:
         """Fail a push, unless it may still be queued or its entries are being fetched.
 
-        The offer of an overwritten version is usually not acknowledged, because its transfer ends early.
+        A push that offered a version which is no longer hot gets no extra time. Once a version is
+        overwritten, the peer usually cannot finish fetching it, and so never acknowledges the push.
         """
         is_current = all(self._hot.get(key) is rumor for key, rumor in push.offered.items())
         if not (is_current and push.timer.extend(now_ms)):
