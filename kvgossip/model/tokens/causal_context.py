@@ -1,17 +1,18 @@
 """The causal context of ``mv`` clients: a signed version vector of what they have read of one key.
 
-Clients send it back, so it is untrusted input. A MAC, keyed from the cluster secret, binds the context to its
-data type and key. Without the MAC, a forged context could hide all later writes to a key (Riak's doomstones),
-and the context of another key could delete values that no client has seen. A MAC made with any accepted
-secret is valid.
+A write to a multi-value (``mv``) key replaces the siblings that its context covers. The client supplies that
+context, so it is untrusted input. A MAC, keyed from the cluster secret, binds the context to its data type
+and key. Without the MAC, a forged context could hide all later writes to a key (Riak's doomstones), and the
+context of another key could delete values that no client has seen. While the secret is being rotated, a MAC
+made with any accepted secret is valid.
 
     context = base64url(1 (replica counter)* mac16)                                 vector only
             | base64url(2 count (replica counter)* (replica first last)* mac16)     with a dot cloud
 
 The *dot cloud* lists intervals of writes that were seen without their predecessors
-(``model/causality/version_vector.py``). Release 0.1.0 issues only plain vectors. The contexts in its write
-responses may therefore cover siblings that the client never read, but they cannot be distinguished from other
-contexts.
+(``model/causality/version_vector.py``). For example, a client that writes dot 5 without having read the
+sibling with dot 4 gets a context with 5 but not 4. Release 0.1.0 issues only plain vectors, so its context
+would also cover the unread sibling. Such a context looks like any other, and is accepted.
 """
 
 import struct

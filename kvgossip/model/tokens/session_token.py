@@ -1,19 +1,22 @@
 """Session tokens, which provide read-your-writes and monotonic reads across nodes.
 
 A session lists the dots of the writes that its client has made or read. A node whose node clock (the set of
-dots that it has applied) covers them all cannot return anything older. Writes within the GC horizon
-(``model/gc/horizon.py``) are omitted. Every member has applied them, so it is enough that the node is at that
-horizon or a later one.
+dots that it has applied) covers them all cannot return anything older. The token omits the writes within the
+*GC horizon* (``model/gc/horizon.py``), the agreed set of writes that all nodes have applied and whose
+tombstones may be removed. It names the horizon by its ID instead. IDs increase, so the serving node must have
+a horizon with at least that ID.
 
-A client can also observe that a key is *absent*. Once the tombstone is collected, only the GC horizon records
-the delete. Every response therefore raises the session's required horizon to the responding node's. A node
-that was partitioned during the delete and its collection has an earlier horizon.
+A client can also observe that a key is *absent*. Suppose that a key is deleted and its tombstone
+garbage-collected while node B is partitioned. A client finds the key absent on node A, but no dot is left to
+add to its session, and B still has the old value. Every response therefore raises the session's required
+horizon to that of the responding node. B has an earlier horizon than A, so B cannot serve this client until
+it has caught up.
 
 A token is limited to 2 KiB. Beyond ``INTERVALS_MAX`` intervals per writer, older intervals are coalesced
 wherever the responding node has applied all writes between them. Other nodes must then have those writes too,
 so the client may wait longer but never reads older data. If more than about 70 writers have written since the
 horizon, or one has restarted more than ``INTERVALS_MAX`` times, the token drops dots, starting with the least
-recently observed writers.
+recently observed writers. The guarantees no longer hold for the dropped writes.
 
     body = msgpack([format, horizon ID, [replica, last, length, …]…])
 
@@ -114,8 +117,9 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
 def _coalesce(intervals: Intervals, applied: Intervals) -> Intervals:
     """Reduce ``intervals`` to ``INTERVALS_MAX`` by bridging the oldest gaps that ``applied`` covers.
 
-    Other gaps must stay open: a restarted writer skips far ahead, and no node will ever cover the skipped
-    counters.
+    ``applied`` has the counters of this writer that the responding node has applied. If it has 1-9, then 1-2
+    and 5-6 can become 1-6. Other gaps must stay open: a restarted writer skips far ahead, and no node will
+    ever cover the skipped counters. If too many intervals remain, the oldest are dropped.
     """
     excess = len(intervals) - INTERVALS_MAX
     if excess <= 0:

@@ -39,7 +39,7 @@ Even with the longest key, a token then fits in the 8 KiB that nodes and most pr
 target.
 """
 _LABEL = b"seen:"
-"""The MAC input of a causal context never starts with this, so neither can pass as the other."""
+"""Prefixed to the MAC input, so that a watch token cannot pass as a session token or causal context."""
 _WRITER_BYTES_MIN = 12
 """The minimum encoded size of one writer with a random ID."""
 _ClockDeltas = tuple[list[list[int]], list[list[int]] | None]
@@ -79,6 +79,8 @@ def encode_token(
     A token that would be too long uses the node's ``checkpoints``. If none are passed, the checkpoint is not
     retained, and a client that resumes from the token may have to restart its watch.
     """
+    # ``NO_HORIZON`` stands for an empty base. ``INITIAL_HORIZON``, which applies until the cluster first
+    # agrees on a horizon, covers no writes and so would save nothing.
     base, base_id = NodeClock(), NO_HORIZON
     if gc_horizon != INITIAL_HORIZON and token.clock.includes(gc_horizon.seen):
         base, base_id = gc_horizon.seen, gc_horizon.id
@@ -93,7 +95,8 @@ def encode_token(
 def token_at(token: str, key: Key) -> str:
     """Return the token for a scan that has reached ``key``, given the ``token`` for the start of the scan.
 
-    That token's ``after`` must be set to the start of the key range, or ``key`` is ignored on decoding.
+    ``token`` must have been encoded with the empty key as its ``after``. If ``after`` is None, the scan
+    counts as finished, and decoding ignores ``key``.
     """
     return f"{token}.{urlsafe_b64encode(key).decode()}"
 
@@ -139,21 +142,23 @@ def _decode_key(text: str) -> bytes:
 def _relative_to_checkpoint(token: WatchToken, checkpoints: Checkpoints) -> tuple[int, _ClockDeltas]:
     """Return a checkpoint ID and the deltas from it. Create a checkpoint if none is recent enough.
 
-    If ``required`` is too far ahead of ``clock`` to fit even then, return ``UNKNOWN_CHECKPOINT``, which
-    restarts the watch on resumption. (A ``mark`` event is the heartbeat of a watch.)
+    Even with ``token.clock`` itself as the checkpoint, the token must list what ``required`` adds to that
+    clock. If that is too much, return ``UNKNOWN_CHECKPOINT``. No node can resolve this ID, so a client that
+    resumes from the token starts over.
     """
     for base_id, base in checkpoints:
         if token.clock.includes(base) and (clocks := _clock_deltas(token, base)) is not None:
             checkpoints.mark_used(base_id)
             return base_id, clocks
     clocks = _clock_deltas(token, token.clock)
-    if clocks is None:  # hundreds of writers appeared between two ``mark`` events
+    if clocks is None:  # hundreds of writers have appeared since the token last advanced
         return UNKNOWN_CHECKPOINT, ([], None)
     return checkpoints.add(token.clock), clocks
 
 
 def _clock_deltas(token: WatchToken, base: NodeClock) -> _ClockDeltas | None:
     """Return the token's clocks relative to ``base``, or None if they are too large."""
+    # Skip the encoding if the writers that ``base`` lacks would exceed the limit on their own.
     if len(token.clock.ranges) - len(base.ranges) > CLOCKS_BYTES_MAX // _WRITER_BYTES_MIN:
         return None
     clocks = _delta(token.clock, base), None if token.required is None else _delta(token.required, base)

@@ -11,7 +11,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
 
 Ticket = NewType("Ticket", int)
-"""Identifies a pending operation until its ``Done`` effect."""
+"""The ID that a replica returns when an operation starts. The ``Done`` effect with the result repeats it."""
 
 
 class Written(NamedTuple):
@@ -31,7 +31,7 @@ class Written(NamedTuple):
     expires_ms: int = 0
     """The expiry time of the key, set or map after an increment or a touch (TTL change). 0 means never."""
     is_unrecorded: bool = False
-    """True if a history policy covers the key, but the write could not be recorded."""
+    """True if the key keeps a version history, but this write could not be added to it."""
 
 
 class NoChange(NamedTuple):

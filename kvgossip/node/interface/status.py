@@ -14,7 +14,7 @@ from kvgossip.protocol.swim.member_table import TrackedMember
 class EntryCounts:
     """The totals from the last full scan by the scrubber, which verifies all rows in the background.
 
-    They are not a snapshot, and are minutes old.
+    Rows change while the scan runs, so the totals are approximate, and can be minutes old.
     """
 
     key_count: int = 0
@@ -106,7 +106,7 @@ class MemberStatus:
     """The round-trip time of the last probe that the member acknowledged directly."""
     is_self: bool
     replaced_by: ReplicaId | None = None
-    """The live member of which this one is an earlier instance, if any."""
+    """If this member has come back under a new replica ID, the ID of that live successor."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,11 @@ write is later if its dot counter is higher than any that the node had seen from
 ``kv`` key is conditional on the version that was read, and the delete of an ``mv`` key covers only the
 siblings that were read, so a write between the read and the delete survives too.
 
-A set or map with a TTL is first expired as a unit, which also removes earlier elements that this node has not
-seen. A node that has lost rows rebuilds its node clock at startup. Until that finishes, it may delete too
-little, and reports the remainder as kept.
+A set or map with a TTL is first *dropped*: a single write expires it as a unit. As an exception to the rule
+above, that also removes earlier elements that this node has not seen.
+
+A node that has lost rows rebuilds its node clock at startup. Until that finishes, some old writes are missing
+from the clock and look like later ones. They survive, and are counted in ``kept``.
 """
 
 from collections.abc import Sequence
@@ -37,20 +39,22 @@ class RangeDelete:
         self.kept = 0
         """Keys or elements that were written after the deletion began."""
         self.unrecorded = 0
-        """Deletes that a history policy covers, but that could not be recorded. The caller counts them."""
+        """Deletes that could not be added to their key's version history. The caller updates this count."""
         self.has_dropped = False
         """True once the set or map has been expired as a unit."""
         self.seen_dots: list[Dot] = []
-        """The writes that the last ``plan`` has read, for the client's session.
+        """The writes that the last ``plan`` has read, for the client's session token (monotonic reads).
 
         They include existing tombstones, because the client relies on those keys being gone too.
         """
         self._scan = scan
         self._clock = clock
+        """The node clock when the request began."""
         self._is_collection = self._must_drop = is_element(scan.prefix)
         self._expiry_before_drop: Expiry | None = None
         self._planned: list[Change] = []
         self._planned_at_bytes = 0
+        """The scan's ``bytes_read`` when the previous commit was planned."""
 
     @property
     def is_done(self) -> bool:
@@ -101,6 +105,7 @@ class RangeDelete:
             self._planned.append(Write(view.key, None, context=self._clip_to_request(view.context)))
 
     def _plan_elements(self, rows: RowSource, wall_ms: int) -> list[Change]:
+        """Read a page of a set or map, and plan deletes for live elements that predate the request."""
         expiry, planned = read_collection_expiry(rows, self._scan.prefix), list[Change]()
         self.seen_dots += () if expiry is None else (expiry.dot,)
         for key, data in self._scan.raw_step(rows, ELEMENTS_PER_COMMIT):

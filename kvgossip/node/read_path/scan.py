@@ -39,6 +39,9 @@ class Scan:
     agree up to its first occurrence after the prefix form one *group*. Like a common prefix in an S3 listing,
     a group is returned once: with ``/``, the keys ``a/1`` and ``a/2`` form the group ``a/``.
     ``only_conflicts`` selects keys with several siblings.
+
+    Each element of a set or map is a row, whose key is the name of the set or map, a zero byte, and the
+    element's name. With a zero byte as the separator, a scan therefore lists each set or map once.
     """
 
     def __init__(
@@ -63,6 +66,7 @@ class Scan:
         self._separator = separator
         self._only_conflicts = only_conflicts
         prefixes = [prefix] if allowed is None else list(allowed)
+        # The allowed key ranges that remain, as ``(start, end)`` in scan order.
         self._ranges = deque(
             (Key(allowed_prefix), upper_bound(allowed_prefix))
             for allowed_prefix in prefixes[:: -1 if reverse else 1]
@@ -89,7 +93,9 @@ class Scan:
 
     def group_of(self, key: Key) -> bytes:
         """The common prefix of the group of ``key``; empty if it is in none."""
-        first = 1 if is_element(key) else len(self.prefix)  # a prefix may reach into the elements of a set
+        # An element is grouped under its set or map even if the prefix extends past that name, so search from
+        # just after the kind byte.
+        first = 1 if is_element(key) else len(self.prefix)
         index = key.find(self._separator, first) if self._separator else -1
         return key[: index + len(self._separator)] if index >= 0 else b""
 
@@ -111,6 +117,7 @@ class Scan:
             self.bytes_read += _stored_bytes(entry)
             if not self.low <= key < self.high:
                 continue  # its group was just returned
+            # An element expires with its set or map, whose TTL is a separate row. Read it once per step.
             expiry = None
             if is_element(key):
                 collection = collection_of(key)
@@ -151,10 +158,12 @@ class Scan:
         return count, seen
 
     def _range(self) -> tuple[Key, Key]:
+        """Return the unread part of the current allowed range."""
         low, high = self._ranges[0]
         return max(low, self.low), min(high, self.high)
 
     def _just_past(self, key: Key) -> Key:
+        """Return the position that excludes ``key``. In reverse that is ``key``, as ``high`` is exclusive."""
         return key if self.reverse else Key(key + b"\0")
 
 

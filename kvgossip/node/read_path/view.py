@@ -58,7 +58,7 @@ class View(NamedTuple):
     value: Value | None
     """The live value, if any. With several siblings, it is the latest one."""
     version: str
-    """The same on all nodes that hold the same entry. Empty if this node has no row for the key."""
+    """The ETag, equal on all nodes that hold the same entry. Empty if this node has no row for the key."""
     stamp: Stamp
     dot: Dot | None
     """``stamp`` and ``dot`` identify the write that the read returns, or that removed the value."""
@@ -100,7 +100,7 @@ class View(NamedTuple):
         )
 
     def dots(self) -> tuple[Dot, ...]:
-        """The writes that a node must have in order to return nothing older than this."""
+        """The writes behind this view. A session token lists them, so that no later read is older."""
         dots = () if self.entry is None else self.entry.dots()
         return dots if self.collection_expiry is None else (*dots, self.collection_expiry.dot)
 
@@ -121,9 +121,10 @@ def view_of(
     if entry is None:
         return _new(View, (key, None, "", STAMP_ZERO, None, None, (), collection_expiry))
     if isinstance(entry, CollectionExpiry):
+        # This row holds only the TTL of a set or map, and has no value.
         return View(key, None, "", entry.stamp, entry.expiry.dot, entry)
-    # If only part of an entry expires, the result changes but the stored bytes do not, so the version must
-    # take the time into account.
+    # In a counter or an entry with several siblings, one part can expire before the others. The result then
+    # changes but the stored bytes do not, so ``entry.version`` appends the number of expired parts.
     if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # expiry cannot alter a lone value's version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
@@ -150,6 +151,7 @@ def view_of(
 def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
     """Read one key, calling ``wall_ms`` only if the time matters. Raises ``CorruptRowError``."""
     entry, version = rows.read(key) or (None, "")
+    # Two fast paths, for ``kv`` and ``mv`` keys: without a TTL, the view is the same at any time.
     if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
         return _new(View, (key, entry.value, version, entry.stamp, entry.dot, entry, (), None))
     if key[0] == _MV and isinstance(entry, MvRegister):
@@ -163,7 +165,11 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
 
 
 def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View | RowError]:
-    """Read several keys at half the cost of single reads. A key that fails yields its error."""
+    """Read several keys at half the cost of single reads. A key that fails yields its error.
+
+    An existing ``kv`` or ``mv`` row is converted directly. Errors, missing rows and elements, which need the
+    TTL of their set or map, go through ``_view_or_error``.
+    """
     return [
         view_of(key, row[0], row[1], wall_ms)
         if isinstance(row, tuple) and key[0] <= _MV
@@ -186,7 +192,11 @@ def expiry_ms(expiry: Expiry | None, wall_ms: int) -> int:
 
 
 def peek_element(key: Key, data: bytes, expiry: Expiry | None, wall_ms: int) -> tuple[bool, tuple[Dot, ...]]:
-    """Return whether an element is live, and its writes. For most elements this needs no decoding."""
+    """Return whether an element is live, and its writes. For most elements this needs no decoding.
+
+    ``peek_sibling`` reads an element with a single write and no TTL of its own straight from the bytes. That
+    write has expired with its set or map if its timestamp is below the expiry's ``cutoff``.
+    """
     sibling = peek_sibling(data)
     if sibling is None:
         entry = decode_entry(key, data)

@@ -3,25 +3,24 @@
 ``notify`` reports a changed key, and ``take`` returns the next batch. Rows are read only in ``take``, so a
 slow client gets the latest state of each key and skips intermediate ones.
 
-A watch first scans its keys. Changes behind the scan cursor are queued and delivered after the scan. When the
-queue is empty, the client has the node's state, and receives a token (``model/tokens/watch_token.py``) with
-which it can resume on any node:
+A new watch first *scans* its keys in order. If a key changes after the scan has passed it, the key is queued.
+After the scan, the queue is delivered in *rounds*. A round notes the node clock (the set of writes that this
+node has applied) and takes the keys queued so far. Once those keys are delivered, the client has every change
+in that clock. It then receives the clock as a *token* (``model/tokens/watch_token.py``), with which it can
+resume on any node.
 
-* **If the node has seen less than the client,** or is still dropping *stale rows* (values that the cluster
-  deleted and garbage-collected while the node was away), it could deliver an older state or omit a delete.
-  The watch waits for the node to catch up, and resets if that takes too long.
-* **If the node has garbage-collected a delete or expiry that the client has not seen,** the watch resets.
+A node that cannot resume from a token sends a *reset*: it tells the client to discard its state, and scans
+again. There are three cases:
+
+* **The node lacks writes that the client has seen,** so it could deliver an older state. The watch waits for
+  the node to catch up, and resets if that takes too long.
+* **The node may have garbage-collected a delete or expiry that the client has not seen.** No row is left to
+  report, so the watch resets.
 * **Otherwise** the client receives the changes that its token does not cover. They are found among the
   recently changed keys (``node/watches/recent_changes.py``) or by a full scan.
 
-A *reset* tells the client to discard its state, and why. A node that is still copying the cluster's data
-postpones a reset until its copy is complete, because the client would lose every key that the node has not
-copied yet.
-
-A token has these fields. The client has all changes up to the node clock ``clock``, and all expiries up to
-``wall_ms``. If ``after`` is set, the first scan is unfinished, and that holds only for the keys below
-``after``. ``required`` covers further writes that the client may have seen, which a node must have before it
-resumes the watch. ``expires_ms`` is the latest expiry time of any delivered value.
+A node that is still copying the cluster's data postpones a reset until its copy is complete, because the
+client would lose every key that the node has not copied yet.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,6 +56,7 @@ READ_BATCH_ROWS = 8
 PENDING_KEYS_MAX = 10_000
 """How many changed keys may be queued for one client. Beyond that, the watch falls back to a scan."""
 CATCH_UP_MS_MAX = 10_000
+"""How long a resuming watch waits for this node to catch up with the client before it resets."""
 
 RESET_NODE_BEHIND = "this node lacks writes that you have seen"
 RESET_TOMBSTONES_COLLECTED = "tombstones of deleted keys have been garbage-collected since"
@@ -86,9 +86,10 @@ class WatchTarget(NamedTuple):
     collection: Key = Key(b"")
     """The key of the set or map whose elements are watched, or empty.
 
-    The watch also reports this key when the collection expires or is dropped.
+    The watch also reports this key when the whole set or map expires or is deleted.
     """
     includes_renewals: bool = False
+    """True if the client also wants touches, which change a TTL without rewriting the value."""
 
     @property
     def scope(self) -> int:
@@ -106,7 +107,11 @@ class WatchTarget(NamedTuple):
 
 
 class KeyUpdate(NamedTuple):
-    """The current state of a changed key. ``entry`` is None if its row has been removed."""
+    """The current state of a changed key. ``entry`` is None if its row has been removed.
+
+    ``version`` is the entry's ETag. ``has_expired`` means that an expiry caused the update, and
+    ``is_renewal`` that only the TTL changed.
+    """
 
     key: Key
     entry: Entry | None
@@ -139,10 +144,12 @@ class WatchStep(NamedTuple):
     ) -> tuple[list[str], str]:
         """Return the encoded token for each change, and the token after the whole step.
 
-        ``last_token`` is the token that the client had before the step. A client may disconnect after any
-        change. Changes in key order each get their own position. Otherwise only the last change advances the
-        token, so an interrupted step is repeated. ``gc_horizon`` and ``checkpoints`` supply the base clocks
-        relative to which tokens are encoded.
+        A client may disconnect after any change, so each change needs a token that is safe to resume from. If
+        the changes are in key order, each token says "scanned up to this key". Otherwise only the last change
+        carries the new position, so an interrupted step is repeated.
+
+        ``last_token`` is the token that the client had before the step. ``gc_horizon`` and ``checkpoints``
+        only shorten the encoding: they supply node clocks that a token can refer to by ID.
         """
         interim = (
             last_token
@@ -154,6 +161,7 @@ class WatchStep(NamedTuple):
             return per_change, last_token
         final = encode_token(secret, self.token, gc_horizon, checkpoints)
         if self.is_in_order:
+            # Sign one token for the start of the scan (the empty key), and append each key to it.
             base = encode_token(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)
             per_change = [token_at(base, change.key) for change in self.changes]
         elif per_change:
@@ -167,10 +175,13 @@ class WatchSource:
 
     rows: RowReader
     group_commit: GroupCommit
+    """Supplies ``committed_clock``, the node clock that matches ``rows``."""
     horizon_state: GcHorizonState
+    """Supplies the GC horizon: the writes that all nodes have seen, whose tombstones may be gone."""
     clock: WallClock
     recent: RecentChanges
     drift_ms_max: int
+    """The skew between the wall clocks of two nodes that the cluster tolerates."""
     swept_until_ms: Callable[[int], int]
     """Given the wall time, returns the latest expiry time of a value that GC may have removed."""
     find_expired: Callable[[int, int, Kind], Sequence[Key]]
@@ -179,11 +190,14 @@ class WatchSource:
     For ``mv`` keys the result may include false positives.
     """
     has_gc_index: Callable[[], bool]
-    """Returns False while the GC index is incomplete, so that ``find_expired`` may miss keys."""
+    """Returns True if the GC index, which orders the rows by their earliest expiry, covers all rows.
+
+    Until then, ``find_expired`` may miss keys.
+    """
     track_expiry: Callable[[Key, Entry], None]
     """Schedules notifications for those expiry times of an entry that the GC index does not have."""
     may_reset: Callable[[], bool]
-    """False while the node's copy is incomplete."""
+    """Returns False while the node is still copying the cluster's data, and so must postpone resets."""
     expired_ms: int = 0
     """The watches have been notified of all expiries up to this time."""
 
@@ -221,26 +235,29 @@ class Watch:
         self._reset_reason = ""
         """The reset to announce in the next step, if any."""
         self._start_token: WatchToken | None = None
-        """The token from which the watch resumed."""
+        """The token from which the watch resumed, kept to filter out what the client already has."""
         self._scanned_prefixes = 0
         """How many of the target's prefixes the scan has finished."""
         self._cursor = target.prefixes[0] if target.prefixes else Key(b"")
-        # The changed keys of the current round. New changes wait in ``_pending``, so that a round always
-        # ends.
+        """The key at which the scan continues."""
         self._delivering: dict[Key, ChangeReason] = {}
+        """The undelivered keys of the current round."""
         self._pending: dict[Key, ChangeReason] = {}
-        """The keys that have changed since ``_delivering`` was filled."""
+        """The keys for the next round. They wait here so that a round ends even under constant writes."""
         self._batch_rows = READ_BATCH_ROWS
         """How many changed rows are read at once: fewer while values are large."""
         self._clock = NodeClock()
+        """The node clock when the current round or scan began. It becomes the next token's ``clock``."""
         self._expired_ms = 0
-        """With ``_clock``, the position that the client reaches once ``_delivering`` is empty."""
+        """``WatchSource.expired_ms`` at that same moment. It becomes the next token's ``wall_ms``."""
         self._unreadable: set[Key] = set()
         """Keys with corrupt rows. The token does not advance until a repair changes them."""
         self._is_token_due = False
         """True if the client must get a step with a new token, even if that step has no changes."""
         self._expires_ms = 0
+        """The latest time at which any value that the client holds will expire, or 0 if none has a TTL."""
         self._last_token: WatchToken | None = None
+        """The latest position that the client has fully reached."""
         if token is None:
             self._restart(reset_reason)
 
@@ -258,6 +275,7 @@ class Watch:
         self._pending[key] = min(reason, self._pending.get(key, reason))
         self._unreadable.discard(key)
         if len(self._pending) > PENDING_KEYS_MAX:
+            # The client is too slow. Stop queuing, and proceed as if it had reconnected with its last token.
             self._resume_token = self._last_token
             if self._resume_token is None:
                 self._restart("")
@@ -284,6 +302,7 @@ class Watch:
             return None
         wall_ms = self._source.clock.wall_ms(now)
         if not (self._delivering or self._is_scanning) and (self._pending or self._is_token_due):
+            # Start the next round.
             self._delivering, self._pending = self._pending, {}
             self._capture_position()
             self._is_token_due = True
@@ -299,10 +318,13 @@ class Watch:
         else:
             self._is_idle = True
             return None
+        # A step with several changes can be interrupted, so the earlier ones need the old position.
         previous_token = self._with_required_clock(self._last_token) if len(changes) > 1 else None
         token = self._advance_token()
         is_caught_up = not (self._delivering or self._is_scanning)
         self._is_token_due = self._is_token_due and not is_caught_up
+        # A token per key is valid only for scanned keys that are new to the client, and only if the token has
+        # kept up with the scan.
         is_in_order = is_first_delivery and token is not None and token.after == self._cursor
         return WatchStep(reset_reason, changes, token, is_caught_up, previous_token, is_in_order)
 
@@ -339,23 +361,29 @@ class Watch:
     def _scan_from(self, key: Key) -> None:
         """Position the scan at the first key of the target that is not below ``key``."""
         prefixes, upper_bound = self.target.prefixes, self.target.upper_bound
+        # The prefixes that lie entirely below ``key`` count as finished.
         self._scanned_prefixes = sum(upper_bound(prefix) <= key for prefix in prefixes)
         self._cursor = max(prefixes[self._scanned_prefixes], key) if self._is_scanning else key
         self._is_token_due = True
         self._capture_position()
 
     def _capture_position(self) -> None:
+        """Note the position that the client will have reached after the round or scan that starts now."""
         self._clock, self._expired_ms = self._source.group_commit.committed_clock, self._source.expired_ms
 
     def _advance_token(self) -> WatchToken | None:
-        """Return the client's position, advancing it if a consistent point has been reached.
+        """Return the client's token, advanced to the position from ``_capture_position`` if that is safe.
 
-        A point is consistent when a round of changes has been delivered in full. Between such points the
-        token keeps the previous position, but requires the node on which the client resumes to have all
-        writes that were delivered since.
+        During a scan, the token's ``after`` is the cursor: the client has only the keys below it. The token
+        keeps its previous position in three cases:
+
+        * The current round has undelivered keys.
+        * A changed row was corrupt, and so could not be delivered.
+        * A resumed watch is rescanning keys that the client already has. If the client resumed from the
+          cursor, the keys beyond it would count as new, and their deletes would never be sent.
         """
         after, start_token = self._cursor if self._is_scanning else None, self._start_token
-        is_rescanning = (  # a token at the cursor would lose the client's state of the keys beyond it
+        is_rescanning = (
             after is not None
             and start_token is not None
             and (start_token.after is None or after < start_token.after)
@@ -365,13 +393,19 @@ class Watch:
         return self._with_required_clock(self._last_token)
 
     def _with_required_clock(self, token: WatchToken | None) -> WatchToken | None:
-        """Return ``token`` with the requirement that the resuming node has all of this node's writes."""
+        """Return ``token`` with the requirement that the resuming node has all of this node's writes.
+
+        Rows are read at delivery, so the client may have received values that are newer than ``token.clock``.
+        A node without those writes would send it older values.
+        """
         clock = self._source.group_commit.committed_clock
         return token if token is None or token.clock is clock else replace(token, required=clock)
 
     def _try_resume(self, token: WatchToken, now: Now) -> bool:
         """Resume from ``token`` or reset the client. Return False if this node must catch up first."""
         source = self._source
+        # Stale rows are values that the cluster deleted and garbage-collected while this node was away. Until
+        # the node has dropped them all, it could deliver a deleted value or omit a delete.
         is_dropping_stale_rows = source.horizon_state.is_dropping_stale_rows
         if is_dropping_stale_rows or not source.group_commit.committed_clock.includes(
             token.required or token.clock
@@ -382,26 +416,33 @@ class Watch:
             self._restart(RESET_TOMBSTONES_COLLECTED if is_dropping_stale_rows else RESET_NODE_BEHIND)
             return True
         self._resume_token = None
-        # The client may have missed any expiry after ``since_ms``, allowing for skew between the nodes'
-        # clocks. It must reset if GC may have removed a tombstone or an expired value that it was not told
-        # about.
+        # The client was told of all expiries up to ``token.wall_ms``, but possibly by another node's wall
+        # clock. Allowing for skew, it may have missed any expiry after ``since_ms``.
         gc_horizon, since_ms = source.horizon_state.effective, token.wall_ms - source.drift_ms_max
         if not token.clock.includes(gc_horizon.seen):
+            # The client lacks a write within the GC horizon that is in effect here. If that write was a
+            # delete, its tombstone may be gone.
             self._restart(RESET_TOMBSTONES_COLLECTED)
         elif since_ms < min(token.expires_ms, source.swept_until_ms(source.clock.wall_ms(now))):
+            # The client holds a value that expires after ``since_ms``, and GC may already have removed values
+            # that expired after ``since_ms``.
             self._restart(RESET_EXPIRED_COLLECTED)
         else:
             self._resume_from(token, since_ms)
         return True
 
     def _resume_from(self, token: WatchToken, since_ms: int) -> None:
-        """Queue the keys that may have changed since ``token``, or rescan if they cannot be listed."""
+        """Queue the keys that may have changed since ``token``, or rescan if they cannot be listed.
+
+        The candidates are the keys written since ``token.clock`` and, if the client holds any value with a
+        TTL, the keys that expired after ``since_ms``.
+        """
         self._start_token = self._last_token = token
         self._expires_ms = token.expires_ms
         self._delivering.clear()
         self._pending.clear()
         recent = self._source.recent.since(token.clock)
-        notified_ms = self._source.expired_ms  # the token is later if a fast clock issued it
+        notified_ms = self._source.expired_ms  # below ``token.wall_ms`` if the issuer's clock is fast
         kind = Kind.MV if any(kind_of(prefix) is Kind.MV for prefix in self.target.prefixes) else Kind.KV
         expired = (
             self._source.find_expired(min(since_ms, notified_ms), max(token.wall_ms, notified_ms), kind)
@@ -414,6 +455,7 @@ class Watch:
             if self.target.collection:  # the scan does not cover the collection's own row
                 self._delivering[self.target.collection] = ChangeReason.MAYBE_CHANGED
             return
+        # ``find_expired`` has false positives for ``mv`` keys, so those are checked against the token.
         expiry_reason = ChangeReason.EXPIRED if kind is Kind.KV else ChangeReason.MAYBE_CHANGED
         for reason, keys in ((ChangeReason.MAYBE_CHANGED, recent), (expiry_reason, expired)):
             for key in keys:
@@ -423,6 +465,7 @@ class Watch:
         self._scan_from(Key(b"\xff") if token.after is None else token.after)
 
     def _deliver_changes(self, wall_ms: int) -> list[KeyUpdate]:
+        """Read one step's worth of keys from the current round, and return the updates to send."""
         changes: list[KeyUpdate] = []
         size = 0
         while self._delivering and len(changes) < STEP_ROWS and size < STEP_BYTES:
@@ -437,6 +480,7 @@ class Watch:
                 entry, version = found or (None, "")
                 if entry is not None:
                     self._source.track_expiry(key, entry)
+                # True if the client already has this value. Its expiry time must still go into the token.
                 is_known = reason is ChangeReason.RENEWED or (
                     reason is ChangeReason.MAYBE_CHANGED
                     and (entry is None or not self._is_unseen(entry, wall_ms))
@@ -457,9 +501,11 @@ class Watch:
         return changes
 
     def _step_scan(self, wall_ms: int) -> list[KeyUpdate]:
+        """Scan one page of the current prefix, advance the cursor, and return the updates to send."""
         end = self.target.upper_bound(self.target.prefixes[self._scanned_prefixes])
         start_token = self._start_token
         was_delivered = self._was_delivered(self._cursor)
+        # The key at which the client's first scan was interrupted, if it was.
         boundary = None if start_token is None else start_token.after
         if was_delivered and boundary is not None and boundary < end:
             end = boundary  # never mix delivered and undelivered keys in one step
@@ -489,7 +535,12 @@ class Watch:
         return start_token is not None and (start_token.after is None or key < start_token.after)
 
     def _is_unseen(self, entry: Entry, wall_ms: int) -> bool:
-        """Return True if the client has missed a write or a change in the expiry state of ``entry``."""
+        """Return True if the resumed client may have missed a write to ``entry``, or an expiry in it.
+
+        An expiry counts if it lies between the token's time and the present, in either order. The token's
+        time is the later one if a node with a fast wall clock issued it. The client may then have been told
+        of the expiry of a value that is still live here.
+        """
         start_token = self._start_token
         assert start_token is not None
         since_ms = start_token.wall_ms - self._source.drift_ms_max
@@ -501,6 +552,7 @@ class Watch:
     def _deliver(
         self, key: Key, entry: Entry | None, version: str, wall_ms: int, *, has_expired: bool
     ) -> KeyUpdate:
+        """Build an update, and note the entry's expiry times for the client's next token."""
         if entry is not None:
             self._expires_ms = max(self._expires_ms, *expiries(entry), 0)
         return KeyUpdate(key, entry, version, has_expired)

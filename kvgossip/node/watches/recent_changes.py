@@ -1,8 +1,8 @@
 """An index of recently changed keys, so that a watch can resume without a full scan.
 
 Changes are numbered in this node's commit order, and periodic *checkpoints* record the node clock (the set of
-writes applied so far). If a client's clock includes a checkpoint, only keys that changed after that
-checkpoint can be new to the client.
+writes applied so far). A resuming client presents a node clock of the writes that it has seen. If that clock
+includes a checkpoint, only keys that changed after the checkpoint can be new to the client.
 
 Keys are kept in two generations. When the newer one is full, the older one is dropped entirely, which is
 cheaper than evicting one key per change.
@@ -42,6 +42,7 @@ class RecentChanges:
         self._newer_from = 0
         """The sequence number at which the newer generation starts."""
         self._count = 0
+        """The sequence number of the next change."""
         self._checkpoints: list[tuple[int, NodeClock]] = []
         """Pairs of a sequence number and the node clock just before that change."""
         self.record((), clock)
@@ -49,11 +50,13 @@ class RecentChanges:
     def record(self, keys: Sequence[Key], previous_clock: NodeClock | None) -> None:
         """Record the keys that a commit changed, given the node clock before the commit."""
         if len(self._newer) >= KEYS_MAX:
+            # Drop the older generation, and the checkpoints whose later changes could no longer be listed.
             self._checkpoints = [
                 checkpoint for checkpoint in self._checkpoints if checkpoint[0] >= self._newer_from
             ]
             self._older, self._newer, self._newer_from = self._newer, {}, self._count
         checkpoints, newer, count = self._checkpoints, self._newer, self._count
+        # Each generation starts with a checkpoint, so it is fully usable once its predecessor is dropped.
         is_due = (
             not checkpoints
             or count - checkpoints[-1][0] >= CHECKPOINT_INTERVAL

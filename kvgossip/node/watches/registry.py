@@ -3,15 +3,15 @@
 The cost of a change depends on the number of matching watches, not on the total. Watches are indexed by key
 or prefix, and a change needs one lookup per distinct prefix length.
 
-The store's GC index has the earliest expiry time of each key (``model/gc/deadline.py``). While there are
-watches, it is polled twice a second for expired values. The later expiry times of an ``mv`` key are tracked
+A value expires without any commit, so expiries must be polled. The store's *GC index* orders the keys by
+their earliest expiry time (``model/gc/deadline.py``). While there are watches, it is polled twice a second.
+The siblings of a multi-value (``mv``) key can expire at different times. Their later expiry times are tracked
 in memory, once a watch reads the key or the key changes. While the GC index is being built, all expiry times
 are tracked that way.
 
-A client resumes a watch with a *token* that lists the writes that it has seen
-(``model/tokens/watch_token.py``). To stay short, a token lists only the difference from a base clock: a GC
-horizon (the writes that all members have seen) or a *checkpoint* (a saved node clock,
-``model/tokens/checkpoints.py``).
+The registry also keeps what a client needs to resume a watch: the recently changed keys, and the node clocks
+(sets of applied writes) to which its resume token may refer. The delivery of changes to one client is in
+``node/watches/cursor.py``.
 """
 
 from collections import Counter
@@ -66,10 +66,11 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """``swept_until_ms`` is ``TombstoneCollector.swept_until_ms``.
+        """Create an empty registry. The two callbacks tell a watch whether it can resume or start over.
 
-        It returns the expiry time up to which GC may have removed values. ``may_reset`` returns False while
-        this node's data is too incomplete for a client to reload its state from it.
+        ``swept_until_ms`` takes the wall time, and returns the expiry time up to which GC may have removed
+        expired values. ``may_reset`` returns False while this node's data is too incomplete for a client to
+        reload its state from it.
         """
         self._store = store
         self._group_commit = group_commit
@@ -95,12 +96,16 @@ class WatchRegistry:
         """Dicts with None values serve as sets with a deterministic order."""
         self._by_prefix: dict[Key, dict[Watch, None]] = {}
         self._prefix_lengths: Counter[int] = Counter()
+        """How many watched prefixes have each length. A changed key is cut to each length for lookup."""
         self._watches: dict[Watch, None] = {}
         self._behind: dict[Watch, None] = {}
         """Watches that wait for this node to catch up. Every commit and poll wakes them to check again."""
         self._next_poll_ms = 0
         self._poll_position: tuple[int, Key | None] = (0, None)
-        """The position in the GC index up to which the watches have been notified."""
+        """The expiry time and key in the GC index up to which the watches have been notified.
+
+        The key is None if all keys of that millisecond are done.
+        """
         self._unindexed_expiries: SortedSet[tuple[int, Key]] = SortedSet()
         """The expiry times that may be missing from the GC index."""
         self._recent_horizons: dict[int, NodeClock] = {}
@@ -119,6 +124,8 @@ class WatchRegistry:
     ) -> Watch:
         """Create a ``Watch`` with these arguments. ``on_update`` must not raise or call the replica."""
         if not self._watches:
+            # Nothing was polled while there were no watches, so start polling from the present. The watches
+            # read from ``expired_ms`` up to what time expiries have been reported.
             self._source.expired_ms = self._clock.wall_ms(now)
             self._next_poll_ms = now.monotonic_ms + EXPIRY_POLL_MS
             self._poll_position = self._source.expired_ms, None
@@ -155,8 +162,10 @@ class WatchRegistry:
         """Notify the watches of the rows in a batch that has become readable."""
         rows, previous_clock = committed.rows, self._last_clock
         self._last_clock = self._group_commit.committed_clock
-        # Report local writes, changes from peers, touches (``is_renewal``: only the TTL changed), and ``mv``
-        # keys from which GC removed an expired sibling. Other GC work is invisible to clients.
+        # The four conditions select, in order: local writes (the only rows with ``should_gossip``), changes
+        # from a peer, touches (only the TTL changed), and ``mv`` keys that GC rewrote to remove an expired
+        # sibling (``keeps_data`` would mean that it only indexed the row). Other GC work is invisible to
+        # clients.
         changed = [
             key
             for key, row in rows.items()
@@ -177,10 +186,12 @@ class WatchRegistry:
                 watch.wake()
 
     def handle_timer(self, now: Now) -> None:
+        """If a poll is due, notify the watches of the values that have expired since the last poll."""
         if not self._watches or now.monotonic_ms < self._next_poll_ms:
             return
         wall_ms, (polled_ms, _) = self._clock.wall_ms(now), self._poll_position
         if wall_ms < polled_ms:  # the clock was moved back, so these values are live again
+            # ``Kind.MV`` selects the wider search, which finds keys of every kind.
             for key in self._find_expired(wall_ms, polled_ms, Kind.MV):
                 self._notify(key, ChangeReason.CHANGED)
             self._poll_position = wall_ms, None
@@ -201,16 +212,27 @@ class WatchRegistry:
         return len(self._watches)
 
     def current_token(self, target: WatchTarget, now: Now) -> WatchToken:
-        """Return a token that skips the current state. It assumes that any value may have a TTL."""
+        """Return a token for a client that wants only future changes, without the initial scan.
+
+        It is unknown which values the client holds, so ``expires_ms``, the latest expiry time among them, is
+        set to the maximum.
+        """
         clock = self._group_commit.committed_clock
         return WatchToken(target.scope, clock, self._clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
 
     def find_base_clock(self, horizon_id: int) -> NodeClock | None:
-        """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown."""
+        """Return the node clock of the GC horizon or checkpoint with this ID, or None if it is unknown.
+
+        A resume token lists the writes that its client has seen (``model/tokens/watch_token.py``). To stay
+        short, it lists only the difference from a base clock. The base is a GC horizon (its ``seen``: the
+        writes that all nodes have applied) or a *checkpoint* (a node clock saved for this purpose,
+        ``model/tokens/checkpoints.py``).
+        """
         # Checkpoints have negative IDs.
         if horizon_id < 0:
             return self.checkpoints.find(horizon_id, self._group_commit.committed_clock)
         self._remember_horizon()
+        # Another node may have issued the token under a horizon that is known here but not yet in effect.
         latest = self._horizon_state.latest
         return latest.seen if latest.id == horizon_id else self._recent_horizons.get(horizon_id)
 
@@ -231,7 +253,11 @@ class WatchRegistry:
     # -- details
 
     def _if_complete(self, clock: NodeClock) -> NodeClock | None:
-        """Return ``clock``, or None while it is being rebuilt (``node/gc/horizon_state.py``)."""
+        """Return ``clock``, or None if it may not cover all stored rows yet.
+
+        After data loss, the node clock is rebuilt by the same scan as the GC index
+        (``node/gc/horizon_state.py``), so the state of the index tells whether the clock is complete.
+        """
         return clock if self._group_commit.gc_index.is_durably_complete else None
 
     def _poll_expired(self, wall_ms: int) -> bool:
@@ -247,13 +273,19 @@ class WatchRegistry:
                 self._notify(key, ChangeReason.EXPIRED)
             if len(rows) == POLL_ROWS:
                 self._poll_position = rows[-1]
+                # More keys may expire in the last row's millisecond, so only the one before is complete.
                 self._source.expired_ms = self._poll_position[0] - 1
                 return False
         self._poll_position, self._source.expired_ms = (wall_ms, None), wall_ms
         return True
 
     def _poll_expired_collections(self, first_ms: int, wall_ms: int) -> None:
-        """Notify watches of the counters, sets and maps that expired between the two times."""
+        """Notify watches of the counters, sets and maps that expired between the two times.
+
+        These have a *shared expiry*, one TTL for the writes of many nodes. The GC index keeps them in a
+        separate range, into which ``shared_expiry_deadline`` maps a time. The range is empty unless the node
+        has ever stored such a type (``has_extended_types``).
+        """
         if not self._group_commit.has_extended_types:
             return
         first, last, after = shared_expiry_deadline(first_ms), shared_expiry_deadline(wall_ms), None
@@ -272,12 +304,13 @@ class WatchRegistry:
     def _track_expiry(self, key: Key, entry: Entry | None) -> None:
         """Remember the expiry times of an entry that are not in the GC index."""
         times = sorted({time_ms for time_ms in expiries(entry) if time_ms}) if entry is not None else []
-        # A complete index already has the earliest time, so skip that one.
+        # A complete index already has the earliest time, so the slice then starts at 1 (True).
         for time_ms in times[self._has_gc_index() :]:
             if len(self._unindexed_expiries) < UNINDEXED_EXPIRIES_MAX:
                 self._unindexed_expiries.add((time_ms, key))
 
     def _remember_horizon(self) -> None:
+        """Keep the GC horizon now in effect, so that tokens based on it still decode after it advances."""
         effective = self._horizon_state.effective
         if effective.id not in self._recent_horizons:
             self._recent_horizons[effective.id] = effective.seen
@@ -298,9 +331,11 @@ class WatchRegistry:
     def _find_expired(self, after_ms: int, until_ms: int, kind: Kind) -> Sequence[Key]:
         """Return keys that expired between two times. Each scan stops just above ``PENDING_KEYS_MAX``.
 
-        An ``mv`` key is indexed by its earliest expiry until GC removes that value. Another sibling may have
-        expired since, so for ``Kind.MV`` the scan includes all deadlines before ``after_ms``.
+        ``kind`` does not filter the keys: ``Kind.MV`` widens the search to all times before ``after_ms``.
+        Suppose that two siblings expire at 10:00 and 11:00. Their key stays indexed at 10:00 until GC removes
+        the first sibling, so a search from 10:30 would miss the second expiry.
         """
+        # Stay below the index range of counters, sets and maps, which is searched separately.
         until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
         if until_ms <= after_ms:
             return ()

@@ -7,8 +7,8 @@ persists the node's identity, keeps failing.
 If the disk rejects a later commit, writes are still admitted, because any of them may be the first to succeed
 again. Until one does, the node reports itself as read-only.
 
-While the disk is full, a client's value is rejected before it is staged (added to the next commit). Otherwise
-the deletes in the same batch would fail with it, and nothing could free space.
+While the disk is full, a client write that stores a value is rejected before it is staged (added to the next
+commit). Otherwise the deletes in the same batch would fail with it, and nothing could free space.
 """
 
 from kvgossip.node.interface.results import Rejected, RejectReason
@@ -61,14 +61,14 @@ class Admission:
 
     @property
     def health_problem(self) -> str | None:
-        """The short code of ``read_only_reason``, for the member record and metrics."""
+        """The short code of ``read_only_reason``, which is gossiped to peers and shown in metrics."""
         if self._closed_reason is not None:
             return RejectReason.READ_ONLY.value
         rejection = self._last_rejection or self.disk_full_rejection()
         return None if rejection is None else rejection.reason.value
 
     def can_merge(self) -> bool:
-        """Return False while nothing can be staged. The caller drops the message, and its sender retries."""
+        """Return True if a peer's entries can be staged. If not, they are dropped and the peer retries."""
         return self._closed_reason is None and self._group_commit.bytes_staged <= self._staged_bytes_max
 
     def disk_full_rejection(self) -> Rejected | None:

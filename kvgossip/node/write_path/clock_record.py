@@ -5,7 +5,7 @@ base (``clock-rest``) is a snapshot of all of them, and the delta (``clock``) ha
 changed since. The delta wins for a writer that is in both. The base is rewritten periodically to keep the
 delta small.
 
-Release 0.1.0 wrote only ``clock``.
+Release 0.1.0 wrote the whole node clock to ``clock``, which reads correctly as a delta without a base.
 """
 
 from collections.abc import Callable, Iterable
@@ -46,7 +46,7 @@ class ClockRecord:
         self._needs_full_write = store.get_meta(META_CLOCK_BASE) is None
 
     def force_full_write(self) -> None:
-        """Make the next commit write the full clock, because the stored records are no longer reliable."""
+        """Make the next commit write the full clock, as it must after a failed commit or data loss."""
         self._needs_full_write = True
 
     def records(self, clock: NodeClock, changed: Iterable[ReplicaId]) -> dict[str, bytes]:

@@ -1,9 +1,10 @@
 """Writes the expiry row of a set or map: sets or clears its TTL, or drops the collection.
 
 Each element is a row, and one more row holds the expiry of the whole collection (``model/crdt/expiry.py``).
-That row has the expiry time ``at_ms``, and a timestamp ``before`` below which all writes have already
-expired. A *touch* (``stage_renewal``) changes ``at_ms``. A *drop* raises ``before`` to the present, which
-deletes all elements with a single write.
+That row has the expiry time ``at_ms``, and an HLC timestamp ``before``: elements written before it are gone
+for good, even if the TTL is later extended. A *touch* (``stage_renewal``) changes ``at_ms`` without rewriting
+any element. To *stage* a change is to add it to the next commit. A *drop* raises ``before`` to the present,
+which deletes all elements with a single write.
 
 As in Redis, an empty collection does not exist and cannot be given a TTL. No element count is stored, so
 ``has_elements`` has to search the rows for a live element.
@@ -26,7 +27,7 @@ from kvgossip.node.write_path.operations import DropCollection, Touch
 SCAN_BUDGET_ROWS = 10_000
 """The most deleted or expired elements that one request reads, to bound its latency.
 
-Beyond that, the collection is assumed to be nonempty.
+Beyond that, the set or map is assumed to be nonempty. At worst, an empty one then keeps or gets a TTL.
 """
 SCAN_ROWS_MIN = 64
 """Each search may read this many rows regardless of the budget, so small collections get an exact result."""
@@ -42,7 +43,10 @@ def stage_renewal(group_commit: GroupCommit, touch: Touch, now: Now) -> Written 
 
 
 def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Written | NoChange | Rejected:
-    """Expire all earlier writes to a collection that has an expiry row. Raises ``CorruptRowError``."""
+    """Expire all earlier writes to a collection that has an expiry row. Raises ``CorruptRowError``.
+
+    A set or map that never had a TTL has no such row. The caller deletes its elements one by one.
+    """
     if find_collection_expiry(group_commit, drop.key) is None or not has_elements(
         group_commit, drop.key, now
     ):
@@ -63,6 +67,7 @@ def stage_collection_expiry(
         )
     expiry = next_expiry(old, dot, stamp, at_ms, wall_ms=now.wall_ms)
     row = CollectionExpiry(expiry._replace(before=max(expiry.before, stamp)) if is_drop else expiry)
+    # The store needs the replaced row's digest and GC deadline to update its Merkle tree and GC index.
     summary = None
     if old is not None:
         stored = CollectionExpiry(old)
@@ -79,6 +84,7 @@ def stage_collection_expiry(
         should_gossip=True,
         is_renewal=not is_drop,
     )
+    # Record that the data directory now has a row that release 0.2.0 cannot read.
     group_commit.mark_extended_types()
     group_commit.hlc.use(stamp, now)
     return Written(dot, stamp, "", created=False, context=None, expires_ms=row.expiry.at_ms)
@@ -91,9 +97,11 @@ def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
     each row about once.
     """
     expiry, scan_hints = find_collection_expiry(group_commit, collection), group_commit.scan_hints
+    # Elements written before this timestamp have expired with the set or map.
     cutoff: Stamp = STAMP_ZERO if expiry is None else expiry.cutoff(now.wall_ms)
     first, last = element_bounds(collection)
     start = scan_hints.find_position(collection) or first
+    # If the element at which the last search ended is still live, a point read is enough.
     data = group_commit.find(start)
     if data is not None and _check_element(start, data, cutoff, now)[0]:
         return True

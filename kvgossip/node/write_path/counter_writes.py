@@ -1,8 +1,11 @@
 """Stages writes to counters and collection elements (PUT, DELETE, increment), and touches.
 
 ``model/crdt/mutations.py`` computes the new entries. This module stages them (adds them to the next commit)
-and maintains the expiry of the enclosing set or map: a write whose HLC timestamp is already past the expiry
-postpones the expiry, and removing the last element clears the TTL.
+and maintains the TTL of the enclosing *collection* (set or map). As in Redis, an empty collection does not
+exist, so removing the last element clears the TTL.
+
+Each function loads the key into a ``KeyState``, checks the request against it, takes an ``event`` (the
+write's dot and timestamp), and stages the new entry.
 
 A *touch* changes a TTL without rewriting the value (``is_renewal`` in the code). A counter has one *shard*, a
 running total, per writer.
@@ -30,7 +33,7 @@ from kvgossip.node.write_path.key_state import KeyState
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 
 SHARDS_WARNING_COUNT = 1_000
-"""A counter with this many shards is logged, because each increment sends 48 kB to every member."""
+"""A counter with this many shards is logged, because each increment sends 48 kB to every node."""
 
 
 def stage_put(
@@ -43,6 +46,7 @@ def stage_put(
     if rejection is not None:
         return rejection
     if state.collection is None:
+        # Not an element, so this overwrites or deletes a counter at a ``kv`` key.
         event = state.next_write_event()
         return state.stage(write_lww(state.entry, value, event), event)
     if value is None and state.value is None:
@@ -56,6 +60,7 @@ def stage_put(
         # The next check of whether the collection is empty starts at this live element.
         group_commit.scan_hints.record_position(collection, key)
     if value is None and has_ttl and not _may_have_elements(group_commit, collection, now):
+        # The last element is gone. An expiry time of 0 clears the TTL.
         stage_collection_expiry(group_commit, collection, 0, now)
     return written
 
@@ -140,9 +145,10 @@ def _shard_count(entry: Register | CounterEntry | None) -> int:
 def _extend_expiry_past_write(group_commit: GroupCommit, state: KeyState) -> KeyState:
     """Ensure that the collection expires after the next write's timestamp. Return the new state.
 
-    This is needed because a node's HLC can be ahead of its wall clock. An expiry removes only writes with
-    earlier timestamps, so the new element would otherwise outlive its collection. Writing the same expiry
-    time again is enough, as ``stage_collection_expiry`` raises it above the HLC.
+    A node's HLC can be ahead of its wall clock. Suppose that a set expires at 12:00:00, the wall clock shows
+    11:59:59, and the HLC 12:00:01. An expiry removes only writes with earlier timestamps, so an element added
+    now would outlive its set. Writing the same expiry time again prevents that, because
+    ``stage_collection_expiry`` raises the time to just above the HLC.
     """
     if state.collection is None or state.expiry is None or not state.is_hlc_past_expiry:
         return state

@@ -15,7 +15,11 @@ META_UNINDEXED = "unindexed"
 
 
 class GcIndex:
-    """The progress of a rebuild of the GC index."""
+    """The progress of a rebuild of the GC index.
+
+    ``stage_meta`` adds a metadata record to the next commit, and ``is_staged`` tells whether a record has
+    such an uncommitted change.
+    """
 
     def __init__(
         self, store: Store, stage_meta: Callable[[str, bytes | None], None], is_staged: Callable[[str], bool]
@@ -45,6 +49,7 @@ class GcIndex:
     def handle_step(self, last: Key | None) -> None:
         """Record that all rows up to ``last`` are indexed. None means that the scan has finished."""
         self.is_complete = last is None
+        # None deletes the record. Appending a zero byte gives the smallest key above ``last``.
         self._stage_meta(META_UNINDEXED, None if last is None else last + b"\0")
 
     def stage(self) -> None:

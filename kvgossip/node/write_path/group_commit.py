@@ -1,9 +1,10 @@
 """Group commit: batches staged writes, and gives the write path a view that includes them.
 
 While one batch is in flight to the disk, new writes collect in the open batch. That batch is then committed
-atomically with the node clock and the last HLC timestamp. A change is *staged* while it is in either batch.
-The write path sees staged rows, but readers see only committed ones. Any result that depends on staged rows,
-even a rejection, is delivered only when their batch is durable.
+atomically with the *node clock* (the set of dots whose writes this node has applied) and the last HLC
+timestamp. A change is *staged* while it is in either batch. The write path sees staged rows, but readers see
+only committed ones. Any result that depends on staged rows, even a rejection, is delivered only when their
+batch is durable.
 
 If a commit definitely fails, both batches are discarded, because later rows were built on earlier ones, and
 the node clock reverts to the committed one. If the outcome is unknown, the node accepts no more writes.
@@ -11,9 +12,12 @@ the node clock reverts to the committed one. If the outcome is unknown, the node
 Invariants: at most one batch is in flight. ``committed_clock`` covers only committed rows, and ``clock`` also
 covers staged rows.
 
-The *node clock* is the set of dots whose writes this node has applied. A row's *summary* is its digest,
-timestamp and GC deadline (when the garbage collector must next examine it). Staging a row needs the summary
-of the row that it replaces, so that the store can update its Merkle tree and its index of GC deadlines.
+A write reads the current row with ``find``, and then stages the new row and its dot. The commit runs from
+``begin_commit`` to ``finish_commit``, or to ``discard`` if it fails.
+
+A row's *summary* is its digest, timestamp and GC deadline (when the garbage collector must next examine it).
+Staging a row needs the summary of the row that it replaces, so that the store can update its Merkle tree and
+its index of GC deadlines.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -45,12 +49,14 @@ from kvgossip.wire.messages import InlineEntry
 
 META_STAMP = "stamp"
 META_TYPES = "types"
-"""Exists once the directory has stored an *extended type*, which release 0.2.0 cannot read: a counter, a
-touch (a change of the TTL without rewriting the value), a set or a map.
+"""The name of a metadata record that exists once the data directory has stored an *extended type*.
+
+These are the types that release 0.2.0 cannot read: a counter, a touch (a change of the TTL without rewriting
+the value), a set or a map.
 """
 
 META_HISTORY = "history"
-"""Exists once the directory has stored a history row, which release 0.3.0 cannot read."""
+"""The same for rows of the version history (``node/history/``), which release 0.3.0 cannot read."""
 
 PrefetchedRows = Mapping[Key, bytes | None]
 """Committed rows that were read in one batch. None means that the key has no row."""
@@ -58,13 +64,14 @@ NO_PREFETCH: PrefetchedRows = {}
 RowSummaries = Mapping[Key, RowSummary | None]
 """The summaries of committed rows that were read in one batch."""
 _UNKNOWN_SUMMARY = RowSummary(0, STAMP_ZERO)
-"""A summary without a timestamp, like a counter's, which forces the slow merge path."""
+"""Stands in for a summary that was not prefetched. Its zero timestamp makes ``stage_value`` decline."""
 SCAN_ROWS_FIRST = 4
-"""Most scans end at one of their first rows."""
+"""The size of a scan's first page. Most scans end early, so pages start small and grow to ``SCAN_ROWS``."""
 SCAN_ROWS = 256
 SCAN_BYTES = 1 << 20
 
 _KV = int(Kind.KV)
+"""The first byte of a ``kv`` key, which holds a last-write-wins register or a counter."""
 
 
 @dataclass(slots=True)
@@ -72,18 +79,20 @@ class PendingBatch:
     """The changes of one commit, and the responses that wait for it."""
 
     clock: NodeClock
+    """The node clock as it will be after this commit, apart from ``dots``."""
     stamp: Stamp = STAMP_ZERO
     """The last HLC timestamp at the time when the commit began."""
     dots: set[Dot] = field(default_factory=set)
     """Dots not yet added to ``clock``. Adding them all at commit time is much cheaper."""
     changed_writers: set[ReplicaId] = field(default_factory=set)
-    """The writers whose entry in the node clock has grown."""
+    """The writers whose entry in the node clock has grown, so that the commit can store just a delta."""
     rows: dict[Key, StagedRow] = field(default_factory=dict)
     meta: dict[str, bytes | None] = field(default_factory=dict)
     leaf_corrections: list[LeafCorrection] = field(default_factory=list)
     results: list[tuple[Ticket, Result]] = field(default_factory=list)
-    """Responses to clients. ``jobs`` are the merged peer messages, which also wait for this commit."""
+    """Responses to clients, each with the ticket that identifies its request."""
     jobs: list[MergeJob] = field(default_factory=list)
+    """Peer messages that were merged into this batch, and are acknowledged after the commit."""
     bytes_count: int = 0
 
     @property
@@ -106,6 +115,7 @@ class GroupCommit:
         self._clock_hash_cache: tuple[NodeClock, int] | None = None
         """The committed clock that was hashed last, and its hash."""
         self._is_clock_reset = False
+        """True after ``reset_node_clock``: the next commit must store the clock even if it adds no dots."""
         self.has_extended_types = store.get_meta(META_TYPES) is not None
         """True if the record ``META_TYPES`` is committed or staged."""
         self.has_history = store.get_meta(META_HISTORY) is not None
@@ -116,6 +126,7 @@ class GroupCommit:
         self._in_flight: PendingBatch | None = None
         self._open_batch = PendingBatch(self.committed_clock)
         self.writer = make_writer(self.committed_clock)
+        """Issues the dots of local writes under this node's *writer ID*, its actor in version vectors."""
         self.stage_writer()
         self.scan_hints = ScanHints()
         self.gc_index = GcIndex(store, self.stage_meta, self.is_meta_staged)
@@ -134,7 +145,7 @@ class GroupCommit:
 
     @property
     def committed_clock_hash(self) -> int:
-        """The hash of the committed clock.
+        """The hash of the committed node clock, with which peers compare clocks without sending them.
 
         It is computed lazily, as a clock may list thousands of writers.
         """
@@ -238,6 +249,8 @@ class GroupCommit:
             if not rows:
                 break
             position, rows_max = Key(rows[-1].key + b"\0"), min(4 * rows_max, SCAN_ROWS)
+        # Add the staged rows, whose keys the store may not have yet. The open batch hides an in-flight row of
+        # the same key.
         for pending in (self._open_batch, self._in_flight):
             staged_rows = {} if pending is None else pending.rows
             for key in [key for key in staged_rows if start <= key < end]:
@@ -279,11 +292,20 @@ class GroupCommit:
     ) -> int:
         """Stage ``entry``, which must subsume the key's current entry, and return its digest.
 
-        The caller stages the entry's dots separately. ``replaced`` is the summary of the row that ``find``
-        returned, and ``old_size`` its size if known. ``keeps_data`` means that the entry is unchanged and
-        only needs its GC deadline indexed. ``superseded`` lists the dots that the entry has replaced,
-        according to its sender. ``source`` is that peer, or None for a local change. ``is_renewal`` marks a
-        touch.
+        The caller stages the entry's dots separately. These arguments are for the store:
+
+        * ``data`` is the encoded entry.
+        * ``replaced`` is the summary of the row that ``find`` returned, and ``old_size`` its size if known.
+        * ``keeps_data`` means that the entry is unchanged and only needs its GC deadline indexed.
+
+        These are for gossip and watches after the commit:
+
+        * ``source`` is the peer that sent the entry, or None for a local change.
+        * ``should_gossip`` marks a local write, which this node must push to its peers.
+        * ``superseded`` lists the dots of earlier writes that the entry overwrote, according to that peer.
+          They are forwarded with the entry, so that nodes that never get those writes have no gaps in their
+          node clocks.
+        * ``is_renewal`` marks a touch, which changes only the TTL.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -297,6 +319,7 @@ class GroupCommit:
             should_gossip = should_gossip or previous.should_gossip
             keeps_data = False
             is_renewal = is_renewal and previous.is_renewal
+            # The earlier entry will never be sent, so the new one must report it as overwritten.
             superseded = (
                 superseded_dots_of(entry, superseded).superseding(previous.superseded_dots).superseded
             )
@@ -326,8 +349,11 @@ class GroupCommit:
     ) -> int | None:
         """The fast path of ``stage_entry``, for a peer's ``kv`` value that is newer than the stored row.
 
-        The value must have no touch. Return its digest. For any other entry, or a key that is
-        already staged or not in ``summaries``, stage nothing and return None.
+        The timestamp in the row's summary shows that the peer's value wins, so the stored entry is never
+        read. ``inline`` is the key and encoding of ``entry``. Return the entry's digest.
+
+        Stage nothing and return None if the caller must do a full merge: the entry is a tombstone, has a
+        touch or is not newer, or its key is already staged or missing from ``summaries``.
         """
         (key, data), value, pending = inline, entry.value, self._open_batch
         if value is None or entry.touch is not None or key[0] != _KV or key in pending.rows:
@@ -335,11 +361,13 @@ class GroupCommit:
         summary = summaries.get(key, _UNKNOWN_SUMMARY)
         if summary is None:
             old_digest, old_gc_deadline = None, NEVER
-        # A timestamp of 0 is unknown, so only a full merge can tell which entry wins.
+        # A timestamp of 0 means unknown, as for a counter. Only a full merge can then tell which entry wins.
         elif 0 < summary.stamp < entry.stamp:
             old_digest, old_gc_deadline = summary.digest, summary.gc_deadline
         else:
             return None
+        # The row's fields are in the same order as in ``stage_entry``. A plain value's GC deadline is its
+        # expiry time.
         hash_, digest = key_hash(self.digest_seed, key), entry_digest(self.digest_seed, key, data)
         pending.rows[key] = StagedRow(
             key, hash_, digest, data, old_digest, value.expires_ms, old_gc_deadline, False, 0, entry, source
@@ -350,8 +378,9 @@ class GroupCommit:
     def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
         """Remove a row without leaving a tombstone. ``replaced`` must come from ``find_summary``.
 
-        ``source`` is the peer that identified the row as stale: deleted elsewhere, with the tombstone already
-        collected. It is None if the row has no live value, in which case watches need no notification.
+        GC removes rows that have no live value. It passes no ``source``, and watches are not notified.
+        Anti-entropy removes a row that the cluster deleted and garbage-collected while this node was away.
+        ``source`` is then the peer that reported this, and watches see a delete.
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
@@ -378,6 +407,8 @@ class GroupCommit:
         """Add dots to the node clock. Their effects must be stored by the time the open batch is durable."""
         pending = self._open_batch
         for dot in pending.clock.uncovered(dots):
+            # An unknown dot under this node's writer ID comes from a copy of its data directory, or from
+            # before a restore. Keeping the ID could give two writes the same dot.
             if self.writer.is_own(dot.writer) and dot not in pending.dots:
                 self.renew_writer(f"another node has issued {dot} under this ID")
             pending.dots.add(dot)
@@ -393,7 +424,8 @@ class GroupCommit:
     def stage_clock(self, clock: NodeClock) -> None:
         """Merge a peer's node clock into the local one.
 
-        This node must have the effect of every dot in ``clock``, as it does after a complete exchange.
+        This node must have the effect of every dot in ``clock``, as it does after a complete anti-entropy
+        exchange with that peer.
         """
         self.detect_writer_conflict(clock.max_counter)
         previous, pending = self.clock, self._open_batch
@@ -418,10 +450,11 @@ class GroupCommit:
         self.stage_writer()
 
     def stage_writer(self) -> None:
-        """Stage the persistent writer ID for the next commit."""
+        """Stage the writer ID that the node may reuse after a restart (``node/write_path/writer_id.py``)."""
         self.stage_meta(META_WRITER, self.writer.record())
 
     def stage_meta(self, name: str, data: bytes | None) -> None:
+        """Stage a named metadata record, or its deletion if ``data`` is None."""
         self._open_batch.meta[name] = data
 
     def mark_extended_types(self) -> None:
@@ -431,7 +464,7 @@ class GroupCommit:
             self.stage_meta(META_TYPES, b"\1")
 
     def mark_history(self) -> None:
-        """Record that the directory now has a history record, a policy or a purge marker."""
+        """Set ``META_HISTORY``: the store now has a past version, a history policy or a purge marker."""
         if not self.has_history:
             self.has_history = True
             self.stage_meta(META_HISTORY, b"\1")
@@ -497,6 +530,7 @@ class GroupCommit:
             row for row in pending.rows.values() if row.data is not None or row.old_digest is not None
         ]
         batch = Batch(changes, pending.meta, pending.leaf_corrections)
+        # Node clocks are immutable, so the same object means that no dot was added.
         if clock is not self.committed_clock or self._is_clock_reset:
             batch.meta.update(self._clock_record.records(clock, pending.changed_writers))
         pending.stamp = self.hlc.last

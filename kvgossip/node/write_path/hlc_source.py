@@ -3,8 +3,9 @@
 Each timestamp is later than all that the node has used or seen. The exception is a timestamp that is *ahead*:
 further in the future than the drift limit, so that it must come from a wrong clock. A remote timestamp that
 is ahead does not advance the HLC. If the local clock was wrong, the HLC is reset once that becomes apparent,
-so that later writes are not dated in the future. It is reset to the *GC floor*, the timestamp up to which
-other nodes have collected tombstones, or to zero if the floor is itself ahead.
+so that later writes are not dated in the future. The reset goes back only to the *GC floor*, the timestamp up
+to which the cluster garbage-collects tombstones, because new writes must stay later than those tombstones. If
+the floor is itself ahead, the HLC is reset to zero.
 """
 
 from collections.abc import Sequence
@@ -44,7 +45,11 @@ class HlcSource:
         return next_stamp(self.last, wall_ms=now.wall_ms, above=above)
 
     def use(self, stamp: Stamp, now: Now) -> None:
-        """Advance the HLC to a write's timestamp, unless an entry from a fast clock forced it ahead."""
+        """Advance the HLC to the timestamp of a staged write, unless that is beyond the drift limit.
+
+        A write that replaces an entry dated next year must be dated next year too, in order to win. Writes to
+        other keys must not inherit that date.
+        """
         if stamp > self.last and stamp >> LOGICAL_BITS <= now.wall_ms + self._drift_ms_max:
             self.last = stamp
 

@@ -59,7 +59,10 @@ class KeyState:
 
     @property
     def is_hlc_past_expiry(self) -> bool:
-        """True if the next write's timestamp is past the collection's expiry, but the wall clock is not."""
+        """True if the next write's timestamp is past the collection's expiry, but the wall clock is not.
+
+        Such a write would outlive its set or map, so the caller must first postpone the expiry.
+        """
         return self.expiry is not None and is_stamp_past_expiry(
             self.expiry, self._next_stamp(), self.now.wall_ms
         )
@@ -90,6 +93,7 @@ class KeyState:
         if len(data) > max(ENTRY_BYTES_MAX, len(self.data or b"")):
             detail = f"the entry would have {len(data)} bytes: at most {ENTRY_BYTES_MAX} are allowed"
             return Rejected(RejectReason.ENTRY_TOO_LARGE, detail)
+        # The store needs the replaced row's digest and GC deadline to update its Merkle tree and GC index.
         summary = None
         if self.entry is not None and self.data is not None:
             summary = group_commit.summary_of(key, self.entry, group_commit.digest_of(key, self.data))
@@ -114,6 +118,7 @@ class KeyState:
         return self._group_commit.hlc.next(self.now, above=above)
 
     def _version(self, entry: Register | CounterEntry, data: bytes) -> str:
+        """Return the ETag of ``entry``, whose encoding is ``data``. A touch does not change the ETag."""
         digest = entry_digest(self._group_commit.digest_seed, self.key, encode_without_touch(entry, data))
         return entry.version(format_digest(digest), self.now.wall_ms)
 

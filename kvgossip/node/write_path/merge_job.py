@@ -2,11 +2,11 @@
 
 A message carries *items*. Each is either an inline entry or an *offer*: the key and digest of a large entry,
 which the receiver fetches in chunks. ``node/replication/merger.py`` merges the items and records the outcome
-in a job. The job's *origin* says what kind of message it was. ``sequence`` identifies that message, and
-``session`` its anti-entropy exchange.
+in a job. The job then waits for the commit, after which ``node/commit_handler.py`` responds to the sender and
+passes the new entries on.
 
-A *stale row* is a value that was deleted, and whose tombstone was garbage-collected, while its holder was
-away. The stale-row check (``model/gc/resurrection.py``) keeps such values from coming back.
+The job's *origin* says what kind of message it was, and holds what that response needs. In each origin,
+``sequence`` identifies the message, and ``session`` its anti-entropy exchange.
 """
 
 from dataclasses import dataclass, field
@@ -24,7 +24,11 @@ class RumorOrigin:
 
     sequence: int
     confirmation: DeliveryConfirmation | None = None
-    """Which of the sender's earlier writes its recipients have all acknowledged."""
+    """The sender's report on its direct delivery of writes to the other nodes.
+
+    In a small cluster, the node that accepts a write sends it to every other node itself. As long as it
+    reports that all of them acknowledge its writes, this node need not gossip those writes.
+    """
     relay_to: tuple[str, ...] = ()
     """The zones to which the sender asks this node to forward the entries."""
     relayed_keys: tuple[Key, ...] = ()
@@ -42,8 +46,11 @@ class RumorOrigin:
 class FetchOrigin:
     """The entries were fetched in an anti-entropy exchange that this node initiated.
 
-    ``horizon_id`` identifies the local GC horizon at that time. ``is_behind`` is True if the sender has
-    missed that horizon, so that its entries must be checked for deleted data (``model/gc/resurrection.py``).
+    The last two fields decide whether the entries must be checked for deleted data. A *GC horizon* is an
+    agreed set of writes whose tombstones may be removed. ``is_behind`` is True if the sender has not reached
+    this node's horizon, so that it may hold values whose tombstones are gone here. ``horizon_id`` identifies
+    this node's horizon when the message arrived. The check is also needed if the horizon has advanced since,
+    as it can while a large entry is being fetched.
     """
 
     session: int
@@ -56,8 +63,12 @@ class FetchOrigin:
 class GiveOrigin:
     """The entries were pushed in a ``Give`` message, in an exchange that the sender initiated.
 
-    ``newer_keys`` are the keys of those pushed entries that, according to the sender, have a later timestamp
-    than this node's row with the same key hash. ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
+    ``newer_keys`` serves to detect hash collisions. An exchange compares rows by key hash. If both nodes have
+    a row at one hash and the sender's row is newer, the sender assumes that the keys are equal, and pushes
+    its row without fetching this node's. ``newer_keys`` lists the keys pushed for that reason. If this node
+    has a different key at such a hash, its response says so, and the sender fetches that row too.
+
+    ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
     """
 
     session: int
@@ -79,16 +90,25 @@ class MergeJob:
     was_new: bytearray
     """One byte per item, in message order: 1 if the item changed the local state."""
     stale_results: dict[int, int] = field(default_factory=dict)
-    """The result of the stale-row check, by index, for the items that did not pass it."""
+    """For each stale item, by index, what the sender must do with it: ``ROW_DELETED`` or ``ROW_REPLACED``.
+
+    An item is *stale* if the cluster deleted it and garbage-collected its tombstone while the sender was away
+    (``model/gc/resurrection.py``).
+    """
     rejected_count: int = 0
+    """The items that could not be fetched or merged. An exchange with any such item is incomplete."""
     is_disk_full: bool = False
     """True if a value was rejected because the disk is full."""
     outdated_at_sender: list[Key] = field(default_factory=list)
-    """Keys whose merged entry differs from what the sender holds."""
+    """Keys whose merged entry differs from the sender's. After a fetch, this node pushes them back."""
     updates: list[tuple[Key, int]] = field(default_factory=list)
     """The key and digest of each entry that the merge changed."""
     superseded: dict[int, NodeClock] = field(default_factory=dict)
-    """The dots that the sender reports each item to have superseded, by index."""
+    """For each item, by index, the dots of the earlier writes that it overwrote.
+
+    Those writes are no longer gossiped. This node adds their dots to its node clock (the set of writes that
+    it has applied), which would otherwise have gaps.
+    """
     fetching: dict[tuple[Key, int], int] = field(default_factory=dict)
     """Large entries that were offered and are being fetched: (key, digest) to the item's index."""
 
@@ -98,7 +118,7 @@ class MergeJob:
 
     @property
     def stale_flags(self) -> bytes:
-        """The result of the stale-row check as one byte per item, or empty if all items passed."""
+        """``stale_results`` as the response carries them: one byte per item, or empty if none is stale."""
         if not self.stale_results:
             return b""
         return bytes(self.stale_results.get(index, ROW_VALID) for index in range(len(self.was_new)))

@@ -22,9 +22,10 @@ class Condition:
     def is_compare_and_set(self) -> bool:
         """True if the write may replace only specific versions.
 
-        At most one of several such writes succeeds, and it always creates a new version. Unlike a plain
-        ``mv`` write, it is never deduplicated as a retry: the first attempt replaces the expected version, so
-        a second attempt fails its precondition.
+        If several such writes expect the same version, at most one succeeds on a node. A plain write to a
+        multi-value (``mv``) key that repeats an existing sibling is treated as a retry and changes nothing. A
+        compare-and-set is exempt from that rule and always creates a new version, so a second attempt fails
+        its precondition.
         """
         return self.if_match not in (None, ("*",))
 
@@ -79,7 +80,8 @@ class Touch(NamedTuple):
 class DropCollection(NamedTuple):
     """Immediately expire a set or map that has a TTL, including elements that this node has not seen.
 
-    The caller must delete any remaining elements one by one, and all of them if the collection has no TTL.
+    The caller must then delete the elements that are still live one by one. Without a TTL, this operation may
+    change nothing, and the caller has to delete every element.
     """
 
     key: Key

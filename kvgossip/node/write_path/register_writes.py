@@ -7,10 +7,14 @@
 Operations on counters, sets and maps are passed on to ``node/write_path/counter_writes.py`` and
 ``node/write_path/collection_expiry.py``.
 
-To *stage* a write is to add it to the next commit (``node/write_path/group_commit.py``). Throughout,
-``replaced`` is the encoded entry that the write overwrites, and ``above`` is the timestamp that the write
-must exceed. A *touch* changes a TTL without rewriting the value. A set or map keeps its TTL in a separate
-*expiry row*, and a *drop* expires the whole collection through that row.
+To *stage* a write is to add it to the next commit (``node/write_path/group_commit.py``). Every path here
+takes the same steps: read the encoded entry to be overwritten (``replaced``), get a new dot and a timestamp
+later than that entry's (``above``), stage the dot and the new entry, and advance the HLC. The dot and
+timestamp are consumed only by those last steps, so a write can be rejected until then.
+
+Staging also needs the old row's *summary*: its digest, timestamp and GC deadline (when GC must examine it, or
+``NEVER`` for a value without a TTL). The store uses it to update its Merkle tree and its *GC index* of those
+deadlines.
 """
 
 from collections.abc import Sequence
@@ -49,7 +53,7 @@ _new = tuple.__new__
 
 
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:
-    """Return the keys to prefetch: the changed keys, and the expiry row of each affected collection."""
+    """Return the keys to prefetch: the changed keys, and the row with the TTL of each affected set or map."""
     keys = [change.key for change in changes]
     return [*keys, *{collection_of(key): None for key in keys if key[0] > _MV and is_element(key)}]
 
@@ -57,7 +61,11 @@ def keys_read_by(changes: Sequence[Change]) -> list[Key]:
 def stage_change(
     group_commit: GroupCommit, change: Increment | Touch | DropCollection, now: Now, effects: EffectQueue
 ) -> Written | NoChange | Rejected:
-    """Stage an increment, touch or drop. A rejection stages nothing. Raises ``CorruptRowError``."""
+    """Stage an increment, touch or drop. A rejection stages nothing. Raises ``CorruptRowError``.
+
+    A *touch* changes a TTL without rewriting the value: ``stage_renewal`` does that for a set or map, and
+    ``stage_touch`` for a ``kv`` key. A *drop* expires a whole set or map at once.
+    """
     match change:
         case Increment():
             return stage_increment(group_commit, change, now, effects)
@@ -80,7 +88,8 @@ def stage_write(
     """
     key, value, context, condition, _ = write
     replaced = group_commit.find(key, prefetched)
-    # The fast paths infer the old row's GC deadline instead of reading it, which needs a complete GC index.
+    # First fast path: an unconditional ``kv`` write. Both fast paths infer the old row's GC deadline instead
+    # of reading it, which needs a complete GC index.
     if key[0] == _KV and condition is NO_CONDITION and context is None and group_commit.gc_index.is_complete:
         # The result is None unless the key is absent or has a plain value without a TTL or a touch.
         previous_stamp = STAMP_ZERO if replaced is None else peek_persistent_stamp(replaced)
@@ -88,6 +97,7 @@ def stage_write(
             fast_result := _stage_simple_write(group_commit, write, replaced, previous_stamp, now)
         ):
             return fast_result
+    # Second fast path: the unconditional removal of an element from a set or map.
     is_removal = key[0] > _MV and value is None and condition is NO_CONDITION
     if (
         is_removal
@@ -95,9 +105,10 @@ def stage_write(
         and (removed := _stage_removal(group_commit, key, replaced, now, prefetched))
     ):
         return removed
-    # Byte 0 of an encoded entry is its format, which tells a counter from a register.
+    # Delegate elements of sets and maps, and keys that hold a counter (byte 0 of an entry is its format).
     if key[0] > _MV or (replaced is not None and replaced[0] == COUNTER_FORMAT):
         return stage_put(group_commit, write, now, prefetched)
+    # The general path.
     current = None if replaced is None else decode_entry(key, replaced)
     replaced_digest = None if replaced is None else entry_digest(digest_seed, key, replaced)
     if condition is not NO_CONDITION:
@@ -117,12 +128,14 @@ def stage_write(
             created = not _is_live(current, now)
             return Written(sibling.dot, sibling.stamp, etag, created=created, context=client_context)
     if context is not None:
+        # If the client has seen dots under this node's writer ID that the node does not remember, as after a
+        # restore, switch to a new ID. Otherwise the next dot could be a duplicate.
         group_commit.detect_writer_conflict(context.max_counter)
     dot = group_commit.writer.next_dot()
     above = STAMP_ZERO
     if current is not None and replaced is not None:
-        # Byte 1 of a ``kv`` entry has its flags. A touch has a timestamp of its own, which must be exceeded
-        # too.
+        # If the flags in byte 1 show a touch, the write must also be later than that touch, whose timestamp
+        # ``last_stamp`` includes.
         above = current.last_stamp if replaced[1] & TOUCH_FLAG else current.stamp
     stamp = group_commit.hlc.next(now, above=above)
     if stamp > STAMP_MAX:
@@ -142,6 +155,8 @@ def stage_write(
         entry, data, new_context = written
     group_commit.stage_own_dot(dot)
     if isinstance(entry, MvRegister):
+        # The client's context may name writes that never reached this node. The new entry supersedes them, so
+        # they count as applied.
         group_commit.stage_dots(entry.version_vector.last_dots())
     summary = None
     if current is not None and replaced_digest is not None:
@@ -180,6 +195,7 @@ def _stage_simple_write(
         old_size=len(replaced or b""),
     )
     group_commit.hlc.use(stamp, now)
+    # The fields are ``dot``, ``stamp``, ``etag``, ``created`` and ``context``, followed by the defaults.
     return _new(Written, (dot, stamp, format_digest(digest), replaced is None, None, None, 0, False))
 
 
@@ -188,8 +204,8 @@ def _stage_removal(
 ) -> Written | None:
     """The fast path for removing an element, at a third of the cost of the general one.
 
-    The element must have a single value without a TTL, and its collection no expiry row. Otherwise stage
-    nothing and return None.
+    The element must have a single value without a TTL, and its set or map must have no expiry row (the row
+    that holds the TTL of all its elements). Otherwise stage nothing and return None.
     """
     sibling = peek_sibling(replaced)
     if (
@@ -211,7 +227,10 @@ def _stage_removal(
 
 
 def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int) -> int:
-    """Return the digest that clients see as the entry's version. A touch does not change it."""
+    """Return the digest that clients see as the entry's ETag, given the ``digest`` of its encoding ``data``.
+
+    A touch must not change the ETag, so an entry that has one is hashed again without it.
+    """
     written = encode_without_touch(entry, data)
     return digest if written is data else entry_digest(seed, key, written)
 
@@ -226,8 +245,8 @@ def _write_mv(
 ) -> tuple[MvRegister, bytes, VersionVector] | Rejected:
     """Return the new entry, its encoding and the client's new context, or a rejection for a limit.
 
-    Only a PUT that grows the entry is rejected, and expired siblings are dropped first to make room. A DELETE
-    always succeeds and adds one tombstone, however many siblings remain.
+    Only a PUT that grows the entry is rejected, and only after a second attempt without the expired siblings.
+    A DELETE always succeeds and adds one tombstone, however many siblings remain.
     """
     rejection = None
     old_count = 0 if current is None else len(current.siblings)

@@ -29,7 +29,7 @@ class Transaction:
     ) -> None:
         self.rows = rows
         self.clock = clock
-        """Returns the version vector of ``rows``."""
+        """Returns the node clock: the dots of all writes that ``rows`` reflects, including staged ones."""
         self.wall_ms = wall_ms
         self.outcomes: list[WriteOutcome] = []
         self._stage = stage
@@ -72,9 +72,9 @@ class StagedStore:
     ) -> list[StoredRow]:
         """Return the first rows of a range, merging a page of committed rows with the staged keys.
 
-        Either list may be truncated, so the merge is valid only below ``until``, where the first of them
-        ends. An empty result means the end of the range, so if staged removals cancel a whole page, the scan
-        continues with the next page.
+        Both lists are limited in length. Beyond the end of a truncated list, rows could be missing, so the
+        result stops at ``until``, the key below which both lists are complete. An empty result means the end
+        of the range, so if staged removals cancel a whole page, the scan continues with the next page.
         """
         assert end is not None
         assert not reverse, "no transaction scans backward"

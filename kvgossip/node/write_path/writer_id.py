@@ -2,8 +2,9 @@
 
 A data directory can be copied, restored, cloned or repaired without any trace of that in its contents. A node
 that continued under the old ID could give two writes the same dot, or cover writes that it has never seen.
-The writer ID is therefore separate from the replica ID. After a restart, a node reuses the *persistent ID* in
-its directory only if it can verify that no other node is writing or has written under it.
+The writer ID is therefore separate from the replica ID, which identifies the node as a cluster member. After
+a restart, a node reuses the *persistent ID* in its directory only if it can verify that no other node is
+writing or has written under it.
 
 * A directory that is empty or has lost rows gets a new ID immediately. So does one whose *location* (address,
   host or inode) has changed, which detects every file-by-file copy.
@@ -84,6 +85,7 @@ class DotIssuer:
         self.history_count = 0
         """How many of these dots were for history rows rather than client writes."""
         self._counter_floor = 1
+        """The lowest counter for the next dot. Verification raises it to ``first_counter``."""
 
     def record(self) -> bytes:
         """Encode the persistent ID and the location for the data directory."""
