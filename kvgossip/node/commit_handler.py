@@ -26,7 +26,11 @@ from kvgossip.store.interface import Batch
 from kvgossip.wire.messages import RumorAnswer
 
 RESTAGE_MS = 1_000
-"""The delay after a failed commit before the lost metadata records are staged again."""
+"""The delay after a failed commit before the lost metadata records are staged again.
+
+These records hold component state, such as the node's identity and GC horizon. A client retries a rejected
+write, but only the node itself can retry its metadata.
+"""
 
 
 class CommitHandler:
@@ -48,6 +52,7 @@ class CommitHandler:
         pending = self._group_commit.finish_commit(batch)
         self._report_lags(pending, now)
         self._disseminator.handle_written(pending.rows, now.monotonic_ms)
+        # These two optional events serve traces and experiments.
         if self._components.profile.announces_visible and pending.rows:
             dots = {key: () if row.entry is None else row.entry.dots() for key, row in pending.rows.items()}
             self._effects.notify(Visible(dots))
@@ -67,12 +72,14 @@ class CommitHandler:
     def fail(self, error: StoreError, now_ms: int) -> None:
         """Reject the in-flight batch and the one staged on top of it.
 
-        If the outcome is unknown, the in-flight batch may have reached the disk nonetheless.
+        The second batch must go too, because its rows and results were computed from those of the first. If
+        the outcome is unknown, the in-flight batch may have reached the disk nonetheless.
         """
         failure = classify_failure(error)
         if failure.is_fatal:
             self._admission.close(failure.detail)
         detail = failure.detail
+        # A node counts as started once its first commit is durable.
         if not self._admission.is_started:
             detail += ". Until then this node serves reads and does not talk to its peers"
         self._admission.handle_commit_rejected(failure.reject_reasons[0], detail)
@@ -83,7 +90,8 @@ class CommitHandler:
             for ticket, result in pending.results:
                 self._effects.add(Done(ticket, _as_rejected(result, rejection)))
             dropped_jobs += pending.jobs
-            # A removal with a source is a row that an anti-entropy peer reported as deleted long ago.
+            # A row without data is a removal. If it has a source, that anti-entropy peer reported it as
+            # stale: the other nodes have deleted the value and garbage-collected its tombstone.
             if any(row.data is None and row.source is not None for row in pending.rows.values()):
                 self._exchanges.abort()  # the stale rows that its peer identified were not removed
         for job in dropped_jobs:
@@ -123,6 +131,7 @@ class CommitHandler:
 
     def _report_arrivals(self, pending: PendingBatch) -> None:
         """Report which keys changed, and where each update came from."""
+        # ``should_gossip`` marks a row from a local client's write. ``source`` is the peer that sent a row.
         client_keys = tuple(
             key for key, row in pending.rows.items() if row.should_gossip and row.source is None
         )

@@ -1,8 +1,10 @@
 """The registry of a node's components (state machines), which calls their event hooks.
 
-Each input must produce all its effects at once, so the components react to each other after every input, in
-registration order. A write, its commit and its gossip frames rarely involve more than a few components. For
-those inputs the replica first checks whether any component has work.
+An *input* is one call into the replica (``node/replica.py``): a client request, a frame from a peer, a timer
+or a commit result. An input to one component can create work for another. For example, when SWIM declares a
+peer down, gossip needs new targets. Nothing runs in the background, so the replica ends each input by calling
+the ``react`` hooks, in registration order. A write, its commit and its gossip frames rarely create such work.
+For those frequent inputs the replica skips ``react`` unless a ``has_work`` hook returns True.
 
 Deadlines are cached, because a component's deadline changes only when it receives input. Most inputs
 invalidate the whole cache, but a client write invalidates almost nothing.

@@ -5,8 +5,8 @@ register its hooks in ``_build_registry``.
 
 The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
 ``effects``, and *stage* disk changes in ``group_commit``, which means adding them to the next commit. An
-*exchange* is one anti-entropy session with a peer. Where two components depend on each other, the earlier one
-gets a callback that looks up the later one when it is called.
+*exchange* is one anti-entropy session with a peer. Where two components depend on each other, the one that is
+constructed first gets a callback, which looks up the other only when it is called.
 """
 
 from collections.abc import Callable
@@ -86,6 +86,9 @@ class Components:
         self.outbox = outbox = Outbox()
         self.effects = effects = EffectQueue()
         self.traffic = TrafficStats()
+        # The write path. ``DotIssuer`` numbers local writes under a *writer ID*. That ID is separate from the
+        # replica ID, which names this member, and is replaced whenever a number might otherwise be reused.
+        # The lambda's ``clock`` is the node clock (version vector), whereas ``self.clock`` is the wall clock.
         self.group_commit = group_commit = GroupCommit(
             store,
             lambda clock: DotIssuer(
@@ -103,6 +106,7 @@ class Components:
         self.admission = admission = Admission(group_commit, tuning.staged_bytes_max)
         self.rows = rows = RowReader(store)
         self.clock = clock = WallClock(store, group_commit, effects, drift_ms_max=tuning.clock_drift_ms_max)
+        # Membership: this node's identity, the handshake with peers, and SWIM.
         self.local_member = local_member = LocalMember(identity, group_commit, profile, rng)
         self.peers = peers = PeerRegistry(
             local_member,
@@ -118,6 +122,7 @@ class Components:
         )
         membership, table = peers.membership, peers.membership.table
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
+        # The dissemination of new writes, and the transfer of large entries in chunks.
         load_rumor = partial(self._load_rumor, tuning.rumor_inline_bytes_max)
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_rumor)
         # The second loader has an inline limit of 0, so it always returns an offer (see ``_load_rumor``).
@@ -129,6 +134,7 @@ class Components:
         )
         self.chunk_server = ChunkServer(group_commit.digest_of, outbox)
         chunk_fetcher = ChunkFetcher(tuning, group_commit.digest_of, outbox)
+        # Decides whether a peer belongs to this cluster, and knows the seeds to contact.
         cluster_check = peers.cluster_check
 
         def has_found_cluster() -> bool:
@@ -136,9 +142,11 @@ class Components:
             return bool(table.peers) or not set(cluster_check.contact_addresses) - {table.local_member.peer}
 
         self.has_found_cluster = has_found_cluster
-        # The wall time up to which expired values had been swept before this start.
+        # Garbage collection and key history. ``expired_ms`` is the wall time up to which the TTL sweep had
+        # turned expired values into tombstones before this start.
         expired_record = store.get_meta(META_EXPIRED)
         expired_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
+        # Remembers how much of each counter was deleted, after the counter's tombstone is gone.
         resets = CounterResets(group_commit)
         self.policy_table = policy_table = PolicyTable(store, group_commit, effects)
         self.history_cleaner = HistoryCleaner(
@@ -183,6 +191,8 @@ class Components:
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
+        # Incoming entries and anti-entropy. The filter keeps garbage-collected data from returning.
+        # ``swept_until_ms`` tells it which expired values a TTL sweep on any node may have removed by now.
         self.stale_filter = stale_filter = StaleFilter(
             group_commit, horizon_state, resets, swept_until_ms=tombstone_collector.swept_until_ms
         )
@@ -237,10 +247,13 @@ class Components:
             rows,
             clock,
             swept_until_ms=tombstone_collector.swept_until_ms,
-            # A reset resends the whole state, in which keys not copied yet would look deleted.
+            # Resetting a watch makes its client reload the whole state. During a bootstrap, the keys that are
+            # not copied yet would look deleted.
             may_reset=lambda: profile.serves_incomplete or not bootstrap.is_incomplete,
             tuning=tuning,
         )
+        # Agrees with the peers on the next GC horizon: the writes that every node has, whose tombstones may
+        # be removed. ``cleared_ms`` is the time up to which this node has emptied expired sets and maps.
         self.gc_coordinator = GcCoordinator(
             table,
             horizon_state,
@@ -277,6 +290,7 @@ class Components:
             now_ms=now_ms,
         )
         replica_at = peers.address_book.replica_at
+        # After a restart, asks the peers whether the stored writer ID is safe to reuse.
         self.writer_id_check = writer_id_check = WriterIdCheck(
             table, group_commit, outbox, clock, start_number=identity.start_number, replica_at=replica_at
         )
@@ -328,11 +342,19 @@ class Components:
     def _build_registry(self) -> ComponentRegistry:
         """Register the hooks of each component, in the order in which the components react.
 
-        The positional arguments are the component, its ``next_deadline_ms`` and its ``handle_timer``.
+        The positional arguments are the component, its ``next_deadline_ms`` and its ``handle_timer``. The
+        other hooks are (``node/component_registry.py``):
+
+        * ``react`` runs after an input to the node, to pick up changes in other components. If there is a
+          ``has_work``, it must return True first.
+        * ``handle_committed`` runs when a batch has become durable.
+        * ``stage`` runs only after a failed commit, and stages the component's lost metadata again.
+
         ``clock.corrected`` adjusts the wall time for this node's skew against its peers.
         """
         membership, scheduler = self.peers.membership, self.exchanges.scheduler
         seed_discovery = self.peers.cluster_check.seed_discovery
+        # The nodes that were rejected because they belong to another cluster. The timer logs them.
         foreign_nodes = self.peers.cluster_check.foreign_nodes
         collector = self.tombstone_collector
         return ComponentRegistry(
@@ -381,7 +403,8 @@ class Components:
                     collector,
                     collector.next_deadline_ms,
                     collector.handle_timer,
-                    # A late row is garbage that arrived after the GC horizon already covered it.
+                    # A GC pass is due for a new horizon, or for "late" rows: garbage that arrived when the
+                    # current horizon already covered it.
                     has_work=lambda: collector.has_new_horizon or collector.has_late_rows,
                     react=collector.react,
                     handle_committed=collector.handle_committed,
@@ -429,6 +452,7 @@ class Components:
                 ),
                 ComponentHooks(
                     scheduler,
+                    # Starts the next exchange as soon as the current one has finished.
                     has_work=lambda: scheduler.has_next,
                     react=_with_monotonic_ms(scheduler.handle_progress),
                 ),
@@ -439,6 +463,8 @@ class Components:
                     stage=self.bootstrap.stage_records,
                 ),
                 ComponentHooks(self.last_backup, stage=self.last_backup.stage),
+                # Ends the search for a cluster to join once this node has data and peers, and all seeds have
+                # responded.
                 ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
                 ComponentHooks(
                     self.convergence_checks,

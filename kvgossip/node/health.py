@@ -117,11 +117,13 @@ class HealthReporter:
         health_problems = {*vitals.health_problems, *self._bootstrap.health_problems}
         if self._admission.health_problem is not None:
             health_problems.add(self._admission.health_problem)
+        # A nonzero correction means that this node's wall clock disagrees with most of its peers.
         if self._offsets.correction_ms:
             health_problems.add(CLOCK_WRONG)
         return tuple(sorted(health_problems))
 
     def _damp_load(self, old: Load, new: Load) -> Load:
+        """Return ``new``, but keep the published value (``old``) of each rate or size that barely moved."""
         cpu_has_changed = abs(new.cpu_permille - old.cpu_permille) >= CPU_THRESHOLD_PERMILLE
         return Load(
             keys=min(new.keys, METRIC_VALUE_MAX),
@@ -135,6 +137,7 @@ class HealthReporter:
 def _round_staleness(staleness_ms: int) -> int:
     """Round down to 0, 1, 2, 4, 8, ... minutes, so that growing staleness rarely changes the record."""
     minutes = staleness_ms // MINUTE_MS
+    # The shifts keep only the highest set bit of ``minutes``.
     return (1 << minutes.bit_length() >> 1) * MINUTE_MS
 
 

@@ -42,6 +42,7 @@ class InboundDispatcher:
             message, member_updates = codec.decode_frame(data)
             is_cross_zone = self._peers.is_cross_zone(sender)
             self._components.traffic.count_received(message, len(data), is_cross_zone=is_cross_zone)
+            # A large frame occupies a slow link for a while, which retransmission timeouts must allow for.
             self._components.outbox.backlog.record_frame(sender, len(data), now.monotonic_ms)
             self._receive(sender, message, member_updates, now)
             return member_updates is None and isinstance(message, _GOSSIP_MESSAGES)
@@ -81,6 +82,11 @@ class InboundDispatcher:
             self._exchanges.scheduler.request(sender, now_ms)
 
     def _dispatch(self, sender: Address, message: messages.Message, now: Now) -> None:
+        """Pass ``message`` to its component.
+
+        Components that judge timestamps or TTLs get ``corrected(now)``, in which the wall time is adjusted
+        for this node's clock skew. Membership gets the raw time, because its probes measure that skew.
+        """
         now_ms = now.monotonic_ms
         match message:  # the most frequent first
             case messages.RumorPush():
@@ -96,6 +102,8 @@ class InboundDispatcher:
             case messages.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
             case messages.ChunkAsk():
+                # Gossip or anti-entropy offered this large entry, and is waiting for an acknowledgment. Tell
+                # both that the peer is still fetching.
                 self._disseminator.handle_chunk_request(sender, message.key, now_ms)
                 self._exchanges.handle_chunk_request(sender, message.key, now_ms)
                 self._components.chunk_server.handle_request(
@@ -142,10 +150,13 @@ class InboundDispatcher:
     def _handle_push(self, sender: Address, push: messages.RumorPush, now: Now) -> None:
         """Merge a gossip push: its inline entries, and its offers (large entries that must be fetched).
 
-        A push from the sender's replication log has a ``confirmation``. It either says which writes all peers
-        have acknowledged, or is ``REPLAY_MARKER`` for a backlog of writes that this node missed. A backlog is
-        dropped if the sender's release is too old to respect this node's bandwidth limit. Any push is dropped
-        while this node cannot stage entries, and the sender then retries.
+        A push from the sender's replication log (the queue of its own writes) has a ``confirmation``.
+        Normally that field lists earlier writes that have reached all peers, so this node need not gossip
+        them. Such a push may have no entries. The value ``REPLAY_MARKER`` instead marks a backlog of writes
+        that this node missed.
+
+        A backlog is dropped if the sender's release is too old to respect this node's bandwidth limit. Any
+        push is dropped while this node cannot stage entries, and the sender then retries.
         """
         if push.confirmation == messages.REPLAY_MARKER and self._components.repair_limits.would_ignore_limit(
             sender

@@ -30,9 +30,9 @@ class OutboundSender:
     def send_all(self, now: Now) -> None:
         """Send all queued messages, and fill in the fields that are set at send time.
 
-        Probes get the uncorrected wall time, from which peers measure clock skew. Member records get the time
-        for which each absent member has been gone. The handshake (``Hello``) gets the bandwidth limit for
-        repair. Gossip to a peer with a full disk is reduced to its deletes.
+        SWIM probes get the raw wall time, without skew correction, so that peers can measure the skew.
+        Membership updates get the downtime of each absent node. The handshake (``Hello``) gets the bandwidth
+        limit for repair. Gossip to a peer with a full disk is reduced to its deletes.
         """
         for to, message in self._outbox.take():
             if isinstance(message, messages.RumorPush) and has_full_disk(self._peers, to):
@@ -40,6 +40,7 @@ class OutboundSender:
                 if deletes is None:
                     continue
                 message = deletes
+            # ``outgoing`` returns what may be sent now, given the state of the handshake with this peer.
             for ready in self._peers.outgoing(to, message):
                 if isinstance(ready, _TIMESTAMPED):
                     ready = replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
@@ -49,6 +50,7 @@ class OutboundSender:
                     ready = replace(ready, repair_bytes_per_s=self._repair_bytes_per_s)
                 data = codec.encode(ready, self._piggybacked_updates(ready, now))
                 self._traffic.count_sent(ready, len(data), is_cross_zone=self._peers.is_cross_zone(to))
+                # A large frame occupies a slow link, which retransmission timeouts must allow for.
                 self._outbox.backlog.record_frame(to, len(data), now.monotonic_ms)
                 self._effects.add(Send(to, data, _lane_of(ready)))
 

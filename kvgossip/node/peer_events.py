@@ -1,7 +1,9 @@
 """Reacts to peers that connect, identify themselves, fail or leave.
 
 ``PeerRegistry`` only tracks the other nodes. This module is the one place that passes its changes on to
-replication, bootstrap and the log.
+replication, bootstrap and the event log. It also prompts the writer ID check, in which a restarted node asks
+all members whether it may keep numbering its writes under its stored writer ID
+(``node/lifecycle/writer_id_check.py``).
 """
 
 from kvgossip.model.ids import Address, format_id
@@ -108,6 +110,7 @@ class PeerEventHandler:
         # A suspect member still counts as live, so a suspicion alone changes no targets.
         if any(change.kind != "suspect" for change in changes):
             self._set_targets(now.monotonic_ms)
+            # This node corrects its wall clock by the majority of its live peers, which have just changed.
             self._peers.vote_on_clock(now)
         if changes:
             self._bootstrap.handle_members(now.monotonic_ms)
@@ -124,7 +127,9 @@ class PeerEventHandler:
     def _take_new_identity(self, reason: str, now_ms: int) -> bool:
         """Continue as a new member, because this data directory is a clone of another member's.
 
-        Return False and keep the current identity if the node cannot write to its disk.
+        Both IDs that the clone shares with the original are replaced: the replica ID, which names the member,
+        and the writer ID, under which it numbers its writes. Return False and keep the current identity if
+        the node cannot write to its disk.
         """
         if self._admission.is_closed:
             return False

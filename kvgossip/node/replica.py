@@ -81,8 +81,10 @@ class Replica(ReplicaQueries):
     ) -> None:
         """Load the state in ``store``. The first effect is a ``Commit`` of the new generation.
 
-        If ``lost_rows`` is True, the store may have lost rows, so dots are issued under a new writer ID.
-        Raises ``StoreError`` or ``EncodingError`` if the store's metadata cannot be read.
+        ``start_number`` is a random ID of this process run. Each write is identified by a *dot*: a writer ID
+        and a sequence number. If ``lost_rows`` is True, the store may have lost rows, so the node takes a new
+        writer ID rather than risk issuing a dot twice. Raises ``StoreError`` or ``EncodingError`` if the
+        store's metadata cannot be read.
         """
         self._next_ticket = 1
         self._next_refresh_ms = 0
@@ -117,14 +119,18 @@ class Replica(ReplicaQueries):
             self._effects.add(Done(ticket, WriteOutcomes.all_rejected(rejection, len(writes))))
             return ticket
         prefetched = self._group_commit.prefetch(keys_read_by(writes))
+        # ``corrected`` adjusts the wall time for this node's clock skew against its peers.
         outcomes = stage_changes(self._components, writes, prefetched, self._clock.corrected(now))
         return self._respond_after_commit(ticket, outcomes, now)
 
     def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
         """Run ``body`` as a local transaction. ``Done`` carries ``WriteOutcomes`` once it is durable.
 
-        The first outcome describes the commit and is ``NoChange`` or ``Rejected``. The outcome of each write
-        in ``body`` follows.
+        ``body`` runs at once, and reads staged rows, including its own writes. If the node is rejecting
+        writes, ``body`` still runs, but reads committed rows and has each write rejected.
+
+        The first outcome describes the commit: ``Rejected`` if it failed, and otherwise ``NoChange``. The
+        outcome of each write in ``body`` follows.
         """
         ticket, group_commit, corrected = self._take_ticket(), self._group_commit, self._clock.corrected(now)
         staged_store = StagedStore(self._components.store, group_commit)
@@ -134,6 +140,7 @@ class Replica(ReplicaQueries):
             current_rejection = rejection or self._admission.rejection(in_transaction=True)
             if current_rejection is not None:
                 return [current_rejection] * len(writes)
+            # Let later scans in this transaction find the keys that it writes.
             staged_store.track(writes)
             prefetched = group_commit.prefetch(keys_read_by(writes)) if len(writes) > 1 else NO_PREFETCH
             return stage_changes(self._components, writes, prefetched, corrected)
@@ -167,7 +174,8 @@ class Replica(ReplicaQueries):
     def find_copies(self, dot: Dot, now: Now, *, goal: AckGoal | None = None, wait_ms: int = 0) -> Ticket:
         """Find out which members have a write. ``Done`` carries a ``WriteAckReport`` within 2 s.
 
-        With a ``goal``, the report comes when the goal is reached or after ``wait_ms`` instead.
+        With a ``goal`` (a number of replicas), the report comes when the goal is reached or after ``wait_ms``
+        instead.
         """
         ticket = self._take_ticket()
         if goal is not None:
@@ -206,10 +214,11 @@ class Replica(ReplicaQueries):
         reset_reason: str = "",
         now: Now,
     ) -> Watch:
-        """Start a watch. Call its ``take`` now and after each ``on_update``, and finally ``end_watch``.
+        """Start a watch. The caller must end it with ``end_watch``.
 
-        ``token`` is the position to resume from, and ``reset_reason`` says why the client's token was
-        unusable. ``on_update`` must not raise or call this replica.
+        Call ``Watch.take`` for the first events, and again after each ``on_update``. ``token`` is the
+        position to resume from. If the client sent an unusable token, ``reset_reason`` tells it why it must
+        reload its state. ``on_update`` must not raise or call this replica.
         """
         watch = self._components.watches.register(
             target, on_update, token=token, reset_reason=reset_reason, now=now
@@ -293,7 +302,8 @@ class Replica(ReplicaQueries):
     def handle_late(self, now: Now) -> None:
         """Tell the failure detector that this process stalled past its deadline.
 
-        Call this before passing in the frames that arrived meanwhile, and ``handle_timer`` after them.
+        The failure detector would otherwise blame the peers for the silence. Call this before passing in the
+        frames that arrived meanwhile, and ``handle_timer`` after them.
         """
         if self._admission.is_started:
             self._peers.membership.detect_local_stall(now.monotonic_ms)
@@ -350,7 +360,10 @@ class Replica(ReplicaQueries):
         self._components.writer_id_check.set_seeds(seeds)
 
     def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:
-        """Set the seeds with an open or pending connection. An empty node waits for their Hello."""
+        """Report the seeds with an open or pending connection.
+
+        A node without data waits for their Hello (handshake), which tells it whether there is data to copy.
+        """
         self._bootstrap.handle_pending_seeds(seeds)
         if self._admission.is_started:
             self._react(now)
@@ -373,12 +386,13 @@ class Replica(ReplicaQueries):
     def handle_committed(self, batch: Batch, now: Now) -> None:
         """Report that the batch of the last ``Commit`` is durable."""
         committed = self._commit_handler.finish(batch, now)
-        # After a restart, the stored writer ID is unverified until the members confirm that it is safe to
-        # reuse (``node/lifecycle/writer_id_check.py``).
+        # After a restart, this node asks the members whether its stored writer ID is safe to reuse
+        # (``node/lifecycle/writer_id_check.py``). If a round of that check is due, run it right away.
         is_unverified = self._components.writer_id_check.is_pending
         if is_unverified:
             self._components.writer_id_check.handle_timer(now)
-        # The fast path covers client writes and gossip. Entries from anti-entropy resume an exchange.
+        # A batch has one job for each peer message that it merged. The fast path suffices if all were gossip
+        # (``RumorOrigin``). Any other job resumes an anti-entropy exchange.
         if is_unverified or not all(isinstance(job.origin, RumorOrigin) for job in committed.jobs):
             self._react(now)
         else:
@@ -421,6 +435,11 @@ class Replica(ReplicaQueries):
         return Ticket(self._next_ticket - 1)
 
     def _respond_after_commit(self, ticket: Ticket, outcomes: list[WriteOutcome], now: Now) -> Ticket:
+        """Attach ``outcomes`` to the open batch, so that their ``Done`` follows its commit.
+
+        If the batch has no changes and no commit is in flight (``has_ready_responses``), there is nothing to
+        wait for, and ``_react`` responds at once.
+        """
         self._group_commit.stage_result(ticket, WriteOutcomes(tuple(outcomes)))
         if self._group_commit.has_ready_responses or self._outbox.messages or self._registry.has_work():
             self._react(now)
@@ -429,7 +448,8 @@ class Replica(ReplicaQueries):
     def _react_to_gossip(self, now: Now, *affected: Component) -> None:
         """The fast path of ``_react`` for the most frequent inputs: commits and gossip of writes.
 
-        These usually involve only the disseminator and the ``affected`` components.
+        These usually involve only the disseminator, which sends the gossip, and the ``affected`` components.
+        The cached deadlines of all other components stay valid.
         """
         if self._group_commit.has_ready_responses or self._registry.has_work():
             self._react(now)
@@ -443,5 +463,6 @@ class Replica(ReplicaQueries):
         self._registry.react(now)
         if self._group_commit.has_ready_responses:
             self._commit_handler.respond(self._group_commit.take_ready_responses(), now.monotonic_ms)
+            # Those responses may have finished an anti-entropy exchange, so that the next one can start.
             self._exchanges.scheduler.handle_progress(now.monotonic_ms)
         self._outbound.send_all(now)

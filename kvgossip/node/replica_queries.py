@@ -108,7 +108,10 @@ class ReplicaQueries:
 
     @property
     def writer(self) -> ReplicaId:
-        """The writer ID under which this node currently issues dots."""
+        """The ID in the dots of this node's new writes. A dot is a writer ID and a sequence number.
+
+        It can change while the replica ID, which names this node as a member, stays the same.
+        """
         return self._group_commit.writer.id
 
     @property
@@ -119,6 +122,7 @@ class ReplicaQueries:
         counter keeps one shard (subtotal) per writer ID, so each temporary ID enlarges the counters that it
         increments.
         """
+        # A store without "extended types" has no counters yet that a temporary ID could enlarge.
         return not (self._group_commit.has_extended_types and self._components.writer_id_check.is_pending)
 
     @property
@@ -135,8 +139,10 @@ class ReplicaQueries:
         horizon_state = self._components.horizon_state
         session = session.with_dots(dots, self._group_commit.committed_clock, horizon_state.effective)
         if horizon_state.is_dropping_stale_rows:
-            # This node missed a tombstone GC, and is dropping rows that were deleted meanwhile. No dot
-            # records those deletes, so only the newer horizon keeps the client from seeing the rows again.
+            # This node was away while the others deleted some keys and garbage-collected the tombstones, and
+            # is now dropping its copies. The client may have seen such a key vanish, but there is no dot of
+            # the delete to add. The session instead requires the newer GC horizon: a node that has adopted
+            # that horizon no longer has those keys.
             return session.requiring_horizon(horizon_state.latest_id)
         return session
 
@@ -246,10 +252,10 @@ class ReplicaQueries:
         return self._components.graceful_leave.count_unconfirmed()
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
-        """Return an upper bound on the writes in ``to_hand_over`` that a leave would still have to send.
+        """Return an upper bound on the writes in ``to_hand_over`` that a graceful leave must still send.
 
-        One up-to-date live peer makes this 0, whereas ``count_unconfirmed`` is 0 only if all members are up
-        to date.
+        The result is 0 as soon as one live peer has those writes, whereas ``count_unconfirmed`` is 0 only if
+        all members are up to date.
         """
         return self._components.graceful_leave.count_backlog(to_hand_over)
 

@@ -1,12 +1,12 @@
 """The background scrubber, which verifies the Merkle tree against the stored rows.
 
-A leaf ``(prefix, bits)`` covers the keys whose hash starts with those ``bits`` bits, and stores the number of
-its rows and the sum of their digests. Writes update these incrementally, so an error would otherwise persist.
-Settings and metrics call a scrub a ``recount``.
+A leaf ``(prefix, bits)`` covers the keys whose hash has ``prefix`` as its first ``bits`` bits. It stores a
+*fingerprint*: the number of its rows and the sum of their digests. Writes update these incrementally, so an
+error would otherwise persist. Settings and metrics call a scrub a ``recount``.
 
 Each step recomputes the digest sums of a few leaves from their rows and compares them with the tree. The
-comparison is consistent, because the tree and the rows change only when a batch is published, and a leaf is
-checked within one step. A mismatch is staged as a leaf correction and committed like a write, which also
+comparison is consistent, because the tree and the rows change only when a commit becomes visible, and a leaf
+is checked within one step. A mismatch is staged as a leaf correction and committed like a write, which also
 fixes the persisted tree. Corrections are deltas, so writes between the step and its commit do no harm.
 
 A second scan counts keys, tombstones and siblings, which the tree does not distinguish. It also finds corrupt
@@ -86,6 +86,7 @@ class Scrubber:
     def handle_timer(self, now: Now) -> None:
         """Run a step if one is due. Count and log the problems that it finds, and stage corrections."""
         now_ms = now.monotonic_ms
+        # Admission is closed after a fatal disk error, when no correction could be committed.
         if self._admission.is_closed or now_ms < self._next_ms:
             return
         self._next_ms = now_ms + self._tuning.recount_interval_ms
@@ -163,6 +164,8 @@ class Scrubber:
             row_delta = end - start - stored.row_count
             if (sum_delta or row_delta) and last < read_until:
                 self.mismatch_count += 1
+                # The leaf is identified by its last hash. If it splits before the commit, the upper half
+                # inherits both that hash and the error.
                 self._group_commit.stage_leaf_correction(LeafCorrection(last, sum_delta, row_delta))
                 mismatches.append(LeafMismatch(f"{first:016x}-{last:016x}", row_delta))
         return mismatches
@@ -180,6 +183,7 @@ class Scrubber:
             self._next_key, self._partial_counts, self.entry_counts = None, EntryCounts(), None
             return [error]
         if rows:
+            # Appending a zero byte gives the smallest key after the last one read.
             self._next_key = Key(rows[-1].key + b"\0")
         else:
             self._next_key = None

@@ -2,7 +2,8 @@
 
 To *stage* a change is to add it to the next group commit. Two checks can reject a change first. A full disk
 rejects everything except changes that free space. During a rolling upgrade, ``feature_rejection`` rejects a
-change that some member's release could not understand.
+change that some member's release could not understand. Its argument is the required protocol level, such as
+``HISTORY_SINCE``. The default is the level that introduced counters, sets and maps.
 """
 
 from collections.abc import Sequence
@@ -32,7 +33,7 @@ _LAST_LEGACY_KIND = int(Kind.MV)
 def stage_changes(
     components: Components, changes: Sequence[Change], prefetched: PrefetchedRows, now: Now
 ) -> list[WriteOutcome]:
-    """Stage changes in order. Each succeeds or fails alone. ``now`` must have the corrected wall time.
+    """Stage changes in order. Each succeeds or fails alone. ``now`` must be corrected for clock skew.
 
     ``prefetched`` has the current rows of the keys, read in one batch. A write under a prefix with a history
     policy goes through the history recorder, which keeps the key's earlier versions.
@@ -65,8 +66,9 @@ def _stage_other(
 ) -> WriteOutcome:
     """Stage any change other than a plain put or delete (``node/write_path/operations.py``).
 
-    A ``Touch`` changes a TTL without rewriting the value. ``SetPolicy`` sets how long the history of a prefix
-    is kept, and ``Purge`` erases history.
+    A ``Touch`` changes a TTL without rewriting the value. ``DropCollection`` deletes a set or map, so it is
+    allowed on a full disk. ``SetPolicy`` sets how long the history of a prefix is kept, and ``Purge`` erases
+    history.
     """
     # A ``keep_ms`` of 0 switches history off, which is exempt from both checks.
     if isinstance(change, SetPolicy) and not change.keep_ms:

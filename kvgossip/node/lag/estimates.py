@@ -44,6 +44,8 @@ class HashCoverage:
 
     def add(self, entries: Iterable[tuple[Key, int]]) -> None:
         """Record repaired entries, each as its key and digest."""
+        # ``digest & mask`` is ``digest % _step``. Each round of the loop tests one more bit, which drops
+        # about half of the sample.
         mask = self._step - 1
         self._digests |= {self._hash_of(key): digest for key, digest in entries if not digest & mask}
         while len(self._digests) > SAMPLE_COUNT_MAX:
@@ -57,12 +59,14 @@ class HashCoverage:
         if len(self._digests) < SAMPLE_COUNT_MIN:
             return None
         hashes = sorted(self._digests)
+        # The hash space is treated as a ring, so the last gap wraps around to the first hash.
         gaps = sorted(high - low for low, high in pairwise([*hashes, hashes[0] + HASH_MAX + 1]))
         # The gaps are exponentially distributed, and their median is not distorted by the unvisited ranges.
         # The mean of such a distribution is its median divided by ln 2.
         limit = UNVISITED_GAPS * gaps[len(gaps) // 2] / log(2)
         visited = [gap for gap in gaps if gap <= limit]
         mean = sum(visited) / len(visited)
+        # A long gap that spans n mean gaps has room for n - 1 sampled entries.
         missing = sum(gap / mean - 1 for gap in gaps[len(visited) :])
         return 0 if missing < NOISE_FRACTION * len(gaps) else round(missing * self._step)
 
@@ -72,8 +76,9 @@ class LogBacklog:
 
     The log replays the last version of each key, in the order of the keys' first writes. The backlog is
     therefore the number of distinct keys, not of writes. A writer numbers its writes consecutively in their
-    dots, so the distance from a replayed version to the writer's last write is known. Averaged over the first
-    batch, that distance estimates the number of keys in both typical workloads:
+    dots, so the number of writes between a replayed version and the writer's last write (its *distance* from
+    the end) is known. Averaged over the first batch, that distance estimates the number of keys in both
+    typical workloads:
 
     * If 1,000 keys were written once each, the first batch has the oldest writes, about 1,000 from the end.
     * If 1,000 keys were overwritten at random, each key's last write is on average 1,000 from the end.
@@ -85,7 +90,7 @@ class LogBacklog:
 
     def __init__(self) -> None:
         self.count: int | None = None
-        """None if the end of the log is not known, or more has arrived than was expected."""
+        """The estimate. None if the end of the log is unknown, or all the expected entries have arrived."""
         self._is_first = True
 
     def add(self, batch: Sequence[Sequence[Dot]], *, announced: Dot | None, clock: NodeClock) -> None:
@@ -102,7 +107,8 @@ class LogBacklog:
         counters = [max(own) for dots in batch if (own := [d.counter for d in dots if d.writer == writer])]
         last_announced = announced.counter if announced is not None and announced.writer == writer else 0
         end = max(last_announced, clock.max_counter(writer))
-        # The mean distance to the end, less the half of this batch that follows its own mean.
+        # The entries after this batch. The mean distance to the end is measured from the middle of the batch,
+        # so subtract the second half of the batch, which has already arrived.
         following = max(end - sum(counters) // len(counters) - len(counters) // 2, 0)
         # Trust ``end`` if the peer announced it, or if a write well beyond this batch has arrived.
         is_end_known = last_announced >= max(counters) or following >= len(counters)

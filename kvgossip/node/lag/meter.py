@@ -6,7 +6,8 @@ until the runtime starts calling ``sample`` once a second. A node is behind whil
 * It is bootstrapping, or was restored from a backup and has not synced yet.
 * A peer is sending it more than a few *overdue* entries, written more than ``OVERDUE_MS`` ago. Entries that
   are merely in flight do not count, so ordinary write load never shows as lag.
-* A peer has announced more entries than this node stores (``node/lag/row_deficit.py``).
+* A peer has announced more entries than this node stores. The difference is the *deficit*
+  (``node/lag/row_deficit.py``).
 * The transfer of a large value has been running for ``OVERDUE_MS``.
 
 Missed entries arrive by *repair* (anti-entropy) or by *replay*, in which a peer resends the part of its
@@ -50,6 +51,7 @@ BRIEF_MS = 1_000
 QUIET_MS = 2_000
 """A peer with an unknown backlog counts as finished after this much silence, or twice its last pause."""
 _REASONS = {BootstrapPhase.COPYING: LagReason.BOOTSTRAP, BootstrapPhase.RESTORED: LagReason.RESTORE}
+"""The bootstrap phases in which this node's copy is incomplete, which always counts as lag."""
 
 
 @dataclass(slots=True)
@@ -66,6 +68,7 @@ class _LagSource:
     is_repairing: bool = False
     """True if any of the entries arrived by anti-entropy."""
     log: LogBacklog = field(default_factory=LogBacklog)
+    """Estimates how much of this peer's replay is still to come."""
 
     @property
     def is_large(self) -> bool:
@@ -104,12 +107,16 @@ class LagMeter:
         """
         self._sources: dict[Address, _LagSource] = {}
         self._last_writes: dict[Address, Dot] = {}
-        """The last write of each peer, according to its Hello."""
+        """The last write of each peer according to its Hello (handshake), which is where a replay ends."""
         self._opened_row_count = 0
-        """The highest entry count that an anti-entropy round has shown during the bootstrap."""
+        """The highest entry count that a peer reported when opening anti-entropy during the bootstrap."""
         self._transfer_started_ms: dict[VersionId, int] = {}
+        """When ``sample`` first saw each unfinished transfer of a large value."""
         self._slow_until_ms = now_ms
-        """Until then any transfer counts as lag, so the report lasts from one large value to the next."""
+        """After one slow transfer, every transfer counts as lag until this time.
+
+        Otherwise a series of large values would make the lag disappear at the start of each value.
+        """
         self._coverage = HashCoverage(group_commit.hash_of)
         self._deficit = RowDeficit()
         self._progress = CatchUpProgress(now_ms)
@@ -144,7 +151,7 @@ class LagMeter:
             self._last_writes[sender] = Dot(hello.sender.replica, hello.sender.counter)
 
     def on_exchange_message(self, message: messages.ExchangeMessage) -> None:
-        """Record the entry count at the start of an exchange. It is fresher than the member record."""
+        """Record a peer's entry count at the start of anti-entropy. The count that SWIM gossips is older."""
         if (
             isinstance(message, messages.ExchangeOpen | messages.ExchangeOpened)
             and self._read_bootstrap_phase() is BootstrapPhase.COPYING
@@ -156,7 +163,11 @@ class LagMeter:
             self._progress.add(entry_count=0, byte_count=len(chunk.data), now_ms=now_ms)
 
     def on_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Record the new entries of a message, which became durable with ``rows``."""
+        """Record the entries that a peer's message changed (``job.updates``, as key and digest).
+
+        ``rows`` is the batch in which they became durable. A replay arrives as gossip (``RumorOrigin``), but
+        has its own range of sequence numbers. Other gossip counts only if its first update is overdue.
+        """
         if self._overdue_offset_ms is None or not job.updates:
             return
         is_repair = not isinstance(job.origin, RumorOrigin)
@@ -179,6 +190,7 @@ class LagMeter:
         source.overdue_bytes += round(overdue_fraction * sum(sizes))
         if is_repair:
             source.is_repairing = True
+            # Anti-entropy proceeds in order of key hash, so the hashes seen so far show how much is left.
             self._coverage.add(job.updates)
             for other in self._sources.values():  # anti-entropy takes over from a replay that times out
                 other.log.count_down(len(job.updates))
@@ -191,8 +203,12 @@ class LagMeter:
     def record_synced(self, peer: Address, at_ms: int) -> None:
         """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``.
 
-        Other sources are dropped too if ``peer`` has taken over their repair, or if they have gone silent and
-        ``peer`` is in their zone, so that it probably has their data.
+        ``peer`` stops being a source. So does another source S in two cases:
+
+        * S was repairing this node, and ``peer`` has now completed a large repair, presumably of the same
+          entries.
+        * S has been silent for ``WINDOW_MS`` and is in the zone of ``peer``, which thus probably had the data
+          of S.
         """
         if not self._sources:
             return
@@ -220,6 +236,7 @@ class LagMeter:
         sources = [
             s for s in self._active_sources(now_ms).values() if is_incomplete or s.is_significant(now_ms)
         ]
+        # An unknown backlog (None) counts as lag. The four tests below are those of the module docstring.
         backlogs = [self._backlog_of(source) for source in sources]
         if not (
             is_incomplete
@@ -230,6 +247,7 @@ class LagMeter:
             return None
         missing: int | None = max(deficit, len(transfers))
         if reason is not LagReason.BOOTSTRAP or not deficit:  # in a bootstrap, the deficit is exact
+            # Each peer replays its own writes, so replays add up. The other estimates overlap.
             replayed = sum(source.log.count or 0 for source in sources)
             missing = max(deficit, len(transfers), replayed, *(backlog or 0 for backlog in backlogs))
         # The node is behind, but no signal says by how much. Report "unknown" rather than 0.
@@ -280,7 +298,7 @@ class LagMeter:
         return max((peer.member.entries for peer in self._table.live() if peer.member.is_fit), default=0)
 
     def _active_sources(self, now_ms: int) -> dict[Address, _LagSource]:
-        """Return the sources that may have more to send."""
+        """Return the sources that may have more to send. One with this node's Merkle root has nothing."""
         if not self._sources:
             return {}
         members, root = self._members(), self._store.tree.root.sum

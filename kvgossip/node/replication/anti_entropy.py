@@ -10,14 +10,16 @@ tense:
 * ``ExchangeOpen`` compares the Merkle roots, and ``Compare`` narrows down the ranges that differ.
 * ``Fetch`` pulls entries, and ``Give`` pushes them. A large entry is only announced, as an ``Offer``, and is
   then fetched in chunks. A *merge job* tracks the entries of one message until they are durable.
-* ``ClockShare`` merges the node clocks once all differences are repaired.
+* ``ClockShare`` merges the node clocks (version vectors) once all differences are repaired.
 
 ``ExchangeOver`` declines or ends a session. The zone router restricts which nodes sync across zones.
 
 Trees are comparable only under the same GC horizon (``Frontier`` in message names), the agreed set of writes
-whose tombstones may be collected. A node is *behind* if it knows of a newer horizon but lacks some of its
-writes. It may then hold *stale rows*, which all others have deleted and collected, so its peer checks what it
-sends (``node/replication/stale_filter.py``).
+whose tombstones may be collected. A horizon becomes *effective* on a node once the node has all of those
+writes. A node that knows of a newer horizon than its effective one is *behind*. Suppose that A was away while
+the others deleted a key and collected the tombstone. A still has the value, a *stale row*, which would look
+like a repair to B. A therefore declares that it is behind, and B checks every entry from A
+(``node/replication/stale_filter.py``).
 """
 
 from collections.abc import Callable
@@ -82,6 +84,13 @@ class ExchangeManager:
         outbox: Outbox,
         now_ms: int,
     ) -> None:
+        """Create the responder, and the scheduler that initiates one exchange at a time.
+
+        ``is_replaying_log`` and ``is_delivering`` tell whether a replication log (a writer's queue of recent
+        writes) is already sending missed writes, so that an exchange should wait. ``handle_synced(peer,
+        at_ms)`` is called when this node has everything that the peer had at that time. ``admission`` tells
+        whether this node can store entries, and ``is_closed`` after a fatal disk error.
+        """
         self._store = store
         self._group_commit = group_commit
         self._merger = merger
@@ -115,6 +124,7 @@ class ExchangeManager:
             tuning, rng, self._start_exchange, self._is_busy, handle_synced, now_ms, self.zone_router
         )
         self.peer_clocks = self.scheduler.peer_clocks
+        """The last known node clock of each peer. A graceful leave uses it to tell which writes are safe."""
 
     def set_address(self, local_address: Address) -> None:
         """Update this node's advertised address."""
@@ -123,7 +133,9 @@ class ExchangeManager:
     def handle_peer_alive(self, peer: Address, now_ms: int) -> None:
         """Schedule an exchange with a peer that has become live. The lower address initiates.
 
-        The peer usually does the same for this node. In a large cluster, only a random few nodes take part.
+        The peer usually calls this method at the same time. The node with the higher address therefore waits
+        briefly (``request_soon``), and initiates only if the other has not synced with it by then. In a large
+        cluster, only a random few nodes take part.
         """
         live_count = self.scheduler.target_count
         if live_count > JOIN_EXCHANGES_MAX and self._rng.random() >= JOIN_EXCHANGES_MAX / live_count:
@@ -139,6 +151,10 @@ class ExchangeManager:
         """Handle an anti-entropy message.
 
         Raises ``RemoteError`` or ``CorruptRowError``. Either one ends the message's session.
+
+        If the roots differ, both sides call ``handle_difference``, which reserves the peer's zone so that the
+        same data does not cross between zones twice. ``tree.expect`` is only a sizing hint for the Merkle
+        tree. ``is_busy=True`` tells the initiator to retry later.
         """
         self._abort_if_horizon_changed()
         match message:
@@ -159,6 +175,8 @@ class ExchangeManager:
                     self.scheduler.record_synced(sender, now.monotonic_ms)
                 else:
                     self.zone_router.handle_difference(sender, now.monotonic_ms)
+                # The request has only a hash of the sender's node clock. If the hash matches, the local node
+                # clock is also the sender's.
                 if message.clock_hash == self._group_commit.committed_clock_hash:
                     self.peer_clocks.record(sender, self._group_commit.committed_clock, now.monotonic_ms)
                 self._respond_to_open(sender, message, now.monotonic_ms)
@@ -168,6 +186,8 @@ class ExchangeManager:
                 exchange = self._find_session(sender, message.session)
                 if exchange is not None:
                     self._store.tree.expect(message.row_count)
+                    # Postpone the repair if another exchange or the replication log is already transferring
+                    # entries, which may be the same ones.
                     may_fetch = (
                         not self._responder.is_receiving(now.monotonic_ms)
                         and not self._would_repeat_gossip(sender, message.row_count, now.monotonic_ms)
@@ -194,7 +214,7 @@ class ExchangeManager:
             exchange.handle_peer_activity(now_ms)
 
     def handle_chunk_request(self, sender: Address, key: Key, now_ms: int) -> None:
-        """Record that ``sender`` is fetching a chunk of the large entry at ``key``."""
+        """Record that ``sender`` is fetching the large entry at ``key``, so its exchange has not stalled."""
         if exchange := self._initiated_with(sender):
             exchange.handle_chunk_requested(key, now_ms)
 
@@ -255,7 +275,11 @@ class ExchangeManager:
     # -- merge jobs that are durable
 
     def finish_fetch(self, job: MergeJob, origin: FetchOrigin, now_ms: int) -> bool:
-        """Resume the initiator after its fetched entries are durable. Return True to gossip them."""
+        """Resume the initiator after its fetched entries are durable. Return True to gossip them.
+
+        The initiator then pushes back the keys whose merged entry differs from the peer's
+        (``stale_on_peer``). Despite the name, these need not be stale rows in the GC sense.
+        """
         exchange = self._find_session(job.sender, origin.session)
         if exchange is None:
             return self._decide_gossip(job, origin.session, job.update_count, now_ms)
@@ -270,6 +294,13 @@ class ExchangeManager:
 
     def finish_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
         """Acknowledge the entries of a ``Give`` after they are durable. Return True to gossip them.
+
+        The acknowledgment reports two findings to the initiator:
+
+        * Hash collisions. The initiator compares rows by key hash. It pushed ``newer_keys`` without fetching
+          this node's older rows at those hashes. If such a row has a different key, the initiator still needs
+          it.
+        * Stale rows. ``stale_flags`` says which of the entries the initiator must drop.
 
         Raises ``CorruptRowError``, which ends that exchange.
         """
@@ -291,7 +322,12 @@ class ExchangeManager:
     # -- private
 
     def _decide_gossip(self, job: MergeJob, session: int, received_count: int, now_ms: int) -> bool:
-        """Return True if an exchange has delivered so few entries that they should be gossiped."""
+        """Return True if an exchange has delivered so few entries that they should be gossiped.
+
+        ``received_count`` is the session's total so far. A few entries are probably rumors that died out
+        early. Many entries suggest that this node was away, and that its peers have them already. In both
+        cases the zone router may schedule further exchanges to pass the entries on.
+        """
         is_bulk = received_count > self._tuning.hot_after_exchange_max
         if job.updates:
             self.zone_router.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
@@ -350,9 +386,11 @@ class ExchangeManager:
     def _may_compare(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> bool:
         """Return True if both nodes have the same GC horizon, or ``sender`` knows that it is behind.
 
-        Otherwise the node with the older horizon learns of the newer one, and initiates an exchange itself.
-        Requests are also declined during tombstone GC, and while a replication log is replaying missed
-        writes, because the trees then have differences that are about to disappear.
+        Otherwise the node with the older horizon must initiate, knowing that it is behind. If that is the
+        sender, this node sends it the newer horizon (``FrontierShare``). If it is this node, it schedules an
+        exchange of its own, and gets the horizon in the same way. A later horizon has a higher ID. Requests
+        are also declined during tombstone GC, and while a replication log is replaying missed writes, because
+        the trees then have differences that are about to disappear.
         """
         local = self._horizon_state.effective
         if request.gc_horizon_id > self._horizon_state.effective_id:
@@ -373,6 +411,7 @@ class ExchangeManager:
         declines the request and initiates an exchange itself.
         """
         limits, root = self._limits, self._store.tree.root
+        # A sender that is behind must remain the initiator (see ``_may_compare``).
         may_swap = not request.is_behind and not self._admission.is_closed
         if may_swap and request.root != root.sum and limits.would_ignore_limit(sender):
             self._outbox.send(sender, messages.ExchangeOver(request.session, is_busy=True))
@@ -406,6 +445,7 @@ class ExchangeManager:
         exchange = self.scheduler.current
         if exchange is None or exchange.is_finished:
             return True
+        # ``has_started``: the peer has accepted the exchange that this node initiated.
         if exchange.has_started:
             # A slow, bandwidth-limited exchange must not block repair from a peer without a limit.
             may_run_alongside = self._limits.is_limited(exchange.peer) and not self._limits.is_limited(sender)
@@ -423,12 +463,14 @@ class ExchangeManager:
         return exchange
 
     def _handle_response(self, sender: Address, response: messages.ExchangeResponse, now: Now) -> None:
+        """As initiator, stage what a response delivers: the peer's node clock, or entries and offers."""
         exchange = self._find_session(sender, response.session)
         if exchange is None:
             return
         if not self._admission.can_merge():
             exchange.abort()
             return
+        # A nonzero decision means that the peer found a stale row among the entries that this node pushed.
         if isinstance(response, messages.Given) and any(response.stale_decisions):
             self._horizon_state.handle_stale_row()
         received = exchange.handle_response(response, now.monotonic_ms)
@@ -442,6 +484,7 @@ class ExchangeManager:
             self._merger.begin(sender, origin, entries, offers, now)
 
     def _handle_request(self, sender: Address, request: messages.ExchangeRequest, now: Now) -> None:
+        """As responder, serve a request, and stage what it delivers: a node clock, or a ``Give``."""
         try:
             received = self._responder.handle_request(sender, request, now.monotonic_ms)
         except CorruptRowError:

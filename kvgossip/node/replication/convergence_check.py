@@ -24,6 +24,7 @@ from kvgossip.store.interface import Store
 from kvgossip.wire.messages import RootAnswer, RootAsk
 
 ReplicaAt = Callable[[Address], ReplicaId | None]
+"""Returns the ID of the replica that identified itself at an address, or None if none has."""
 
 
 class ConvergenceChecks:
@@ -49,6 +50,7 @@ class ConvergenceChecks:
         self.tickets: dict[int, Ticket] = {}
         """The tickets of the running checks, by sequence number."""
         self._synced_ms: dict[ReplicaId, int] = {}
+        """For each peer, the monotonic time as of which this node has all of that peer's data."""
 
     def begin(self, ticket: Ticket, now_ms: int) -> None:
         """Request the root of every member that has not left."""
@@ -109,6 +111,10 @@ class ConvergenceChecks:
         return self._membership.table.expected_members()
 
     def _member_root(self, peer: TrackedMember, response: RootAnswer | None) -> MemberRoot:
+        """Return the report line for ``peer``. The root is None if that replica did not respond.
+
+        A response from a different replica, which has taken over the address, does not count.
+        """
         member, state = peer.member, state_of(peer)
         if response is None or self._replica_at(member.peer) != member.replica:
             return MemberRoot(member.replica, member.name, state, None, 0, "")

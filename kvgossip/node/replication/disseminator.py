@@ -1,21 +1,22 @@
 """Chooses how each committed update reaches the other nodes: replication log, rumor or gateway.
 
-The replication log is an in-memory queue that a writer sends to every peer in order
-(``protocol/gossip/replication_log.py``). A client's write goes into the log if this node can send it directly
-to all peers. That requires a single zone, at most ``own_fanout`` peers, and gossip that pushes only to the
-peers that may lack an update (``RumorTargets.INFORMED``). Everything else spreads by rumor mongering: writes
-in any other kind of cluster, large entries, and updates received from peers. An update from a peer's log is
-deferred instead, and is not gossiped if that peer confirms that all nodes have it. This *delivery
-confirmation* comes with a later push, and is valid only if both nodes have the same fingerprint of the live
-members. A peer that was away gets the entries that it missed as a *replay*, which it does not forward.
+**Replication log.** In a small cluster with one zone, the node that accepts a write (the *writer*) appends it
+to an in-memory queue, which it pushes to every peer in order (``protocol/gossip/replication_log.py``).
+Suppose that A pushes a write to B and C. Gossip from B to C would usually be redundant, so B *defers* it. A
+later push from A carries a *delivery confirmation*, which says that all of A's peers have acknowledged the
+write. B then drops the deferred update. If no confirmation arrives in time, B gossips the update after all. A
+peer that was away gets the part of the log that it missed as a *replay*, which it does not forward.
 
-Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, the
+**Rumors.** Everything else spreads by rumor mongering: writes in other kinds of cluster (see
+``handle_members``), large entries, and the other updates received from peers. ``make_hot`` starts a rumor.
+
+**Gateways.** Rumors stay within a zone. The writer also sends each write to one node in each other zone, the
 *gateway*, which gossips it there like a local write. Other nodes send the write across zones in only two
 cases: the writer cannot reach a zone and asks them to forward (*relay*) the write there, or the writer runs
 release 0.3.0, which relies on its peers for that.
 
-Each update travels with its *superseded dots*: the writes that it overwrote before they had reached all
-nodes, which would otherwise leave gaps in the receivers' node clocks.
+Each update travels with its *superseded dots*. If write 8 overwrites write 7 before 7 has reached all nodes,
+only 8 is sent on. It carries the dot (write ID) of 7, so that the receivers' node clocks have no gap at 7.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -70,14 +71,24 @@ class Disseminator:
         start_number: StartNumber,
         is_limited: Callable[[Address], bool],
     ) -> None:
+        """``is_limited`` tells whether a bandwidth limit applies to catch-up traffic with a peer.
+
+        ``start_number`` is a random ID of this process run.
+        """
         self._table = table
         self._tuning = tuning
         self._rumors = rumors
         self._cross_zone = cross_zone
         self._zones = ZoneMap()
-        """The members by zone. It is empty with ``RumorTargets.MAIL``, which ignores zones."""
+        """The members by zone.
+
+        It stays empty with ``RumorTargets.MAIL`` ("direct mail" in Demers et al.), where the writer sends to
+        every peer regardless of zone, and no peer forwards.
+        """
         self._log = ReplicationLog(tuning, outbox, start_number, is_limited)
         self._deferred: DeferredRumors[_Update] = DeferredRumors(tuning, self._gossip_deferred)
+        # The log can stand in only for gossip that pushes, and that skips the peers known to have an update
+        # (``INFORMED``).
         self._may_log = (
             tuning.rumor_targets is RumorTargets.INFORMED and tuning.rumor_direction is RumorDirection.PUSH
         )
@@ -85,18 +96,20 @@ class Disseminator:
         self._replay_until_ms = 0
         """Until this time, a peer is assumed to be replaying a log backlog to this node."""
         self._expected_replays_ms: dict[Address, int] = {}
-        """The peers that have announced more backlog, and until when it is expected."""
+        """The peers that have announced more replay pushes, each with the time until which to expect them."""
 
     # -- queries
 
     @property
     def hot_count(self) -> int:
         """The number of updates that this node is still spreading ("hot rumors" in Demers et al.)."""
+        # A local write is usually both a rumor and in the cross-zone queue, so those two are not added up.
         return max(self._rumors.hot_count, self._cross_zone.backlog_count) + self._log.hot_count
 
     @property
     def unreplicated_count(self) -> int:
         """How many new versions no peer is known to have."""
+        # A node that is alone in its zone has no rumor targets, so its cross-zone queue counts instead.
         cross_zone_only = 0 if self._zones.same_zone else self._cross_zone.backlog_count
         return self._rumors.unreplicated_count + self._log.unreplicated_count + cross_zone_only
 
@@ -132,7 +145,12 @@ class Disseminator:
     # -- updates
 
     def handle_written(self, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Disseminate the committed rows that local clients wrote, including merged remote changes."""
+        """Disseminate the rows of a committed batch that local clients wrote (``should_gossip``).
+
+        Such a row may also include a peer's change to the same key, merged in the same batch. Rows that only
+        peers changed are left to ``handle_merged``. A row without data was removed from the store, which is
+        not replicated.
+        """
         rumors, inline_bytes_max = self._rumors, self._tuning.rumor_inline_bytes_max
         has_log, has_rumors = self._log.has_peers, bool(rumors.hot_count)
         if not has_log and not self._table.peers:
@@ -154,7 +172,11 @@ class Disseminator:
             self._log.add(entries, superseded, now_ms)
 
     def handle_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Forward the updates from a peer's message, which were committed with ``rows``."""
+        """Gossip, defer or relay the updates from a peer's message, unless the message is a replay.
+
+        ``job`` lists the entries of the message that changed this node's state. ``rows`` is the whole batch
+        in which they were committed. Only a push from the sender's log has a ``confirmation``.
+        """
         origin = job.origin
         confirmation = origin.confirmation if isinstance(origin, RumorOrigin) else None
         if confirmation is not None and _is_replay(confirmation):
@@ -170,8 +192,11 @@ class Disseminator:
             and confirmation is not None
             and self._deferred.matches_membership(confirmation)
         ):
+            # The sender is pushing these updates to the same members that are live here, so defer them. If
+            # the sender is the only live peer, there is no node to forward them to.
             if updates and self._live_count > 1:
-                # The sequence number of a log push is the log position after its last entry.
+                # The sequence number of a log push is the log position after its last entry, and ``was_new``
+                # has one byte per entry.
                 start = origin.sequence - len(job.was_new)
                 self._deferred.defer(
                     job.sender, updates, confirmation, start=start, end=origin.sequence, now_ms=now_ms
@@ -180,6 +205,7 @@ class Disseminator:
         if self._zones.other_zones:
             self._gossip_with_zones(job.sender, updates, now_ms)
             if isinstance(origin, RumorOrigin) and origin.relay_to:
+                # Relay every key of the push, even those that were not new to this node.
                 superseded_by_key = {key: _superseded_dots_of(row, digest) for key, digest, row in updates}
                 relayed = [
                     (key, superseded_by_key.get(key, NO_SUPERSEDED_DOTS)) for key in origin.relayed_keys
@@ -210,7 +236,14 @@ class Disseminator:
     # -- peers
 
     def handle_members(self, now_ms: int) -> None:
-        """Recompute the targets after the live members or this node's identity have changed."""
+        """Recompute the targets after the live members or this node's identity have changed.
+
+        The log is used only in a single zone with at most ``own_fanout`` live peers. That setting is the
+        number of peers to which a writer may send its own writes directly.
+
+        Delivery confirmations carry a fingerprint (hash) of the writer's live members. A receiver trusts a
+        confirmation only if its own fingerprint is equal, so that both mean the same by "all peers".
+        """
         table = self._table
         live = list(table.live())
         targets = addresses(live)
@@ -219,11 +252,13 @@ class Disseminator:
             self._cross_zone.set_map(self._zones, now_ms)
         other_zones = self._zones.other_zones
         self._rumors.set_targets([peer.address for peer in self._zones.same_zone] if other_zones else targets)
-        # Peers up to release 0.3.0 get one large entry at a time, or their fetches would time out.
+        # ``features`` is a peer's protocol level. Peers below ``BACKLOG_SINCE`` (up to release 0.3.0) get one
+        # large entry at a time, or their fetches would time out.
         self._rumors.serial_peers = {p.member.peer for p in live if p.member.features < BACKLOG_SINCE}
         self._live_count = len(targets)
         if not self._may_log or other_zones or len(targets) > self._tuning.own_fanout:
-            # The log does not suit this cluster. Without a fingerprint, peers' updates are not deferred.
+            # The log does not suit this cluster. ``NOT_ALL_REACHABLE`` matches no fingerprint, so this node
+            # also stops deferring the updates of its peers.
             self._deferred.members_fingerprint = NOT_ALL_REACHABLE
             self._log.close(now_ms)
             return
@@ -245,6 +280,8 @@ class Disseminator:
             self._expected_replays_ms = {
                 peer: ms for peer, ms in self._expected_replays_ms.items() if ms > now_ms
             }
+            # A nonzero ``wait_ms`` announces another replay push within that time. If it is 0, the wait for
+            # this sender ends after a short grace period.
             if confirmation.wait_ms or sender in self._expected_replays_ms:
                 self._expected_replays_ms[sender] = now_ms + min(
                     confirmation.wait_ms or REPLAY_GRACE_MS, STALL_MS_MAX
@@ -269,7 +306,7 @@ class Disseminator:
             self._cross_zone.handle_route_response(sender, message, now_ms)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """Record a frame from ``sender``. Return True if it was being skipped as unreachable."""
+        """Record a frame from ``sender``. Return True if gossip had been skipping it as unreachable."""
         was_silent = self._log.handle_peer_activity(sender, now_ms)
         was_silent |= self._cross_zone.handle_peer_activity(sender, now_ms)
         return self._rumors.handle_peer_activity(sender, now_ms) or was_silent
@@ -316,11 +353,14 @@ class Disseminator:
         for key, digest, row in updates:
             superseded_dots = _superseded_dots_of(row, digest)
             self._rumors.make_hot(key, digest, source, now_ms, superseded_dots)
+            # If this key is still queued for another zone, the peer's version will be sent in its place.
             self._cross_zone.record_replaced(key, superseded_dots)
+            # A sender of release 0.3.0 relies on this node to reach the remaining zones.
             if peer is not None and not peer.supports_gateways:
                 self._cross_zone.add(key, superseded_dots, now_ms, except_zone=peer.zone)
 
     def _gossip_deferred(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
+        """Start rumors for deferred updates whose delivery ``sender`` has not confirmed."""
         for key, digest, row in updates:
             self._rumors.make_hot(
                 key, digest, sender, now_ms, _superseded_dots_of(row, digest), was_deferred=True
@@ -328,12 +368,19 @@ class Disseminator:
 
 
 def _is_replay(confirmation: DeliveryConfirmation) -> bool:
-    """Return True for the marker of a replay. Its ``wait_ms`` varies: it says when more backlog is due."""
+    """Return True if ``confirmation`` is no real confirmation, but the marker of a replay push.
+
+    The comparison ignores ``wait_ms``, which says when the next replay push is due. The test of ``members``
+    only saves the copy for ordinary confirmations.
+    """
     return confirmation.members == NOT_ALL_REACHABLE and confirmation._replace(wait_ms=0) == REPLAY_MARKER
 
 
 def _superseded_dots_of(row: StagedRow | None, digest: int) -> SupersededDots:
-    """Return the superseded dots of ``row``, or none if its batch has replaced the version ``digest``."""
+    """Return the superseded dots of the version ``digest``.
+
+    The result is empty if ``row`` holds another version, because the key changed again in the same batch.
+    """
     return NO_SUPERSEDED_DOTS if row is None or row.digest != digest else row.superseded_dots
 
 

@@ -1,11 +1,16 @@
 """Merges the entries that peers send into the staged state.
 
-Each message becomes a merge job. Its origin is a gossip push (``RumorOrigin``), or an anti-entropy exchange
-that this node (``FetchOrigin``) or the peer initiated. For a large entry the message has only an *offer*,
-with its key, digest and dots, and the entry is first fetched in chunks (``protocol/chunk_fetcher.py``). A job
-waits until all its entries are *staged*, that is, added to the next group commit, and finishes when they are
-durable. An invalid entry is rejected, counted and logged without affecting the rest of its message. Data that
-this node has deleted and collected is filtered out before the merge (``node/replication/stale_filter.py``).
+Each message becomes a *merge job*, which records the outcome for the response. The job's origin is a gossip
+push (``RumorOrigin``), or an anti-entropy exchange that this node (``FetchOrigin``) or the peer initiated.
+For a large entry the message has only an *offer*, with its key, digest and dots (write IDs), and the entry is
+first fetched in chunks (``protocol/chunk_fetcher.py``). A job waits until all its entries are *staged*, that
+is, added to the next group commit. Once they are durable, ``node/commit_handler.py`` responds to the sender
+and gossips the changes.
+
+Merging an entry updates its row, adds its dots to the node clock (the set of writes applied here), and
+advances the hybrid logical clock (``hlc``). An invalid entry is rejected, counted and logged without
+affecting the rest of its message. Data that this node has deleted and garbage-collected is filtered out
+before the merge (``node/replication/stale_filter.py``).
 
 While the disk is full, only deletes are merged, since they free space. A rumor that contains a value is not
 acknowledged, so its sender retries, and anti-entropy delivers the rest once there is space.
@@ -76,8 +81,9 @@ class Merger:
     ) -> None:
         """Merge the entries of a message. Its job finishes when the group commit makes them durable.
 
-        ``superseded`` has the dots of the writes that each item overwrote. Those writes are no longer
-        gossiped, and would otherwise leave gaps in the node clock. Raises ``EncodingError``.
+        The items of a message are indexed in order, ``entries`` before ``offers``. ``superseded`` gives, by
+        index, the dots of the writes that an item overwrote. Those writes are no longer gossiped, so the node
+        clock would have gaps without their dots. Raises ``EncodingError``.
         """
         job = MergeJob(sender, origin, bytearray(len(entries) + len(offers)))
         job.superseded = {index: decode_clock(data) for index, data in superseded}
@@ -120,6 +126,11 @@ class Merger:
         """Pass the result of a chunked transfer to every job that is waiting for it.
 
         An outcome with neither data nor a failure means that the sender has overwritten the offered version.
+        Whenever the data is missing, the job's origin decides what happens:
+
+        * Anti-entropy counts the item as rejected, and continues.
+        * A gossip push is dropped without an acknowledgment, so the sender treats it as lost.
+        * As an exception, a cross-zone push is still acknowledged if the version was merely overwritten.
         """
         transfer_id = (outcome.key, outcome.digest)
         if outcome.failure:
@@ -137,6 +148,7 @@ class Merger:
             self._advance(job)
 
     def _advance(self, job: MergeJob) -> None:
+        """Keep ``job`` waiting for its transfers, or attach it to the next commit if none is left."""
         if job.fetching:
             self._fetching.append(job)
         elif not (job.is_disk_full and isinstance(job.origin, RumorOrigin)):  # else send no ack
@@ -153,7 +165,8 @@ class Merger:
         may_use_fast_path = group_commit.disk_full_reason is None and not stale_filter.may_be_stale(
             job.origin
         )
-        # A value that expired by this time may have been collected here, so it must go through the filter.
+        # The TTL sweep may already have removed values that expired by this time, so such values must go
+        # through the stale filter. ``after_expiry`` returns the entry itself if it had not expired by then.
         swept_until_ms = stale_filter.swept_until_ms(now.wall_ms)
         values: list[LwwRegister] = []
         for index, entry, remote in unknown:
@@ -164,6 +177,7 @@ class Merger:
                 and remote.after_expiry(swept_until_ms) is remote
             ):
                 # The common case. ``_stage`` would give the same result at three times the cost.
+                # ``stage_value`` returns None unless the entry is a plain value that beats the local row.
                 digest = group_commit.stage_value(entry, remote, summaries, job.sender)
                 if digest is not None:
                     job.was_new[index] = 1
@@ -174,6 +188,7 @@ class Merger:
                 self._stage(job, index, entry, remote, summaries, now)
             except (EncodingError, CorruptRowError) as error:
                 self._reject(job, entry.key, error)
+        # Update the HLC and the node clock once for all entries that took the fast path.
         if values:
             group_commit.hlc.observe_all([remote.stamp for remote in values], now)
             group_commit.stage_many_dots([remote.dot for remote in values])
@@ -188,12 +203,16 @@ class Merger:
         return decoded
 
     def _without_known(self, job: MergeJob, decoded: list[_Decoded]) -> list[_Decoded]:
-        """Filter out the rumors that this node has already applied."""
+        """Filter out the rumors that this node has already applied.
+
+        Entries from anti-entropy are all kept: they may repair a lost row that the node clock still covers.
+        """
         if not isinstance(job.origin, RumorOrigin):
             return decoded
         missing = self._group_commit.missing_dots(
             [remote.dot for _, _, remote in decoded if isinstance(remote, LwwRegister)]
         )
+        # The common case: every entry is an LWW register with a new dot, so none needs a closer look.
         if len(missing) == len(decoded):
             return decoded
         unknown = []
@@ -207,9 +226,14 @@ class Merger:
     def _is_known(self, job: MergeJob, entry: InlineEntry, remote: Entry) -> bool:
         """Return True if this node has already applied a rumor.
 
-        The dots alone do not decide this for an ``mv`` entry, whose causal context may be larger than the
-        local one. Nor do they for a ``kv`` tombstone, which shares its dot with the expired value that it
-        replaces.
+        It is usually enough that the node clock covers the entry's dots. In two cases the same dots can come
+        with new information, so the digest of the local row is compared too:
+
+        * An entry other than an LWW register. For example, an ``mv`` entry may have a larger causal context.
+        * A ``kv`` tombstone. When a value expires, its tombstone keeps the dot and the timestamp, and this
+          node may still hold the value.
+
+        If the rumor is known, also record that the sender has it, so that this node does not gossip it back.
         """
         if not self._group_commit.has_applied(remote.dots()):
             return False
@@ -228,7 +252,11 @@ class Merger:
     def _stage(
         self, job: MergeJob, index: int, entry: InlineEntry, remote: Entry, summaries: RowSummaries, now: Now
     ) -> None:
-        """Filter one entry, merge it with the local row, and stage the result if the row has changed."""
+        """Filter one entry, merge it with the local row, and stage the result if the row has changed.
+
+        The row is staged without ``should_gossip``, which is for local writes. A peer's change is forwarded
+        through ``job.updates`` instead.
+        """
         key, data = entry
         group_commit = self._group_commit
         summary = group_commit.find_summary(key, summaries)
@@ -237,6 +265,8 @@ class Merger:
         if filtered is None:
             return
         if filtered is not remote:
+            # The sender still holds the data that the filter removed. If this node initiated the exchange, it
+            # must push the corrected entry back.
             remote, data = filtered, encode_entry(filtered)
             must_send_back = isinstance(job.origin, FetchOrigin)
         update, is_sender_outdated = self._merge_data(key, summary, remote, data, local)
@@ -252,9 +282,11 @@ class Merger:
             return
         job.was_new[index] = 1
         merged, merged_data, is_renewed = update
-        # Record that the store now has rows that older releases cannot read. The extended types are sets and
-        # maps (key kinds above ``mv``), counters (the format in byte 0 of the encoding), and values with a
-        # touch, a TTL change that did not rewrite the value (a flag in byte 1).
+        # Record in the data directory that it now has rows that older releases cannot read: key history, or
+        # an "extended type". The three tests for the latter read the encoded bytes. They find a set or map
+        # (byte 0 of a key is its kind, and theirs follow ``mv``), a counter (byte 0 of an entry is its
+        # format), and a ``kv`` value with a touch, a change of the TTL without rewriting the value (byte 1
+        # has the flags).
         if is_history(key):
             group_commit.mark_history()
         elif (
@@ -294,8 +326,8 @@ class Merger:
         ``is_sender_outdated`` is True if the merge result differs from what the sender has.
 
         For an LWW register, the timestamp in the row summary nearly always decides without reading the row.
-        The summary of a counter has no timestamp, because no write supersedes an increment that it has not
-        seen.
+        If the local row is a counter, ``summary.stamp`` is 0, which forces a full merge: even a later write
+        does not supersede the increments that it has not seen.
         """
         if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):
             if summary is None or remote.stamp > summary.stamp:
@@ -323,7 +355,11 @@ class Merger:
         job.rejected_count += 1
 
     def _handle_offer(self, job: MergeJob, index: int, offer: Offer, now: Now) -> None:
-        """Start fetching an offered entry, unless this node has already applied it."""
+        """Start fetching an offered entry, unless this node has already applied it.
+
+        The bandwidth limit applies only to anti-entropy. The offer is rejected if the disk is full, or if the
+        transfer would exceed the fetcher's memory limit.
+        """
         bandwidth = None if isinstance(job.origin, RumorOrigin) else self._limits.bandwidth_to(job.sender)
         if isinstance(job.origin, RumorOrigin) and self._group_commit.has_applied(offer.dots):
             self._rumors.record_known_by(offer.key, offer.digest, job.sender)
@@ -358,6 +394,10 @@ def _is_cross_zone(origin: RumorOrigin) -> bool:
 
 
 def _is_repeated_by(earlier: MergeJob, job: MergeJob) -> bool:
-    """True if the sender has given up on the push of ``earlier``, and offers the same entries in ``job``."""
+    """Return True if ``job`` is a retry of the gossip push ``earlier``, whose job can then be dropped.
+
+    A sender pushes again if the fetch outlasts its timeout. The earlier job is redundant if it has no updates
+    to forward, and the new job waits for all the same transfers.
+    """
     is_rumor = isinstance(earlier.origin, RumorOrigin) and earlier.sender == job.sender
     return is_rumor and not earlier.updates and earlier.fetching.keys() <= job.fetching.keys()

@@ -25,7 +25,10 @@ class RepairLimits:
         self._own = BandwidthLimit(bytes_per_s) if bytes_per_s else None
         self._shares_zone = shares_zone
         self._announced: dict[Address, PeerLink] = {}
-        """Only peers that have a limit or run an earlier release, ordered by their last Hello."""
+        """What each peer announced, oldest Hello first, so that a full table evicts the oldest.
+
+        Peers that support limits but have none (``UNLIMITED``) are omitted.
+        """
 
     def handle_hello(self, sender: Address, hello: Hello) -> None:
         """Record the limit that ``sender`` announces. An unchanged limit keeps its token bucket."""
@@ -35,6 +38,8 @@ class RepairLimits:
             bandwidth = None
         elif bandwidth is None or bandwidth.bytes_per_s != bytes_per_s:
             bandwidth = BandwidthLimit(bytes_per_s)
+        # ``features`` is the peer's protocol level. From ``PACING_SINCE`` on, a peer observes bandwidth
+        # limits and lets a request cap the response size (``supports_size_limit``).
         link = PeerLink(hello.features >= PACING_SINCE, bandwidth)
         if link != UNLIMITED:
             self._announced[sender] = link
@@ -60,5 +65,5 @@ class RepairLimits:
         return self._own is not None and not self._shares_zone(peer)
 
     def would_ignore_limit(self, peer: Address) -> bool:
-        """True if ``peer`` runs a release that does not know the limit that applies to it."""
+        """True if this node's limit applies to ``peer``, but the peer's release is too old to observe it."""
         return self.uses_own_limit(peer) and not self._announced.get(peer, UNLIMITED).supports_size_limit

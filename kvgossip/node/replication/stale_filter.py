@@ -2,14 +2,18 @@
 
 A CRDT merge relies on tombstones to keep deleted data from returning. Once they are collected, a delayed
 message or a peer that is *behind* could resurrect the data. A peer is behind if it has missed the current GC
-horizon, the agreed set of writes whose tombstones may be collected (``node/gc/horizon_state.py``). The merger
-therefore passes entries through this filter, which removes:
+horizon, the agreed set of writes whose tombstones may be collected (``node/gc/horizon_state.py``). In the
+code, ``effective`` is the horizon that this node has adopted.
 
-* writes that the node clock covers but the local row no longer has (``model/gc/resurrection.py``),
-* expired values whose rows were collected,
-* the totals and the expiry of an earlier counter at the same key (``node/gc/counter_resets.py``), and
-* the elements of a set or map whose expiry is *final*: the GC horizon has passed the expiry time, so no TTL
-  change can still cancel it.
+The node clock, which holds the dot (ID) of every write applied here, stands in for the missing tombstones.
+Suppose that such a peer sends a value whose dot is in the node clock, but this node has no row for the key.
+This node must have had the value and deleted it (``model/gc/resurrection.py``). ``apply`` removes such writes
+first, and then three other kinds of stale data:
+
+* expired values whose rows were garbage-collected,
+* the totals and the expiry of an earlier, deleted counter at the same key (``node/gc/counter_resets.py``),
+  and
+* the elements of a set or map that has expired for good.
 
 The sender must drop its stale copy too. How it finds out depends on the origin of the entry:
 
@@ -19,8 +23,9 @@ The sender must drop its stale copy too. How it finds out depends on the origin 
   node has a different entry to take its place.
 * ``RumorOrigin``, gossip: the entry is skipped, and anti-entropy with the sender is requested.
 
-The TTL of a set or map is a row of its own (``CollectionExpiry``). An expiry is *outdated* if this node has
-already collected it, either because it was canceled or because it passed.
+In names, a "collection" is a set or map. It has one row per element, and one for its TTL
+(``CollectionExpiry``). A peer's expiry is *outdated* if this node once had it and has garbage-collected it,
+either because the TTL was canceled or because the time passed.
 """
 
 from collections.abc import Callable
@@ -58,7 +63,7 @@ from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob
 from kvgossip.store.interface import RowSummary
 
 OUTLIVED_ROWS_MAX = 1_000
-"""Limits the scan in ``_may_have_taken_effect``. In a larger collection, the expiry counts as canceled."""
+"""Limits the scan in ``_may_have_taken_effect``. In a larger set or map, the expiry counts as canceled."""
 
 _MV = int(Kind.MV)
 
@@ -74,7 +79,10 @@ class StaleFilter:
         *,
         swept_until_ms: Callable[[int], int],
     ) -> None:
-        """``swept_until_ms`` maps the wall time to the latest expiry that the TTL sweep may have handled."""
+        """``swept_until_ms(wall_ms)`` returns the time up to which expired values may be tombstones by now.
+
+        The TTL sweep, here or on a peer, makes those tombstones (``node/gc/tombstone_collector.py``).
+        """
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._resets = resets
@@ -85,8 +93,9 @@ class StaleFilter:
     def may_be_stale(self, origin: Origin) -> bool:
         """Return True if even a simple LWW value from ``origin`` may have been deleted and collected.
 
-        If not, the merger can bypass this filter for such values. Gossip is safe because the merger has
-        already discarded rumors whose dots this node has seen.
+        That is possible if the sender is behind, or if this node has adopted a new GC horizon since the
+        message arrived. Otherwise the merger can bypass this filter for such values. Gossip is safe because
+        the merger has already discarded rumors whose dots this node has seen.
         """
         return not isinstance(origin, RumorOrigin) and (
             origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
@@ -132,13 +141,14 @@ class StaleFilter:
     ) -> Entry | None:
         """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
         origin, has_horizon_changed = job.origin, False
-        # Do not store a tombstone that has nothing to delete here and is already due for collection.
+        # Do not store a tombstone that has nothing to delete here and is already due for GC. The expiry row
+        # of a set or map is checked first, because the sender may have to be told that it is outdated.
         is_collectable = summary is None and self._horizon_state.can_collect(remote)
         if is_collectable and not isinstance(remote, CollectionExpiry):
             return None
         if isinstance(origin, RumorOrigin):  # an untouched ``kv`` rumor gets here only if its dot is new
-            # A touch (a TTL change that does not rewrite the value) has a dot of its own, so a new touch can
-            # carry an old, deleted value. Other types also mix old and new dots.
+            # A touch (a change of the TTL without rewriting the value) has a dot of its own, so a new touch
+            # can carry an old, deleted value. Other types also mix old and new dots.
             may_be_deleted = not isinstance(remote, LwwRegister) or remote.touch is not None
         else:
             # The horizon can advance while a large entry is being fetched.
@@ -162,17 +172,19 @@ class StaleFilter:
         # Either the sender is behind the GC horizon, or this node has lost the row. Skip the entry and
         # request an anti-entropy exchange with the sender, which can tell the two apart.
         self._peers_to_sync.append(job.sender)
+        # Only anti-entropy sets this flag. The rejection tells the exchange that its repair is incomplete.
         job.rejected_count += has_horizon_changed
         return None
 
     def _without_collected(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
         """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
 
-        The sender has missed that sweep, usually because it restarted. If the value were accepted as a
-        repair, the two nodes would keep returning it to each other, so the sender gets the tombstone instead.
+        This is called only if the key has no local row. The sender has not yet turned the value into a
+        tombstone, usually because it restarted. If this node accepted the value as a repair, the two nodes
+        would keep removing it and returning it to each other, so the sender gets the tombstone instead.
 
-        A wrong clock alone cannot cause this. The GC horizon must cover the write, which proves that this
-        node once had it, and its row must be gone.
+        A wrong wall clock alone cannot make this method drop a live value. ``can_collect`` requires the GC
+        horizon to cover the write, which proves that this node once had the value and has since removed it.
         """
         tombstone = remote.after_expiry(self.swept_until_ms(now.wall_ms))
         if tombstone is remote or not self._horizon_state.can_collect(tombstone):
@@ -194,14 +206,18 @@ class StaleFilter:
         return deleted
 
     def _may_have_taken_effect(self, collection: Key, row: CollectionExpiry) -> bool:
-        """Return True if an outdated expiry may have been reached here, rather than canceled.
+        """Return True if the set or map may really have expired, and False if its TTL was canceled.
 
-        This node no longer has the expiry row, so it infers the answer. The expiry was canceled if it is
-        later than ``cleared_ms``, the time up to which all nodes have emptied expired collections, or if an
-        element that it would have removed still exists.
+        Suppose that a peer sends "expires at noon", and this node has garbage-collected that expiry row.
+        Either of two signs shows that the TTL was canceled:
 
-        Otherwise the expiry is not reported as deleted. The sender keeps the expiry, and applies it to any
-        older elements that never reached another node.
+        * Noon is after ``cleared_ms``, the time up to which all nodes have emptied their expired sets and
+          maps. Had the TTL stayed in force, its row would still be here.
+        * An element from before noon still exists, and all nodes had it (it is in the horizon's ``seen``).
+          The expiry would have removed that element.
+
+        Without either sign, the caller does not report the expiry as deleted. The peer keeps the expiry, and
+        applies it to any elements from before noon that never reached another node.
         """
         gc_horizon = self._horizon_state.effective
         if row.expiry.at_ms > gc_horizon.cleared_ms:
@@ -227,7 +243,11 @@ class StaleFilter:
         return None if data is None else decode_entry(key, data)
 
     def _without_expired(self, key: Key, remote: Entry) -> Entry:
-        """Drop the writes of an element that its collection's final expiry has already removed here."""
+        """If ``remote`` is an element of an expired set or map, drop its writes from before the expiry.
+
+        Expiry is judged at the horizon's ``expired_ms``, not at the current time. Expiry times up to then are
+        *final*: no node can still extend the TTL. ``expired_ms`` is 0 if none is final yet.
+        """
         expired_ms = self._horizon_state.effective.expired_ms
         if not expired_ms or not is_element(key) or not isinstance(remote, MvRegister | CounterEntry):
             return remote

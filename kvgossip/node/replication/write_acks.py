@@ -1,10 +1,11 @@
 """Write acknowledgments: lets a client wait until enough replicas have its write on disk.
 
-The node sends the write's dot to the members (``WriteAsk``, or ``RangeAsk`` for consecutive writes). Each
-checks the dot against its committed node clock, and responds with ``WriteTold``. The write itself travels by
-ordinary replication. A member that is missing the write delays its response until the write arrives. A
-query's *goal* is the number of replicas to wait for. A query without a goal only reports the current state,
-so members respond to it immediately.
+A write is identified by its *dot*: a writer ID and that writer's sequence number (``counter``). The node
+sends the dot to the members (``WriteAsk``, or ``RangeAsk`` for consecutive writes). Each checks the dot
+against its committed node clock (the set of dots on its disk), and responds with ``WriteTold``. The write
+itself travels by ordinary replication. A member that is missing the write delays its response until the write
+arrives. A query's *goal* is the number of replicas to wait for. A query without a goal only reports the
+current state, so members respond to it immediately.
 
 In a large cluster a write reaches a few disks long before it reaches all. Only ``INITIAL_FANOUT`` members are
 therefore queried at first, and the others only if that was not enough.
@@ -38,6 +39,7 @@ WAITING_MAX = 4_096
 """How many peer requests may wait for a write. Further ones get an immediate response and are retried."""
 
 ReplicaAt = Callable[[Address], ReplicaId | None]
+"""Returns the ID of the replica that identified itself at an address, or None if none has."""
 
 
 class Quorum(Enum):
@@ -73,6 +75,7 @@ class AckGoal:
 @dataclass(slots=True)
 class _AckQuery:
     ticket: Ticket
+    """Identifies the client's request in the ``Done`` effect that delivers the report."""
     dot: Dot
     first_counter: int
     eligible: frozenset[ReplicaId]
@@ -122,7 +125,9 @@ class WriteAckTracker:
         self._rng = rng
         self._queries: dict[int, _AckQuery] = {}
         self._next_query_id = start_number >> 1
-        """Starts at a different number in each process run, so that a response from before matches no query.
+        """Starts at a random number, so that a response to an earlier process run matches no query.
+
+        Halving the 64-bit ``start_number`` leaves room to count up.
         """
         self._waiting: dict[tuple[Address, int], tuple[WriteAsk | RangeAsk, int]] = {}
         """The peer requests that are waiting for a write, each with its deadline."""
@@ -136,12 +141,16 @@ class WriteAckTracker:
 
         The report comes when ``goal`` is reached or after ``wait_ms``. Without a goal, it comes as soon as
         all members have responded.
+
+        An unreachable goal fails at once: more replicas than there are members, or a ``Quorum`` while the
+        cluster size is unknown.
         """
         local_member, others = self._table.local_member, self._table.expected_members()
         zone = None if goal is None else goal.zone
         eligible = [
             m.replica for m in (local_member, *(p.member for p in others)) if zone is None or m.zone == zone
         ]
+        # The query covers the counters from this one through ``dot.counter``: by default, a single write.
         first_counter = (0 if goal is None else goal.first_counter) or dot.counter
         targets = self._queryable_members(is_range=first_counter < dot.counter)
         if goal is not None and len(targets) > INITIAL_FANOUT:
@@ -172,6 +181,10 @@ class WriteAckTracker:
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
 
     def handle_response(self, sender: Address, response: WriteTold) -> None:
+        """Record a peer's response, whose ``number`` is the query ID.
+
+        If the query has a goal, a peer that lacks the write stays pending and is asked again.
+        """
         query = self._queries.get(response.number)
         replica = None if query is None else query.pending.get(sender)
         if query is None or replica is None or self._replica_at(sender) != replica:
@@ -248,7 +261,7 @@ class WriteAckTracker:
         return contains_all(self._group_commit.committed_clock.ranges.get(writer, ()), ((first, last),))
 
     def _queryable_members(self, *, is_range: bool) -> list[tuple[Address, ReplicaId]]:
-        """Return the live members that support the request."""
+        """Return the live peers. For a ``RangeAsk``, omit those whose protocol level is too old for it."""
         members = [peer.member for peer in self._table.live()]
         return sorted((m.peer, m.replica) for m in members if not is_range or m.features >= RANGES_SINCE)
 
