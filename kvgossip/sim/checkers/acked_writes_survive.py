@@ -20,6 +20,7 @@ class AckedWritesSurvive(Checker):
         for number in sorted(self._oracle.disks[node].acked):
             operation = self._history.operations[number]
             problem = self._describe_loss(operation, rows)
+            # ``clock`` is the stored node clock: the dots of all writes that the node has applied.
             if problem is None and not clock.covers(operation.dot):
                 problem = f"has a clock that does not cover {operation}"
             if problem is not None:
@@ -38,6 +39,8 @@ class AckedWritesSurvive(Checker):
         row = self._oracle.with_collected(operation.key, rows.get(operation.key))
         if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             return f"holds {row} instead of {operation}"
+        # For a multi-value register, the test above shows only that the version vector covers the write. The
+        # value must also still be a sibling, or have been legitimately replaced.
         if row is not None and self._causality.is_lost(operation.key, operation.dot, operation.value, row):
             return f"holds {row}: neither {operation} nor what replaced it"
         return None

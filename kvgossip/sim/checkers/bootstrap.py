@@ -1,18 +1,20 @@
 """Bootstrap safety: a node that knows of existing data serves only once it has a complete copy.
 
-Otherwise clients would find existing keys missing, and overwrite real values with defaults.
+Otherwise clients would find existing keys missing, and overwrite real values with defaults. There are two
+checks.
 
-A copy is complete if it contains at least one *baseline*: the set of keys that some peer stored when this
-node started or began to bootstrap. A peer that is still bootstrapping provides no baseline. If that peer
-finishes first, this node may copy from it, and so inherits the baseline that the peer satisfied (not the keys
-that the peer happens to store). A node with seeds in two clusters (``undecided``) counts as part of the
-cluster that it joined. ``foreign_nodes`` are those outside the cluster under test.
+**When a node starts to serve**, it must have all keys of at least one *baseline*: the keys that some peer
+stored when this node started or began to bootstrap. A peer that is still bootstrapping provides no baseline.
+Suppose, however, that A and B both bootstrap, and A finishes first by copying from C. B may now copy from A,
+so B *inherits* the baseline that A satisfied (the keys of C, not whatever A happens to store). A node that
+logs that it cannot reach a complete source has *given up*. It may serve without a baseline, but must keep
+reporting itself as incomplete.
 
-A node that has logged that it cannot reach a complete source may serve, but must keep reporting itself as
-incomplete. Whenever a node claims to be complete, it must have the keys that every possible source had
-(``RequiredKeys``, below). That applies even if it has given up or restarted, knows none of the sources, or
-never logged a bootstrap. Only removing a member relaxes the requirement. A damaged or restored disk is a
-valid source with the keys that it still has, because no node can know that there were more.
+**Whenever a node claims to be complete**, it must have the keys that every possible source had
+(``RequiredKeys``, below). That applies even if the node has given up or restarted, knows none of the sources,
+or never logged a bootstrap. Only removing a node from the cluster relaxes the requirement. A damaged or
+restored disk is a valid source with the keys that it still has, because no node can know that there were
+more.
 """
 
 from kvgossip.model.ids import Key
@@ -48,7 +50,12 @@ class WholeBeforeServing(Checker):
         self._peer_keys[node] = self._snapshot_peer_keys(node)
 
     def _snapshot_peer_keys(self, node: str) -> dict[str, set[Key]]:
-        """Return the current keys of each peer that could be a bootstrap source for ``node``."""
+        """Return the current keys of each peer that could be a bootstrap source for ``node``.
+
+        Some faults start a second cluster. ``foreign_nodes`` are outside the cluster under test, and are not
+        sources. The exception is an ``undecided`` node, which has seeds in both clusters and counts as part
+        of the one that it joins. An empty disk is a source only if it was damaged.
+        """
         return {
             other: keys
             for other in self._oracle.disks
@@ -69,12 +76,19 @@ class WholeBeforeServing(Checker):
                 peer_keys[node] = required & keys
 
     def on_disk_damaged(self, node: str) -> None:
+        """Let ``node`` count as a source even if it has lost all its keys."""
         self._damaged.add(node)
         for other, peer_keys in self._peer_keys.items():
             if other != node:
                 peer_keys.setdefault(node, set())
 
     def on_event(self, node: str, event: Event) -> None:
+        """Follow a node's bootstrap through its log.
+
+        ``catching-up`` starts a bootstrap, ``caught-up`` completes it, and ``copy-incomplete`` gives up.
+        ``member-forgotten`` means that a node was removed from the cluster, perhaps with the only copy of
+        some keys.
+        """
         if event.name == "catching-up":
             self._inherited_baselines.setdefault(node, [])
             self._incomplete.add(node)
@@ -82,6 +96,7 @@ class WholeBeforeServing(Checker):
         elif event.name == "caught-up":
             self._incomplete.discard(node)
             if node in self._given_up:
+                # ``on_serving`` skips a node that gave up, so pass on its actual keys as a baseline here.
                 self._given_up.remove(node)
                 for inherited in self._inherited_baselines.values():
                     inherited.append(_keys(self._oracle, node))
@@ -93,6 +108,7 @@ class WholeBeforeServing(Checker):
 
     def on_serving(self, node: str, known: set[str]) -> None:
         """Check a node that has finished bootstrapping. ``known`` names its seeds and known members."""
+        # Skip a node that has not logged a bootstrap, or has given up.
         if node not in self._inherited_baselines:
             return
         undecided = self._oracle.undecided
@@ -111,7 +127,8 @@ class WholeBeforeServing(Checker):
         satisfied = [keys for keys in (*baselines, *unknown) if not self._missing(node, keys)]
         for inherited in self._inherited_baselines.values():
             inherited += satisfied
-        # Any baseline will do. The node is at fault only if it knew a source that is surely in its cluster.
+        # Any baseline will do, even that of an unknown peer. Without one, the node is at fault only if it
+        # knew a source that is surely in its cluster, which an undecided node is not.
         if not satisfied and not known.isdisjoint(peer_keys.keys() - undecided):
             fewest_missing = min((self._missing(node, keys) for keys in baselines), key=len)
             raise self.fail(
@@ -126,9 +143,9 @@ class RequiredKeys:
     """The keys that each node must hold before it may call its copy complete.
 
     The requirement arises when a node joins a cluster with data or reports itself incomplete, whatever it
-    logs and whichever peers it knows. It lasts across restarts. Any complete node of the cluster is a valid
-    source, so a key is required only if every complete node stores it and every other incomplete node
-    requires it too.
+    logs and whichever peers it knows. It lasts across restarts. The node may copy from any complete peer, or
+    from an incomplete peer that finishes first. A key is therefore required only if every complete peer
+    stores it, and every incomplete peer must obtain it too.
     """
 
     def __init__(self, oracle: DiskOracle) -> None:
@@ -149,6 +166,7 @@ class RequiredKeys:
             self._required[node] = set.intersection(*sources) if sources else set()
         if state.is_incomplete:
             return set()
+        # A complete node that had nothing to copy is itself a valid source, however few keys it has.
         if node not in self._required:
             self.limit(node, _keys(self._oracle, node))
         return self._required.pop(node, set())

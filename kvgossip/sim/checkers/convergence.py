@@ -1,12 +1,13 @@
 """Convergence: once writes stop and the network heals, all nodes reach the same correct state.
 
-Nodes must have equal Merkle roots, equal entries (in case the root omits something) and equal node clocks.
-The clocks must cover every durable dot, except those whose only disk an operator replaced.
+Nodes must have equal Merkle roots, equal entries (in case the root omits something) and equal node clocks. A
+node clock holds the dots of all writes that the node has applied. It must cover every write that became
+durable, unless an operator replaced the only disk that stored the write.
 
 The correct state is the merge of all acknowledged writes and any subset of those with an unknown outcome. For
-``kv`` keys, that is the maximum. For ``mv`` keys, ``NoUnseenLoss`` checks that no sibling is missing, and
-``WritesSupersede`` that no superseded one remains. No row may ever contain a write that was rejected or that
-no client made.
+``kv`` keys, that is the write with the highest last-write-wins rank. For ``mv`` (multi-value) keys,
+``NoUnseenLoss`` checks that no sibling is missing, and ``WritesSupersede`` that no superseded one remains. No
+row may ever contain a write that was rejected or that no client made.
 
 This is guarantee P1 in ``tests/FAULTS.md``. ``on_settled`` runs once, at the end of the run.
 """
@@ -33,6 +34,7 @@ class Convergence(Checker):
         if missing:
             raise self.fail(f"the clocks are equal and miss {' '.join(map(str, missing))}: {first.clock}")
         for operation in self._history.acked():
+            # Include garbage-collected tombstones, or a deleted key would look lost.
             entry = self._oracle.with_collected(operation.key, first.rows.get(operation.key))
             if entry is None:
                 raise self.fail(f"no node holds {operation.key!r} after {operation}")
@@ -61,9 +63,11 @@ class Convergence(Checker):
 
     def _check_origin(self, node: str, write: DiskWrite) -> None:
         """Check that a client made this write, and that it was not rejected."""
+        # Two kinds of tombstone come from nodes, not clients. The first replaces an expired value.
         if self._oracle.expired_value(write) is not None:
             return  # ``LiveValuesStay`` checks that it had really expired
-        # A node itself turns a value into a tombstone if the value returns after its delete was collected.
+        # The second replaces a deleted value that a stale peer sent after the original tombstone was
+        # collected.
         if self._oracle.is_recreated_tombstone(write):
             return
         if write.value is None:
@@ -94,7 +98,10 @@ class Convergence(Checker):
         return operation.is_excused and value is not None and value.is_expired(self._history.wall_ms())
 
     def _may_have_caused(self, delete: ClientWrite, write: DiskWrite) -> bool:
-        """True if ``write`` may be the effect of this delete."""
+        """True if ``write`` may be the effect of this delete.
+
+        The dot of an unacknowledged delete is unknown, so any dot that its node issued may match.
+        """
         if delete.was_acked:
             return delete.dot == write.dot
         return self._oracle.is_issuer(delete.node, write.dot.writer)

@@ -1,10 +1,10 @@
 """A node skips forwarding a write only if all its live peers have acknowledged that write.
 
-The node learns this from a *delivery confirmation*, in which the origin of the write names the range of its
-replication log that its peers have acknowledged.
-
-The *origin* is the node that accepted the write. It pushes its own writes directly to its peers from that log
-(``protocol/gossip/replication_log.py``), so the peers need to forward them by gossip only if a push fails.
+Suppose that node A, the *origin*, accepts a write. A appends the write to its replication log
+(``protocol/gossip/replication_log.py``) and pushes it directly to B and C. Once both have acknowledged the
+push, A sends them a *delivery confirmation* with the acknowledged range of log positions. B then need not
+forward the write by gossip, which is necessary only if a push fails. This checker verifies that C really sent
+its acknowledgment.
 """
 
 from collections import defaultdict
@@ -38,6 +38,7 @@ class AllHaveIt(Checker):
     def on_forwarding_suppressed(
         self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
     ) -> None:
+        """Check the confirmation (``note``) that ``node`` trusted, for each node that it considers alive."""
         for other in sorted(live - {origin}):
             if not self._acked_positions[origin, other].issuperset(range(note.acked_from, note.acked_to)):
                 raise self.fail(

@@ -1,9 +1,9 @@
 """No data leaves a node before it is durable there. All other guarantees depend on this.
 
 Every response, read and frame is compared with the sender's disk at that time. Every durable row and node
-clock is compared with the disks of the nodes that issued its dots. A frame may contain a superseded entry,
-but never an uncommitted one. A dot must also identify the same write forever, even if disks are cloned or
-restored.
+clock (the dots of all writes that a node has applied) is compared with the disks of the nodes that issued its
+dots. A frame may contain a superseded entry, but never an uncommitted one. A dot must also identify the same
+write forever, even if disks are cloned or restored.
 
 Disk contents come from ``_oracle``, the simulator's own record of every durable batch
 (``sim/world/disk_oracle.py``). The *issuer* of a dot is the node that accepted the write from a client.
@@ -54,9 +54,12 @@ class DurableBeforeSeen(Checker):
         for root in contents.roots:
             if root not in disk.roots:
                 raise self.fail(f"{contents.name} of {node} shows root {root:032x}, which its disk never had")
+        # The sender claims to have applied these dots. After data loss, its node clock lags behind its rows
+        # until the clock has been rebuilt.
         for dot in contents.dots:
             if not disk.clock.covers(dot) and not disk.is_rebuilding_clock:
                 raise self.fail(f"{contents.name} of {node} names {dot}, which its disk does not cover")
+        # The sender claims only that these dots exist.
         for dot in contents.referenced_dots:
             if not self._oracle.was_durable(dot):
                 raise self.fail(f"{contents.name} of {node} names {dot}, which is not durable at its issuer")
@@ -79,6 +82,7 @@ class DurableBeforeSeen(Checker):
         self._check_issued(durable.node, newly_covered_dots(durable.old_clock, durable.new_clock))
 
     def _check_revealed(self, node: str, key: Key, entry: Register, where: str) -> None:
+        """Check that the node's disk has ``entry``, or a later state. ``where`` names the read or frame."""
         row = self._oracle.row(node, key)
         for write in writes_in(key, entry):
             if not contains_or_supersedes(row, write.dot, write.stamp, write.value):

@@ -17,8 +17,8 @@ class LiveValuesStay(Checker):
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
             for write in writes_in(change.key, change.written):
-                # Expiry leaves a tombstone with the dot of the value. For such a tombstone, look up the
-                # value.
+                # Expiry leaves a tombstone with the dot of the value. For such a tombstone, the oracle (the
+                # simulator's record of all durable writes) returns the original value.
                 value = self._oracle.expired_value(write)
                 if value is not None and not value.is_expired(self._history.wall_ms()):
                     raise self.fail(f"{durable.node} took {value} of {change.key!r} for expired")

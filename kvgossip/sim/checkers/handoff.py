@@ -1,8 +1,9 @@
 """Handoff: if a graceful leave reports no unreplicated writes, the remaining nodes have all its data.
 
 The operator may then delete the node's data directory. The data includes writes that the node received from
-others. A write counts as handed off once it is durable on a node that has not begun to leave, which then
-becomes responsible for it. It still counts if an operator later destroys that disk.
+others. A write counts as handed off once it is durable on a node that has not begun to leave. That recipient
+is then responsible for the write, and the handoff counts even if an operator later destroys the recipient's
+disk.
 
 A leave is not checked if all other known members are leaving or have left. In that case the whole cluster is
 shutting down, and no recipient remains.
@@ -58,6 +59,8 @@ class LeavingHandsOver(Checker):
 
     def on_left(self, node: str, unreplicated_count: int, members: set[str]) -> None:
         leave = self._leaves.pop(node, None)
+        # A node that reports unreplicated writes promises nothing. A foreign node is outside the cluster
+        # under test.
         if leave is None or unreplicated_count or node in self._oracle.foreign_nodes:
             return
         staying = sorted(members - leave.also_leaving)
@@ -69,6 +72,7 @@ class LeavingHandsOver(Checker):
             )
 
     def _record_stored(self, node: str, clock: NodeClock) -> None:
+        """Credit all leaves in progress with ``clock``, the dots on the disk of a node that is staying."""
         self._stored_dots[node] = self._stored_dots.get(node, NodeClock()).join(clock)
         for leave in self._leaves.values():
             leave.handed_off = leave.handed_off.join(self._stored_dots[node])

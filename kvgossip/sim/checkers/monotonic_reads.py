@@ -2,6 +2,8 @@
 
 The checker also records the values that each client has seen disappear. They must never return, even after
 their tombstones have been garbage-collected.
+
+Values with a TTL are exempt from that second check, because nodes may disagree on when they expire.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -23,12 +25,14 @@ class MonotonicReads(Checker):
 
     def on_session_read(self, read: SessionRead) -> None:
         self._check_not_resurrected(read)
+        # ``before`` is the client's previous read of the key. Finding no entry after that counts as older.
         before, entry = read.before, read.entry
         is_older = before is not None
         if entry is not None:
             is_older = self._stale_reads.is_older(read.client, read.key, before, entry)
-        # After a tombstone has been collected, an older write that no node had seen may still arrive, for
-        # example from a removed member.
+        # Tombstone GC is the exception. Once all nodes have applied ``before``, the key may be deleted and
+        # its tombstone collected. A read may then find nothing, or an older write that a removed node has
+        # brought back.
         if is_older and before is not None and not read.may_be_collected(before.dots()):
             raise self.fail(f"{read.client} had read {before} of {read.key!r}, and then {entry}")
 

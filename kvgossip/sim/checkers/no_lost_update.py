@@ -22,6 +22,8 @@ class NoUnseenLoss(Checker):
     """Checks that no sibling is dropped unobserved, and that no merge moves an LWW register backward."""
 
     def on_durable(self, durable: DurableBatch) -> None:
+        # ``old`` and ``new`` include the key's garbage-collected tombstones, so that GC does not look like a
+        # loss. ``with_collected`` does the same for the final rows.
         for key, old, new, _, _ in durable.changes:
             if isinstance(new, MvRegister):
                 if isinstance(old, MvRegister):

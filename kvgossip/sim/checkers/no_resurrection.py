@@ -3,8 +3,9 @@
 Once a node has applied a delete, it must never expose the deleted values again, whatever happens to its rows.
 The checker therefore keeps its own record of each node's deletes. At the end, no node may have such a value.
 
-The exception is a value that only a removed member had. Nodes that have garbage-collected the tombstone
-cannot distinguish it from a new write, so it counts as new.
+There is one exception. Node A accepts a value during a partition and is removed from the cluster. The other
+nodes delete the key and garbage-collect the tombstone. When A returns, they cannot distinguish its value from
+a new write, so the value counts as new.
 
 This is guarantee P3 in ``tests/FAULTS.md``. A delete *covers* the older writes of a last-write-wins key, or
 the siblings in its causal context for a multi-value (``mv``) key.
@@ -52,6 +53,7 @@ class NoResurrection(Checker):
             self._check(self._read, node, key, entry)
 
     def on_disk_replaced(self, node: str) -> None:
+        """Forget the node's deletes, because a backup or an empty disk may legitimately lack them."""
         for deletes in (self._on_disk, self._read):
             for node_key in [node_key for node_key in deletes if node_key[0] == node]:
                 del deletes[node_key]
@@ -80,9 +82,9 @@ class NoResurrection(Checker):
     def _reflects(self, delete: ClientWrite, entry: Register) -> bool:
         """Return True if ``entry`` is this delete or a later state.
 
-        A client that read an ``mv`` delete on another node may bring its dot here, in a causal context,
-        before the delete arrives. The entry must therefore also cover and hide everything that the delete
-        covered.
+        For an ``mv`` key, covering the delete's dot is not enough. A client may read the tombstone on node A
+        and then write to node B. Its causal context brings the dot to B before the delete itself arrives. The
+        entry must therefore also have seen, and dropped, every value that the delete covered.
         """
         if isinstance(entry, LwwRegister):
             return entry_rank(entry) >= kv_rank(delete.dot, delete.stamp, None)
@@ -107,7 +109,11 @@ class NoResurrection(Checker):
 
 
 def _covered_by(delete: ClientWrite) -> VersionVector:
-    """Return the version vector that an acknowledged ``mv`` delete covers."""
+    """Return the version vector that an acknowledged ``mv`` delete covers.
+
+    That is the causal context of the request. A delete without one removes whatever its node stored, which
+    the context in the response (``written``) describes.
+    """
     assert delete.written is not None
     assert delete.written.context is not None
     return delete.context or delete.written.context

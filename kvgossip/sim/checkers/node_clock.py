@@ -39,6 +39,12 @@ class NodeClockIsHonest(Checker):
             self._check_stored(state.node, newly_covered_dots(NodeClock(), state.clock))
 
     def _check_stored(self, node: str, dots: list[Dot]) -> None:
+        """Check that the node's disk has the write of each dot, or a legitimate replacement.
+
+        ``_oracle.row`` includes garbage-collected tombstones, so a deleted write counts as replaced. For a
+        multi-value register, ``is_lost`` also detects a sibling that was dropped although no client overwrote
+        it.
+        """
         for dot in dots:
             write = self._find_write(dot)
             if write is None:

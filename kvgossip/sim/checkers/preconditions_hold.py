@@ -25,6 +25,7 @@ class PreconditionsHold(Checker):
         self._replaced: dict[tuple[str, bytes, str], ClientWrite] = {}
 
     def on_disk_replaced(self, node: str) -> None:
+        """Forget the node's writes, because a restored disk can bring a replaced version back."""
         for version in [version for version in self._replaced if version[0] == node]:
             del self._replaced[version]
 
@@ -53,5 +54,7 @@ class PreconditionsHold(Checker):
         if not values or any(value.expires_ms for value in values):
             return  # there may be no live value, in which case no ETag matches
         stored_etag = f"{disk.row_digests[operation.key]:032x}"
+        # ``version_before`` is the ETag at invocation. If it is unchanged, that version was stored
+        # throughout.
         if stored_etag == operation.version_before and stored_etag in (condition.if_match or ()):
             raise self.fail(f"{operation} was rejected, although {stored_etag} is what its node holds")

@@ -16,7 +16,13 @@ class StaleReadDetector:
         """The dots of the values that a client saw just before it saw the key deleted."""
 
     def is_older(self, client: str, key: Key, before: Register | None, entry: Register) -> bool:
-        """Return True if ``entry`` is stale for ``client``, which last received ``before``."""
+        """Return True if ``entry`` is stale for ``client``, which last received ``before``.
+
+        Call this once for every entry that the client receives, in order, because it remembers deletes.
+
+        After a tombstone, only a value that the client saw deleted counts as stale. Values that have expired
+        by now are compared as tombstones (``after_expiry``).
+        """
         deleted = self._deleted.pop((client, key), ())
         if before is None:
             return False

@@ -16,7 +16,7 @@ from kvgossip.sim.world.registers import Register
 LAG_MS = 20_000
 """How long a watcher and its node may disagree on whether a value has expired.
 
-If most clocks were set back, the watcher may also have seen a value expire that is now visible again.
+If most wall clocks were set back, the watcher may also have seen a value expire that is now visible again.
 """
 
 
@@ -28,8 +28,8 @@ class WatchersSeeAll(Checker):
     def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
         is_older = self._stale_reads.is_older(watcher, key, before, entry)
         earlier = [] if before is None else writes_in(key, before)
-        # An older write may follow if the earlier ones were deleted and garbage-collected by nodes that had
-        # not seen it, for example because only a removed member had it. It then counts as a new write.
+        # Tombstone GC is the exception. Suppose that only a removed node has an old write, while the others
+        # delete the key and collect the tombstone. When that node returns, its write counts as new.
         if is_older and not all(
             self._oracle.was_unseen_at_gc(dot, write) for dot in entry.dots() for write in earlier
         ):
@@ -38,6 +38,7 @@ class WatchersSeeAll(Checker):
     def on_watch_caught_up(
         self, watcher: str, received: dict[Key, Register], rows: dict[Key, Register]
     ) -> None:
+        """Compare the watcher's copy with its node's rows, except for values that may have expired."""
         for key in sorted(received.keys() | rows.keys()):
             if dots_without_ttl(received.get(key)) != dots_without_ttl(rows.get(key)):
                 raise self.fail(
@@ -52,6 +53,10 @@ class WatchersSeeAll(Checker):
         states: list[NodeState],
         wall_ms: int,
     ) -> None:
+        """Compare the watcher's final copy with every node, including the values with a TTL.
+
+        ``wall_ms`` is the time on the watcher's node, and ``_history.wall_ms()`` is the true time.
+        """
         for state in states:
             rows = {key: entry for key, entry in state.rows.items() if target.matches(key)}
             for key in sorted(rows.keys() | received.keys()):

@@ -28,6 +28,8 @@ RACED_COPIES_MAX = 2
 
 @dataclass(slots=True)
 class _SteadyWrite:
+    """A write made in steady state, which is identified by its unique value. ``zone`` is its origin."""
+
     zone: str
     copies: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of transmissions for each (source zone, target zone)."""
@@ -61,6 +63,8 @@ class WritesCrossOnce(Checker):
         if not zones:
             return
         is_push, is_crossing = contents.name == RumorPush.__name__, zones[node] != zones[to]
+        # Data outside a gossip push counts as anti-entropy, so the receiver may push these keys to any zone.
+        # ``digests`` names large entries, which a frame announces or carries in chunks.
         if not is_push:
             self._may_push.update((to, key) for key, _ in (*contents.entries, *contents.digests))
         for zone in contents.relay_to:

@@ -3,8 +3,9 @@
 A ``kv`` (last-write-wins) write supersedes everything that its node has seen, regardless of wall clocks. An
 ``mv`` (multi-value) write supersedes exactly what its client has seen.
 
-Clients reuse the causal context from the response, so it is checked against the row. It must cover the write
-itself and the client's previous context, but no concurrent sibling.
+The response to an ``mv`` write (``written``) contains a causal context, which the client sends with its next
+write. That context must cover the write itself and the client's previous context. It must not cover a
+concurrent sibling, or the next write would replace a value that the client never saw.
 """
 
 from collections.abc import Callable
@@ -60,6 +61,7 @@ class WritesSupersede(Checker):
             if isinstance(change.written, MvRegister):
                 sibling_dots = {sibling.dot for sibling in change.written.siblings}
                 self._check_superseded(durable.node, change.key, change.written, sibling_dots.__contains__)
+            # Check only ``kv`` writes that this node accepted itself. ``NoUnseenLoss`` checks merges.
             elif has_regressed(change.replaced, change.written) and self._oracle.is_local(
                 durable, change.written.dot
             ):
@@ -78,8 +80,10 @@ class WritesSupersede(Checker):
     ) -> None:
         """Check that no sibling survives next to a write whose context covers it.
 
-        ``has_seen`` selects the writes to consider. During a run, only siblings count: a version vector may
-        cover a write that the node has not received yet, because a client read it on another node.
+        ``has_seen`` selects the writes to consider. At the end, those are all writes that the version vector
+        covers. During a run, they are only the current siblings. A client may read a write W on node A and
+        then write to node B. B's version vector then covers W, although B has not received W and may still
+        have the siblings that W replaced.
         """
         for operation in self._history.of_key(key):
             if operation.context is None or operation.outcome is not WriteOutcome.ACKED:
@@ -93,5 +97,8 @@ class WritesSupersede(Checker):
                     )
 
     def _is_repeat(self, operation: ClientWrite) -> bool:
-        """Return True if the node deduplicated this write to an earlier one, which may have seen less."""
+        """Return True if the node treated this write as a retry, and returned the first attempt's dot.
+
+        The first attempt may have had a smaller context, so the dot does not prove that this one was applied.
+        """
         return self._history.of_dot(operation.dot)[0] is not operation

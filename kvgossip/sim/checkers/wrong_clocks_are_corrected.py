@@ -12,6 +12,9 @@ When peers become unreachable, a corrected node's time must not jump until three
 revert to its own clock only if another clock agrees, because two nodes with the same error cannot detect it.
 
 At the end, when all nodes are connected, each node's time must be within the drift limit of the median clock.
+
+The checker works from logged events and from samples of all clocks. In a sample, ``offset_ms`` is the error
+of the raw wall clock, and ``corrected_offset_ms`` is the error of the time that the node actually uses.
 """
 
 from kvgossip.config import Tuning
@@ -27,6 +30,7 @@ VOTES_MIN = 3
 SLACK_MS = 3_000
 """Allows for one-second ticks on both sides, drift since the last message, and network delay."""
 DRIFT_MS_MAX = Tuning().clock_drift_ms_max
+"""The drift limit: how far a wall clock may be from the others before it counts as wrong."""
 JUMP_MS_MAX = 2 * DRIFT_MS_MAX + SLACK_MS
 """How far a corrected time may move between samples. Drift within the limit logs no event."""
 
@@ -82,6 +86,7 @@ class WrongClocksAreCorrected(Checker):
         offsets = sorted(sample.offset_ms for sample in self._last_samples)
         if len(offsets) < VOTES_MIN:
             return
+        # With an even number of nodes, either of the two middle clocks may serve as the median.
         low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
         limit_ms = DRIFT_MS_MAX + SLACK_MS
         for sample in self._last_samples:
@@ -96,6 +101,7 @@ class WrongClocksAreCorrected(Checker):
 
     def _check_no_jump(self, before: ClockSample, sample: ClockSample, samples: list[ClockSample]) -> None:
         """Check that the time of a corrected node has not jumped while fewer than three nodes could vote."""
+        # The node may drop its correction if another node's raw clock has about the same error as its own.
         is_shared = any(
             other.node != sample.node and abs(other.offset_ms - sample.offset_ms) <= JUMP_MS_MAX
             for other in samples

@@ -16,7 +16,11 @@ from kvgossip.node.write_path.operations import Change
 from kvgossip.sim.world.instant_cluster import InstantCluster, InstantNode
 
 TUNING = Tuning(expired_kept_ms=10_000, frontier_interval_ms=6_000, clock_drift_ms_max=500)
-"""Short retention and a frequent GC horizon (``frontier``), so that tombstones are collected quickly."""
+"""Settings under which garbage is collected quickly.
+
+Expired values are kept only briefly. The GC horizon (``frontier``), the set of writes that all nodes have
+applied and whose tombstones may be removed, advances often.
+"""
 HEAL_MS = 2_000
 """The time within which all nodes converge after a partition heals."""
 DOWN_MS = 30_000
@@ -28,7 +32,7 @@ ChangeOutcome = Written | NoChange | Rejected
 
 
 class ThreeNodeCluster(InstantCluster):
-    """Three nodes that know each other."""
+    """Nodes that know each other: one for each wall-clock offset in ``skews_ms``, by default three."""
 
     def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0)) -> None:
         super().__init__("trio", seed, TUNING, frames_at_once_max=FRAMES_AT_ONCE_MAX)
@@ -69,7 +73,11 @@ class ThreeNodeCluster(InstantCluster):
     def delete_range(
         self, node: InstantNode, prefix: Key, interleave: Callable[[], None] = lambda: None
     ) -> None:
-        """Delete a prefix or a collection's elements, calling ``interleave`` between the steps."""
+        """Delete all keys under a prefix, or all elements of a set or map.
+
+        Each step scans a page of keys (``plan``), deletes them, and reports which deletes succeeded
+        (``record``). ``interleave`` runs in the gaps, so that a scenario can write concurrently.
+        """
         deletion = RangeDelete(Scan(prefix), node.replica.clock)
         while not deletion.is_done:
             changes = deletion.plan(node.replica, self.wall_ms(node))

@@ -105,6 +105,8 @@ def expiry_with_hlc_ahead(seed: int) -> None:
     for key in (X, Y):
         cluster.change(other, Write(key, Value(b"1")))
         cluster.change(other, Touch(MAP, cluster.wall_ms(other) + 200))
+        # Receiving this write moves the HLC of ``other`` 450 ms ahead, past the map's expiry time. The
+        # increment below still happens before that time by the wall clock, so it must expire too.
         cluster.change(ahead, Write(KEY, Value(b"raises the stamps of all")))
         cluster.advance(50)
         cluster.change(other, Increment(Y if key == X else X, 1))
@@ -146,7 +148,7 @@ def idempotent_retries(seed: int) -> None:
 
 
 def expiry_while_member_removed(seed: int) -> None:
-    """A counter and a map expire while a member is removed. That member's data expires with them."""
+    """A counter and a map expire while a node is out of the cluster. That node's data expires with them."""
     cluster = ThreeNodeCluster(seed)
     node_a, _, absent = cluster.nodes
     expires_ms = cluster.wall_ms(node_a) + 60_000
@@ -155,6 +157,8 @@ def expiry_while_member_removed(seed: int) -> None:
     cluster.isolate_and_forget(absent)
     cluster.change(absent, Increment(KEY, 1))
     cluster.change(absent, Write(Y, Value(b"cart")))
+    # In every other run of this case, the remaining nodes also collect a tombstone that the absent node never
+    # saw. The GC horizon (the writes that all members have applied) then includes a write that it lacks.
     if seed // len(CASES) % 2:  # the absent node misses a delete, and returns behind the GC horizon
         cluster.change(node_a, Write(Key(KEY + b" too"), None))
     cluster.advance(COLLECTED_MS)
@@ -165,7 +169,7 @@ def expiry_while_member_removed(seed: int) -> None:
 
 
 def ttl_cleared_while_member_removed(seed: int) -> None:
-    """A map's TTL is cleared while a member is removed. That member's writes outlive the old TTL."""
+    """A map's TTL is cleared while a node is out of the cluster. Its writes outlive the old TTL."""
     cluster = ThreeNodeCluster(seed)
     node_a, _, absent = cluster.nodes
     cluster.change(node_a, Write(X, Value(b"ada")))

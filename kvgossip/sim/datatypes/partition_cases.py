@@ -54,6 +54,8 @@ RENEW, EXTEND = Do(KEY, "touch", "", 10_000), Do(KEY, "touch", "", 60_000)
 SESSION = [Do(X, "put", "ada"), Do(MAP, "touch", "", 10_000)]
 LOGOUT = [Do(X, "delete"), Do(MAP, "drop")]
 TOUCH, PERSIST = Do(MAP, "touch", "", 60_000), Do(KEY, "touch")
+# Columns: name, key to read, setup, side A, side B, milliseconds after the heal, expected value. In the
+# "renewed" cases, the old TTL passes on side A during the partition, and side B's touch revives the data.
 CASES = (
     Case("both increments count", KEY, [], [Do(KEY, "add", "1")], [Do(KEY, "add", "1")], 0, "2"),
     Case("both increments count", X, [], [Do(X, "add", "7")], [Do(X, "add", "3")], 0, "10"),

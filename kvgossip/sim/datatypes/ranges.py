@@ -18,7 +18,10 @@ from kvgossip.sim.world.instant_cluster import InstantNode
 
 MAP = make_collection_key(Kind.MAP, b"m")
 NAMESPACES = (b"\1", b"\2", MAP + b"\0")
-"""The key prefixes of LWW registers, multi-value registers and the fields of one map."""
+"""The key prefixes of LWW registers, multi-value registers and the fields of one map.
+
+A key starts with its ``Kind`` byte, and a zero byte separates a map's name from a field (an *element*).
+"""
 PREFIXES = (b"a/", b"a/x/", b"a0", b"b/")
 TTL_MS = 1_000
 
@@ -30,6 +33,7 @@ def run(seed: int) -> dict[str, float]:
     keys = [Key(namespace + rng.choice(PREFIXES) + b"%d" % number) for number in range(rng.randint(5, 200))]
     live = set(rng.sample(keys, 2 * len(keys) // 3))
     for key in keys:
+        # Of the keys that must not be live, half expire and half are deleted.
         expires_ms = cluster.wall_ms(origin) + TTL_MS if key not in live and rng.random() < 0.5 else 0
         cluster.change(origin, Write(key, Value(b"old", "", expires_ms)))
         if key not in live and not expires_ms:
@@ -69,6 +73,7 @@ def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: 
     scan = Scan(prefix, allowed, reverse=reverse, separator=separator)
     while not scan.is_done and len(actual) <= len(expected):
         node = rng.choice(cluster.nodes)
+        # Cut the page short, then resume from a cursor in a new scan, as a paginating client would.
         page = scan.step(node.replica, cluster.wall_ms(node)).views[: rng.randint(1, 80)]
         actual += [scan.group_of(view.key) or view.key for view in page]
         if page:
@@ -80,7 +85,7 @@ def _check_scan(cluster: ThreeNodeCluster, rng: Random, namespace: bytes, live: 
 
 
 def _delete_while_writing(cluster: ThreeNodeCluster, rng: Random, prefix: Key, keys: list[Key]) -> set[Key]:
-    """Return the keys that were written after the deletion had begun."""
+    """Delete ``prefix`` while all three nodes may write. Return the written keys, which must survive."""
     origin, peer, isolated = cluster.nodes
     later: set[Key] = set()
 

@@ -70,6 +70,7 @@ class ReferenceModel:
                     self.map_expires_ms = 0
             case Write(key, Value() as value):
                 table[key] = ModelValue(value.body.decode(), value.expires_ms)
+            # An increment sets a TTL only when it creates the key, and leaves text unchanged.
             case Increment(key, amount, expires_ms):
                 if stored is None:
                     table[key] = ModelValue(str(amount), expires_ms)
@@ -112,6 +113,7 @@ def run(seed: int) -> dict[str, float]:
         cluster.advance(rng.choice(PAUSES_MS))
         now_ms = model.sync_time(cluster)
         node, change = rng.choice(cluster.nodes), _draw_change(rng, now_ms)
+        # ``DropCollection`` alone affects only a map with a TTL, so delete the range of all fields.
         if isinstance(change, DropCollection):
             cluster.delete_range(node, element_bounds(MAP)[0])
         else:

@@ -9,8 +9,8 @@ Just before it rejoins, the node increments the counters that it still has. Thos
 of the other nodes' values, but its old totals must not.
 
 ``Write(key, None)`` is a delete. ``Touch`` changes a TTL without rewriting the value, and clears it if given
-0. A counter has one *shard* (a running total) per writer ID, so a restored node that keeps its ID adds to a
-shard that the others have already deleted.
+0. A counter has one *shard* (a running total) per writer ID, the ID under which a node issues its writes, so
+a restored node that keeps its ID adds to a shard that the others have already deleted.
 """
 
 from collections.abc import Callable
@@ -41,6 +41,7 @@ class _Scenario:
             ReferenceModel(),
         )
         self.had_ttl: set[Key] = set()
+        """The keys that ever had a TTL, their own or their map's. The stale node does not increment these."""
         self._requests: list[tuple[int, str, Change]] = []
 
     @property
@@ -56,6 +57,7 @@ class _Scenario:
     def change(self, node: InstantNode, change: Change) -> None:
         self.model.sync_time(self.cluster)
         self.cluster.change(node, change)
+        # ``DropCollection`` only expires a map that has a TTL. The caller must delete the fields.
         for key in FIELDS if isinstance(change, DropCollection) else ():
             self.cluster.change(node, Write(key, None))
         self.model.apply(change)
@@ -80,6 +82,7 @@ def run(seed: int) -> dict[str, float]:
     # ``absent`` is listed three times, so that most of the initial writes are its own.
     scenario.apply_random([*cluster.nodes, absent, absent], rng.randint(4, 12), draw_initial)
     cluster.heal()
+    # Odd seeds restore the node from a backup. Even seeds partition it and remove it from the cluster.
     backup = absent.store.copy() if seed % 2 else None
     if backup is None:
         cluster.isolate_and_forget(absent)

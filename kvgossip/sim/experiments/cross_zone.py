@@ -51,6 +51,8 @@ def run(setting: Setting, seed: int) -> Measurement:
 
 
 class _CrossingCounter(Checker):
+    """Counts the entries sent between zones. It is a ``Checker`` only in order to see every frame."""
+
     entry_count = 0
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
@@ -72,6 +74,7 @@ class _Sites:
         """All nodes of a new zone start at once, with empty disks."""
         harness = self._harness
         keys = [harness.write(harness.nodes[0], f"old {number}") for number in range(key_count)]
+        # Let the existing zones converge, and discard the count of that traffic.
         self._count_copies(keys)
         zone, seeds = f"z{len(self._zones)}", [node.address for node in harness.nodes[:2]]
         for _ in range(self._size):

@@ -123,6 +123,7 @@ def published(setting: Setting) -> dict[str, PublishedValue]:
 
 def run(setting: Setting, seed: int, *, nodes: int = NODES) -> Measurement:
     tuning = replace(TABLES[int(setting["table"]) - 1].tuning, rumor_k=int(setting["k"]))
+    # ``AS_IN_PAPER``: an update counts as new to a node that lacked it at the start of the cycle.
     spread = Epidemic(nodes, tuning, seed, feedback_rule=FeedbackRule.AS_IN_PAPER).run()
     return Measurement(
         {

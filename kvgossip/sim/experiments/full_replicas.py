@@ -76,6 +76,7 @@ class FullReplicaCluster(InstantCluster):
         first.replica.write([Write(key, Value(b"an update"))], self.now(first))
         self.perform(first)
         missing = [node for node in self.nodes if node is not first]
+        # The cycle in which each node got the rumor, and the number of informed nodes after each cycle.
         reached_at, reached = [0], [1]
         for cycle in range(1, CYCLES_MAX):
             self.now_ms, pushed_before = started_ms + cycle * CYCLE_MS, self._push_count
@@ -100,6 +101,7 @@ class FullReplicaCluster(InstantCluster):
 
     def should_deliver(self, sender: InstantNode, to: InstantNode, frame: bytes) -> bool:
         message = codec.decode(frame)
+        # ``MemberSyn`` starts a comparison of member tables, and ``ExchangeMessage`` is anti-entropy.
         if isinstance(message, messages.MemberSyn | messages.ExchangeMessage):
             self._dropped_count += 1
             return False
@@ -110,6 +112,7 @@ class FullReplicaCluster(InstantCluster):
 
     def _introduce(self) -> None:
         """Send each node the member list from its neighbor, as a seed does for a joining node."""
+        # So far, each node's member table contains only the node itself.
         members = [node.replica.members(self.now(node))[0].member for node in self.nodes]
         records = [messages.Record(member, MemberClaim(member.generation)) for member in members]
         frames = [
@@ -129,6 +132,9 @@ def run_task(task: Task) -> ResultRow:
     """Build one cluster, and spread one rumor per seed."""
     setting, seeds = task.setting, task.seeds
     fanout, rumor_k = int(setting["fanout"]), int(setting["loses interest after"])
+    # With ``own_fanout=0``, the origin gossips like any other node, instead of pushing its write to many
+    # peers at once. A node stops forwarding after ``rumor_k`` consecutive contacts that already had the
+    # rumor.
     tuning = Tuning(fanout=fanout, own_fanout=0, rumor_k=rumor_k)
     cluster = FullReplicaCluster(int(setting["nodes"]), tuning, seeds.start)
     outcomes = [cluster.run(f"r{seed:04}") for seed in seeds]  # same key length as sim/epidemic.py

@@ -57,6 +57,7 @@ def full_replicas_section(full_replicas: Result, fanout_2: Result) -> str:
         other = simplified.figures[name]
         error = (sample.error**2 + other.error**2) ** 0.5
         difference = abs(sample.mean - other.mean)
+        # The difference in standard errors. Without any variance, every nonzero difference is significant.
         z_score = difference / error if error else inf if difference else 0.0
         worst = max(worst, z_score if name != "bytes a node" else 0.0)
         lines.append([name, format_sample(sample), format_sample(other), f"{z_score:.1f}"])

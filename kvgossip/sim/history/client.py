@@ -30,7 +30,9 @@ KEEP_MS = (DAY_MS, DAY_MS, DAY_MS, 60_000, 10_000)
 VERSIONS = (1_000, 1_000, 8, 3)
 """The limits on versions per key to draw from."""
 PAUSE_MS = 700
+"""The mean pause between two rounds of requests."""
 PREFIXES = (Key(bytes([Kind.KV])), Key(bytes([Kind.MV]) + b"k"), Key(bytes([Kind.KV]) + b"k1"))
+"""The prefixes that may get a policy. The third lies within the first, to test longest-prefix matching."""
 
 
 class HistoryWorkload:
@@ -41,6 +43,7 @@ class HistoryWorkload:
         self._keys = keys
         self._rng = rng = make_rng("historian")
         lineage, records = Lineage(), (cluster.history, cluster.oracle)
+        # Route all register writes through ``lineage``, which notes the version that each one replaces.
         cluster.requests.submit = lineage.write
         self.completeness = HistoryIsComplete(*records, lineage)
         self.conflicts = ConflictsAreExact(*records, lineage)
@@ -54,6 +57,7 @@ class HistoryWorkload:
         self._has_stopped = False
 
     def start(self) -> None:
+        # Usually start early, and otherwise at any time in the first tenth of the workload (``WORK_US``).
         first_us = self._rng.choice((600 * MS, 600 * MS, self._rng.randrange(WORK_US // 10)))
         self._cluster.scheduler.at(first_us, self._act)
 
@@ -72,6 +76,7 @@ class HistoryWorkload:
             self._read(self._rng.choice(self._cluster.nodes), key, is_final=True)
 
     def _act(self) -> None:
+        """On one random node, set the policies that differ, perhaps purge a key, and read its history."""
         if self._has_stopped:
             return
         rng, requests = self._rng, self._cluster.requests
@@ -82,6 +87,7 @@ class HistoryWorkload:
         node, key = rng.choice(nodes), rng.choice(self._keys)
         if rng.random() < self._change_share:
             prefix = rng.choice(list(self._desired_policies))
+            # Draw new limits, or disable history with a retention period of 0.
             self._desired_policies[prefix] = rng.choice((self._draw_policy(prefix), SetPolicy(prefix, 0, 1)))
         for desired in self._desired_policies.values():
             current = node.running.history_policies.by_prefix.get(desired.key)

@@ -5,10 +5,15 @@ The version history keeps each version of a key in a replicated row, its *record
 version limit. Records beyond that limit are *trimmed* (deleted).
 
 The record becomes durable in the same commit as the write, and describes it accurately. At the end every node
-has the record, unless it was lost with its only disk, was trimmed or has expired.
+has the record, unless the record was trimmed, has expired or was *erased*: an operator replaced the only disk
+that stored it.
 
-A record may be trimmed only if the key has enough later versions. It may expire only one retention period
-after its version stopped being current. The period comes from the policy on the node that sets the expiry.
+A record may be trimmed only if the key has enough later versions. It may expire no sooner than one retention
+period after its version stopped being current. The period comes from the policy on the node that sets the
+expiry.
+
+``_history`` is not the version history, but the simulator's log of client operations. ``_oracle`` is the
+simulator's own copy of what is durable on each disk.
 """
 
 from collections import defaultdict, deque
@@ -55,12 +60,16 @@ class HistoryIsComplete(Checker):
         """
         self._last_batch: dict[str, DurableBatch] = {}
         self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
+        """For each client key, all versions that ever had a record on any node."""
         self._created_by: dict[Key, Dot] = {}
+        """The dot that created each record. Like the next two fields, it is keyed by the record's row key."""
         self._expiries: defaultdict[Key, set[int]] = defaultdict(set)
+        """Every expiry time that any node has set on each record."""
         self._trimmed: set[Key] = set()
         # The lowest version limit of any policy so far. No node may trim a key to fewer versions.
         self._versions_min = 1 << 32
         self._was_disabled = False
+        """True once any policy was switched off or removed. Records of current versions may then expire."""
 
     def on_started(self, node: str) -> None:
         self._policies[node] = deque([self._read_policies(node)] * BATCHES, maxlen=BATCHES)
@@ -75,10 +84,14 @@ class HistoryIsComplete(Checker):
             elif row_key[0] == Kind.RECORD:
                 self._versions[key_of(row_key)].add(version_of(row_key)[0])
         policies = self._policies.get(node)
+        # The retention periods that may have applied to this batch: those of the node's recent commits, and
+        # the current ones. The disk is reread only if they may have changed.
         periods = [*(policies or ())]
         periods.append(self._read_policies(node) if has_policy or not periods else periods[-1])
         for row_key, row in durable.history:
             if row_key[0] == Kind.RECORD and row is not None:
+                # The last dot identifies the row's latest change, which may be a change of its TTL alone.
+                # Check each change once, on the node that made it (``is_local``).
                 dot = row.dots()[-1]
                 if dot not in self._checked and self._oracle.is_local(durable, dot):
                     self._checked.add(dot)
@@ -124,6 +137,7 @@ class HistoryIsComplete(Checker):
             self._trimmed.add(row_key)
             return
         record, expires_ms = decode_record(row_key, row.value.body), row.value.expires_ms
+        # ``Source.WRITE`` marks a record that was committed with its write, not created afterwards.
         if record.source is Source.WRITE and record.account:
             # ``Lineage.write`` puts the operation number in the field that normally names the client's
             # account.
@@ -134,6 +148,7 @@ class HistoryIsComplete(Checker):
         if expires_ms and expires_ms not in self._expiries[row_key]:  # a purge keeps the expiry
             self._expiries[row_key].add(expires_ms)
             superseded_ms = self._superseded_ms(key, record)
+            # Accept the shortest period that may have applied, ignoring 0 (history off).
             keep_ms = min(
                 filter(None, [record.retention.keep_ms, *(_keep_ms(period, key) for period in periods)])
             )
@@ -143,7 +158,12 @@ class HistoryIsComplete(Checker):
                 )
 
     def _superseded_ms(self, key: Key, record: Record) -> int | None:
-        """The earliest time at which a version can have stopped being current; None if it still is."""
+        """The earliest time at which a version can have stopped being current; None if it still is.
+
+        A version is current until the next write of its key, or until its TTL passes. In three cases the
+        bound is the version's own timestamp: it is a delete, history has been switched off, or it is unknown
+        to ``Lineage``, which tracks only the writes of ``kv`` registers.
+        """
         written_ms, writes = stamp_ms(record.id.stamp), self._lineage.of_key(key)
         if record.value is None or self._was_disabled or record.id not in writes:
             return written_ms

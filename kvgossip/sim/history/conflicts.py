@@ -9,10 +9,9 @@ Every read of a history is checked for false reports. A report is valid only if 
 has a different value, and the loser is an ancestor of neither the winner nor the newest listed write.
 
 At the end, a write must be reported as lost if and only if it is not the newest, no write has replaced it,
-and the first later write in the winning ancestry has a different value. This is checked for each write whose
-successors all still have records. There are two documented exceptions. Purged values cannot be compared. If a
-later write found no row for the key, a write may be reported as unknown, provided that it is more than a
-retention period older or the policy changed between the two.
+and the first later write in the winning ancestry has a different value. The history stores one *record* per
+write, and old records are removed. A write is therefore checked only if it and all later writes still have
+their records. ``_check_exact`` describes two further exceptions.
 """
 
 from collections.abc import Sequence
@@ -41,6 +40,8 @@ class ConflictsAreExact(Checker):
             if version.state is VersionState.LOST:
                 assert version.lost_to is not None
                 loser, winner = version.record.id, by_dot[version.lost_to].record.id
+                # Only ``Source.WRITE`` records were committed with their writes. The others were created
+                # afterwards.
                 newest = max(listed.record.id for listed in versions if listed.record.source is Source.WRITE)
                 ancestors = {*self._lineage.ancestry_of(key, winner), *self._lineage.ancestry_of(key, newest)}
                 is_same = _body(writes[loser]) == _body(writes[winner])
@@ -52,6 +53,7 @@ class ConflictsAreExact(Checker):
             self._check_exact(node, key, versions)
 
     def _check_exact(self, node: str, key: Key, versions: Sequence[Version]) -> None:
+        """Check that the final history reports exactly the lost writes as lost."""
         writes = {
             v: write for v, write in self._lineage.of_key(key).items() if self._oracle.was_durable(v.dot)
         }
@@ -65,12 +67,17 @@ class ConflictsAreExact(Checker):
             has_lost = winner is not None and version not in replaced
             if has_lost and winner is not None:
                 bodies = _body(writes[version]), _body(writes[winner])
+                # First exception: a purge has erased one of the two values from its record, so the node
+                # cannot compare them. A delete (None) differs from a value even after a purge.
                 if None not in bodies and (
                     reported[version].record.is_purged or reported[winner].record.is_purged
                 ):
                     continue
                 has_lost = bodies[0] != bodies[1]
             state = reported[version].state
+            # Second exception: a later write found no row for the key, for example after tombstone GC. If
+            # records between the two writes may be missing, the node cannot tell whether this write was
+            # deleted or lost, and may report it as unknown.
             if state is VersionState.UNKNOWN and any(
                 not writes[other].had_row and _may_have_gap(reported[version].record, reported[other].record)
                 for other in writes
@@ -88,8 +95,9 @@ class ConflictsAreExact(Checker):
 def _may_have_gap(earlier: Record, later: Record) -> bool:
     """Return True if records between these two may be missing, through expiry or a policy change.
 
-    ``later.floor`` is the timestamp up to which that write may have replaced versions that its node no longer
-    knew about.
+    ``keep_ms`` is the retention period, and ``policy_dot`` identifies the history policy that applied to a
+    record. A write that finds no row sets ``floor``: versions up to that timestamp may have been deleted and
+    garbage-collected before the write.
     """
     is_expired = stamp_ms(later.id.stamp) - later.retention.keep_ms >= stamp_ms(earlier.id.stamp)
     is_changed = (

@@ -37,7 +37,8 @@ class CleanupChecker(Checker):
 class HistoryIsBounded(CleanupChecker):
     """No key has more replaced versions than its limit allows, and each of them will expire.
 
-    A record is skipped if its write or its policy was lost with its only disk.
+    A record is skipped if its write or its policy is in ``erased``, which means that an operator replaced the
+    only disk that stored it.
     """
 
     def find_leftovers(self, node: str) -> Iterator[str]:
@@ -45,6 +46,7 @@ class HistoryIsBounded(CleanupChecker):
         rows = rows_of_kind(disk, Kind.POLICY).items()
         policies = Policies(filter(None, [decode_policy(row_key, row) for row_key, row in rows]))
         for key, stored in records_on(disk).items():
+            # Records are sorted newest first. ``policy_dot`` identifies the write that set their policy.
             if stored[0].record.retention.policy_dot in erased:
                 continue
             policy, versions = policies.find(key), set()
@@ -58,19 +60,30 @@ class HistoryIsBounded(CleanupChecker):
 
     def _is_replaced(self, node: str, key: Key, record: Record) -> bool:
         """Return True if ``node`` can tell from the key's row that this version is no longer current."""
+        # The oracle returns only registers, merged with any tombstones that GC has removed on any node.
         row = self._oracle.row(node, key)
         if row is None:  # a counter
+            # A snapshot records a counter's value at the moment when a write replaced it.
             return record.source is Source.SNAPSHOT
         if isinstance(row, LwwRegister):
+            # The row must be newer than the record. If the node stores an older row than the oracle returned,
+            # it has not received the collected delete, and cannot know about it.
             return (row.stamp, row.dot) > record.id and self._oracle.disks[node].rows.get(key, row) == row
+        # A multi-value register has replaced a write that it has seen but no longer has as a sibling.
         return row.version_vector.covers(record.id.dot) and record.id.dot not in row.dots()
 
 
 class PurgedValuesStayGone(CleanupChecker):
+    """Reads hide a purged value at once, and the cleanup eventually erases it from every disk."""
+
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._unreported: dict[str, set[Key]] = {}
-        """The rows of each node's last batch, which its reads may not show yet."""
+        """The history rows of each node's last durable batch.
+
+        The disk reports a commit slightly after it is durable, so reads may not yet reflect a purge marker in
+        this batch.
+        """
 
     def on_durable(self, durable: DurableBatch) -> None:
         self._unreported[durable.node] = {row_key for row_key, _ in durable.history}
@@ -89,6 +102,7 @@ class PurgedValuesStayGone(CleanupChecker):
             )
 
     def _purged_before(self, node: str, key: Key) -> Stamp:
+        """Return the timestamp of the key's purge marker on ``node``, or zero if there is none."""
         marker = self._oracle.disks[node].non_registers.get(purge_key(key))
         return STAMP_ZERO if marker is None else marker.stamp
 

@@ -21,7 +21,11 @@ from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 
 
 class TracedWrite(NamedTuple):
-    """A write and its parent. Without a row, the parent is the latest write that the node had seen."""
+    """A write and its parent.
+
+    If the node had no row for the key, the parent is the latest earlier write of the key that the node had
+    applied, if any.
+    """
 
     operation: ClientWrite
     parent: VersionId | None
@@ -41,6 +45,8 @@ class Lineage:
         Each write carries its operation number in place of an account name. The node copies that field into
         the history record, which lets checkers match records to operations.
         """
+        # ``group_commit`` batches the node's writes. Its rows (``find``) and its node clock (the dots of all
+        # applied writes) include the uncommitted ones.
         group_commit, current = replica._group_commit, dict[Key, VersionId]()
         seen = group_commit.clock
         for key in [write.key for write in writes if write.key[0] == Kind.KV]:

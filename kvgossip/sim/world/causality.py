@@ -2,8 +2,9 @@
 
 Causal contexts and version vectors are under test, so they cannot serve as evidence. Instead, each operation
 records the values that its client had observed (``ClientWrite.observed``). An entry has *seen* a value if its
-version vector covers the value's dot. It may then drop the value only if a client observed that value,
-directly or transitively, and then wrote.
+version vector covers the value's dot. The entry may then lack the value only if a client observed that value,
+directly or transitively, and then wrote. For example, a client reads X and writes Y, so Y may replace X.
+Another client reads Y and writes Z, so Z may replace both.
 
 There are three exceptions: a delete without a context removes whatever its node stored, a value may expire,
 and a value may be replaced by an equal one. If the outcome of a write is unknown, both outcomes are allowed.
@@ -44,6 +45,7 @@ class Causality:
         # The value is still a sibling, or an equal value that expires no earlier has taken its place.
         if any(s.dot == dot or (s.value is not None and s.value.outlives(value)) for s in entry.siblings):
             return False
+        # The value may have expired on some node's clock. An ``expires_ms`` of 0 means no TTL.
         if 0 < value.expires_ms <= self._history.wall_ms() + EXPIRY_SLACK_MS:
             return False
         cached = self._replaced_by.get((key, dot))
@@ -56,6 +58,7 @@ class Causality:
         return True
 
     def _has_replaced(self, operation: ClientWrite, dot: Dot, value: Value, entry: MvRegister) -> bool:
+        """Return True if ``operation`` justifies that ``entry`` lacks ``value``, the write of ``dot``."""
         if operation.outcome is WriteOutcome.REJECTED:
             return False
         if operation.is_blind_delete:
@@ -64,7 +67,11 @@ class Causality:
         return value[:2] in operation.observed and self._may_be_applied(operation, entry)
 
     def _may_be_applied(self, operation: ClientWrite, entry: MvRegister) -> bool:
-        """True if ``entry`` has the effect of a write, or may have it."""
+        """Return True if ``entry`` has, or may have, the effect of ``operation``.
+
+        Only an acknowledgment reveals the operation's dot. Without one, the operation is matched by value
+        against the writes that became durable.
+        """
         if operation.was_acked:
             return entry.version_vector.covers(operation.dot)
         if operation.value is None:
@@ -80,11 +87,14 @@ class Causality:
         Such a delete covers whatever its node stored. If it was never acknowledged, it may have left no
         trace, because a later write on that node replaces the tombstone.
         """
+        # ``written`` is the acknowledgment. Its causal context shows what the delete covered.
         if operation.written is not None:
             assert operation.written.context is not None
             return operation.written.context.covers(dot) and entry.version_vector.covers(operation.dot)
-        # Without a response, the delete's dot is unknown. Assume that ``entry`` includes the delete if it
-        # covers a dot of the deleting node that is newer than what the key had at invocation.
+        # Without a response, the delete's dot is unknown. Assume that ``entry`` includes the delete if the
+        # deleting node has written the key since the request was sent. In that case the node's highest
+        # counter in ``entry`` (``intervals[-1][1]``) exceeds its counter in the entry of that time
+        # (``before``).
         before = (
             operation.before.version_vector if isinstance(operation.before, MvRegister) else VersionVector()
         )

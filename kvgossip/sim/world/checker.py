@@ -52,15 +52,21 @@ class NodeState:
     node: str
     root: str
     clock: NodeClock
+    """The dots of all writes that the node has applied."""
     rows: dict[Key, Register]
     replica: ReplicaId
+    """The ID of the node's data directory."""
     writer: ReplicaId
-    """The id under which it issues dots."""
+    """The ID under which the node issues dots."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClockSample:
-    """The error of a node's wall clock, and the correction that the node applies."""
+    """The error of a node's wall clock, and the correction that the node applies.
+
+    A node whose wall clock disagrees with most other nodes adds a *correction* to it, and uses the corrected
+    time for timestamps and TTLs. Simulated time is the true time.
+    """
 
     node: str
     offset_ms: int
@@ -92,7 +98,10 @@ class SessionRead(NamedTuple):
     last_write: ClientWrite | None
     """The client's last acknowledged write of the key."""
     gc_horizon: GcHorizon | None
-    """The node's GC horizon. Writes within it may have been deleted and garbage-collected."""
+    """The node's GC horizon: the writes that all nodes have applied (``model/gc/horizon.py``).
+
+    Such a write may since have been deleted, and its tombstone garbage-collected.
+    """
 
     def may_be_collected(self, dots: Iterable[Dot]) -> bool:
         """Return True if the GC horizon covers all ``dots``, so the node may keep no trace of them."""
@@ -135,12 +144,10 @@ class Checker:
     def on_forwarding_suppressed(
         self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
     ) -> None:
-        """A node skips forwarding writes of ``origin``, whose ``note`` confirmed their delivery.
+        """``node`` skips gossiping some writes, because their origin says that its peers have them.
 
-        ``live`` contains the nodes that ``node`` considers alive.
-
-        ``origin`` is the node that accepted the writes. Its ``note`` says that its peers have acknowledged
-        them, so gossiping them further would be redundant.
+        ``origin`` is the node that accepted the writes from clients, and ``note`` is its confirmation that
+        its peers have acknowledged them. ``live`` contains the nodes that ``node`` considers alive.
         """
 
     def on_steady_write(self, node: str, value: Value) -> None:
@@ -174,7 +181,10 @@ class Checker:
         """
 
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
-        """A node is restarting, with ``rows`` and ``clock`` on its disk."""
+        """A node is restarting, with ``rows`` and the node clock ``clock`` on its disk.
+
+        ``on_started`` follows. Unlike this event, it is also called for a node's first start.
+        """
 
     def on_disk_replaced(self, node: str) -> None:
         """An operator has replaced the node's disk with a copy or an empty disk."""
@@ -186,7 +196,7 @@ class Checker:
         """A node has logged an event."""
 
     def on_clocks_sampled(self, samples: list[ClockSample]) -> None:
-        """The clocks of all running nodes were sampled, periodically or after a clock event."""
+        """The wall clocks of all running nodes were sampled, periodically or after a clock event."""
 
     def on_watch_event(self, watcher: str, key: Key, before: Register | None, entry: Register) -> None:
         """A watch client received ``entry``, which replaces ``before``."""
@@ -200,13 +210,13 @@ class Checker:
         """A client with a session has read a key."""
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
-        """A client has read the history of a key. ``is_final`` is True after convergence."""
+        """A client has read the version history of a key. ``is_final`` is True after convergence."""
 
     def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
         """A node has reported which replicas store a write.
 
         ``holders`` maps each confirming replica ID to its nodes. Several nodes share an ID while one of them
-        is a clone that has not detected it yet.
+        is running on a copy of another's data directory, and has not detected that yet.
         """
 
     def on_watch_finished(

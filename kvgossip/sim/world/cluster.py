@@ -50,7 +50,7 @@ CLONE_EVENTS = ("copy-found", "writer-renewed")
 FAULT_ONLY_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
 """Events that only an injected fault may cause. See ``Cluster.expected_events``."""
 CLOCK_EVENTS = ("clock-wrong", "clock-right")
-"""Events that trigger an immediate check of all clocks."""
+"""A node logs these when it starts or stops correcting its wall clock. They trigger ``check_clocks``."""
 TIMERS_AT_ONCE_MAX = 100
 """A replica that asks for this many timers without any time passing is in a loop."""
 
@@ -74,9 +74,16 @@ class Cluster:
         self.copied: set[str] = set()
         """Nodes whose directory was replaced by a copy, or copied for another node."""
         self.cluster_id_by_horizon: dict[int, str] = {}
-        """Maps the ID of each GC horizon (``frontier``) to the cluster in which it first took effect."""
+        """Maps the ID of each GC horizon (``frontier``) to the cluster in which it first took effect.
+
+        Session clients use this to recognize a horizon from another cluster
+        (``sim/clients/session_clients.py``).
+        """
         self.joins_split_clusters = False
-        """If True, a simulated operator runs ``join`` whenever a node logs ``cluster-differs``."""
+        """If True, a simulated operator runs ``join`` whenever a node meets a peer with another cluster ID.
+
+        The node reports such a peer by logging ``cluster-differs``.
+        """
         self._by_address: dict[Address, SimNode] = {}
         self._connections = Connections(scheduler, self.feed, self.log)
         self.requests = Requests(
@@ -124,10 +131,12 @@ class Cluster:
         self._perform_effects(node, replica)
 
     def crash(self, node: SimNode, *, is_power_loss: bool) -> None:
+        """Kill the node. A power loss may also destroy a batch that was written but not yet synced."""
         if not node.is_up:
             return
         self.log(node, "power loss" if is_power_loss else "crash")
         self._broken_exchange_count += _broken_exchanges(node)
+        # Pending requests (tickets) get no response. Writes among them end with an unknown outcome.
         self.requests.drop_tickets(node)
         for operation in node.crash(is_power_loss=is_power_loss):
             self.requests.abandon(operation)
@@ -184,6 +193,7 @@ class Cluster:
         self._perform_effects(node, node.replica)
 
     def _perform_effects(self, node: SimNode, replica: Replica) -> None:
+        # The writer ID, under which the node issues dots, can change while the node runs.
         self.oracle.record_writer(replica.writer, node.name)
         for effect in replica.take_effects():
             match effect:
@@ -191,8 +201,10 @@ class Cluster:
                     self._send(node, effect)
                 case Commit():
                     self._commit(node, effect.batch)
+                # The response to a client request.
                 case Done():
                     self.requests.handle_done(node, effect)
+                # A commit has made new entries readable.
                 case Notify(Visible() as visible):
                     for key, dots in visible.dots.items():
                         self._handle_visible(node, replica, key, dots)
@@ -249,6 +261,7 @@ class Cluster:
 
     def _join(self, node: SimNode, address: Address) -> None:
         """Merge the two halves of a cluster that has split, as ``kvgossip join`` does."""
+        # ``foreign_nodes`` are outside the cluster under test because of a fault, and must stay apart.
         if {node.name, self._by_address[address].name}.isdisjoint(self.oracle.foreign_nodes):
             self.log(node, f"join {address}")
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
@@ -256,6 +269,7 @@ class Cluster:
     def _handle_visible(self, node: SimNode, replica: Replica, key: Key, dots: tuple[Dot, ...]) -> None:
         """Check a key that has just changed as if a client had read it at the earliest possible moment."""
         self.log(node, f"shows {key!r} {' '.join(map(str, dots))}")
+        # ``on_read`` is only for ``kv`` and ``mv`` registers. Counters, sets and maps are checked at the end.
         entry = None if is_non_register(key) else replica.get(key)
         for checker in self.checkers if not is_non_register(key) else ():
             checker.on_read(node.name, key, None if entry is None else as_register(entry))
@@ -263,6 +277,7 @@ class Cluster:
     def _commit(self, node: SimNode, batch: Batch) -> None:
         self.log(node, f"commit {len(batch.changes)} rows")
         node.disk.commit(batch, partial(self._finish_commit, node, node.start_count, batch))
+        # A fault uses this hook to crash the node during a commit.
         if node.on_next_commit is not None:
             action, node.on_next_commit = node.on_next_commit, None
             action()
@@ -286,6 +301,11 @@ class Cluster:
             self.feed(node, lambda replica, now: replica.handle_commit_failed(batch, error, now))
 
     def _set_timer(self, node: SimNode, replica: Replica) -> None:
+        """Schedule a timer for the replica's next deadline, unless the current timer fires no later.
+
+        ``deadline_ms`` is on the node's drifting monotonic clock, and ``timer_us`` is in simulated time. A
+        timer that fires before the deadline only sets the next timer.
+        """
         node.deadline_ms = replica.next_deadline_ms()
         if node.deadline_ms is None:
             return
@@ -347,8 +367,8 @@ class Cluster:
     def _receive(self, sender: SimNode, receiver: SimNode, data: bytes, replica: Replica, now: Now) -> None:
         """Apply a frame, and tell the checkers if it made the replica skip forwarding any rumors.
 
-        ``spared_count`` counts the rumors that were skipped because their origin confirmed that its peers
-        already have them.
+        ``spared_count`` counts the rumors that were skipped because their origin (the node that accepted the
+        writes) confirmed that its peers already have them.
         """
         suppressed_count = replica.spared_count
         replica.receive(sender.address, data, now)
@@ -402,7 +422,7 @@ class Cluster:
         return samples
 
     def check_invariants(self) -> None:
-        """Check the invariants of all replicas, stores and clocks. This scans every store."""
+        """Check the invariants of all replicas, stores and wall clocks. This scans every store."""
         self.check_components()
         for node in self.up_nodes():
             node.disk.store.check_invariants()
@@ -414,14 +434,16 @@ class Cluster:
             node.running.check_invariants()
 
     def check_clocks(self) -> None:
-        """Pass a sample of all clocks to the checkers. Call this after changing any clock."""
+        """Pass a sample of all wall clocks to the checkers. Call this after changing any clock."""
         samples = self.clock_samples()
         for checker in self.checkers:
             checker.on_clocks_sampled(samples)
 
     def _read_disk(self, node: SimNode) -> tuple[dict[Key, Register], NodeClock]:
+        """Return the registers and the node clock (the dots of all applied writes) in the node's store."""
         store = node.disk.store
         rows = store.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
+        # The node clock is stored in two parts: rarely changed writers, and recently changed ones.
         records = (store.get_meta(REST_RECORD), store.get_meta(CLOCK_RECORD))
         clock = combine_clock_records(
             *(NodeClock() if data is None else decode_clock(data) for data in records)

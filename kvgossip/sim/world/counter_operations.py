@@ -1,8 +1,8 @@
 """Records client operations on counters, set members and map fields.
 
-These keys are checked separately from registers. Each operation records its dot and the node clock at the
-time of the write. From those, a checker can tell which increments a PUT or DELETE observed and removed,
-without trusting the stored entries.
+These keys are checked separately from registers. Each operation records its dot and the node clock (the dots
+of all writes that its node had applied) at the time of the write. From those, a checker can tell which
+increments a PUT or DELETE observed and removed, without trusting the stored entries.
 """
 
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.node.interface.results import RejectReason
 
 COUNTER_PREFIX = b"\1sum/"
-"""The prefix of the ``kv`` keys that clients increment."""
+"""The prefix of the ``kv`` keys that clients increment. The first byte is ``Kind.KV``."""
 _LAST_REGISTER = int(Kind.MV)
 
 

@@ -1,8 +1,10 @@
 """The disk oracle: an independent record of what is durable on every simulated disk.
 
-The oracle never queries a replica. It reads each batch as it becomes durable, so it always knows the durable
-rows and node clock of every node. It also maps each dot to its write, and knows whether that write is durable
-on the node that issued it.
+The invariant checkers use the oracle as ground truth, so it never queries a replica. It reads each batch as
+the batch becomes durable, and thus always knows the durable rows and node clock of every node. A node clock
+is the set of dots that a node has applied, and a disk *covers* a write if its node clock contains the write's
+dot. The oracle also maps each dot to its write, and knows whether that write is durable on its *issuer*, the
+node that created the dot.
 
 When an operator replaces a disk (``replace``), writes that no other disk covers are *erased*: they were lost
 through no fault of the store, so checkers stop expecting them.
@@ -11,8 +13,7 @@ The oracle remembers tombstones that nodes have garbage-collected. Most checkers
 (``with_collected``), because deleted data must stay deleted.
 
 A *register* is a ``kv`` (last-write-wins) or ``mv`` (multi-value) key. Everything else, such as counters,
-sets and version history, is a *non-register* and is tracked separately. A node clock is the set of dots that
-a node has applied, and a disk *covers* a write if its node clock contains the write's dot.
+sets and version history, is a *non-register* and is tracked separately.
 """
 
 from collections.abc import Iterable, Sequence
@@ -41,15 +42,19 @@ CLOCK_RECORD, REST_RECORD = "clock", "clock-rest"
 NEVER_MS = 1 << 60
 """A time so far in the future that every value with a TTL has expired by then."""
 UNINDEXED_RECORD = "unindexed"
-"""Metadata key that records which rows a node has not indexed yet."""
+"""Metadata key that records which rows a node has not indexed yet.
+
+A node that rebuilds its node clock after data loss does so while it indexes its rows.
+"""
 HINT_RECORD = "clock-correction"
-"""Metadata key of the last wall-clock correction."""
+"""Metadata key of the offset that a node last added to its wrong wall clock, saved for its next start."""
 
 
 class RowChange(NamedTuple):
-    """A written row. ``old`` and ``new`` are merged with the key's collected tombstones.
+    """A register row before and after a batch, in two forms.
 
-    ``replaced`` and ``written`` are the same two entries exactly as stored.
+    ``replaced`` and ``written`` are the entries exactly as stored. ``old`` and ``new`` are the same entries
+    merged with the key's garbage-collected tombstones, as if GC had never removed those.
     """
 
     key: Key
@@ -90,18 +95,27 @@ class DiskOracle:
         self.erased: set[Dot] = set()
         """Dots that were lost with a disk, and that no node clock has to cover."""
         self.foreign_nodes: set[str] = set()
-        """Nodes whose address is currently used by the first node of another cluster."""
+        """Nodes that are currently outside the cluster under test (``sim/faults/operator.py``).
+
+        A fault stops a node and starts an unrelated cluster at its address, to test that the two clusters
+        share no data.
+        """
         self.foreign_writers: set[ReplicaId] = set()
         """The ids under which other clusters write."""
         self.undecided: set[str] = set()
         """Foreign nodes that know nodes of both clusters, and may legitimately join either."""
         self.undecided_writers: set[ReplicaId] = set()
+        """The writer IDs of ``undecided`` nodes, whose writes may appear in either cluster."""
         self.collected_tombstones: dict[Key, Register] = {}
         """The merge of all garbage-collected tombstones of each key."""
         self._removed: dict[Key, list[tuple[Register, NodeClock]]] = {}
-        """Each collected tombstone in order, with the joined clocks of the nodes that collected it."""
+        """Each key's collected tombstones, in order of first removal.
+
+        Each comes with the union of the node clocks of the nodes that removed it, for ``was_unseen_at_gc``.
+        """
         self._by_key: dict[Key, list[DiskWrite]] = {}
         self._writers: dict[ReplicaId, str] = {}
+        """Maps each writer ID to the first node that used it."""
         self._issued = NodeClock()
         """Every dot that was ever durable at its issuer."""
         self._entries: dict[tuple[Key, bytes], Register] = {}
@@ -171,6 +185,7 @@ class DiskOracle:
         disk.roots.add(disk.root)
         old_clock = disk.clock
         data = batch.meta.get(CLOCK_RECORD)
+        # A batch that changes the node clock may leave its rarely changed part (``REST_RECORD``) as it is.
         if data is not None:
             rest = batch.meta.get(REST_RECORD)
             disk.clock_rest = disk.clock_rest if rest is None else decode_clock(rest)
@@ -187,6 +202,7 @@ class DiskOracle:
         return DurableBatch(node, changes, removals, old_clock, disk.clock, history)
 
     def _apply_non_register(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
+        """Store a non-register row, or record its garbage collection if ``data`` is None."""
         if data is None or digest is None:
             removed = disk.non_registers.pop(key)
             disk.collected[key] = (*disk.collected.get(key, ()), removed)
@@ -194,6 +210,8 @@ class DiskOracle:
             return
         entry = disk.non_registers[key] = decode_entry(key, data)
         disk.digests.add((key, digest))
+        # Record the timestamps of the row's PUTs and DELETEs. ``as_counter`` presents any row as increments
+        # plus an optional register, which holds those writes. The TTL row of a set or map has no register.
         if not isinstance(entry, CollectionExpiry):
             register = as_counter(entry).register
             written = (
@@ -245,11 +263,11 @@ class DiskOracle:
         return self.row(node, key) is None
 
     def was_unseen_at_gc(self, dot: Dot, earlier: DiskWrite) -> bool:
-        """Return True if the nodes that collected the tombstone of ``earlier`` had not seen ``dot``.
+        """Return True if ``earlier`` was deleted and garbage-collected by nodes that had not seen ``dot``.
 
-        Such a write can come from a member that was removed and then returned. With the tombstone gone, nodes
-        cannot distinguish it from a new write, so it counts as later than ``earlier`` regardless of
-        timestamps.
+        For example, node A accepts the write ``dot`` during a partition and is removed from the cluster. The
+        other nodes delete the key and collect the tombstone. When A returns, they cannot distinguish its
+        write from a new one. The write therefore counts as later than ``earlier``, regardless of timestamps.
         """
         for tombstone, seen in self._removed.get(earlier.key, ()):
             if contains_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
@@ -264,7 +282,8 @@ class DiskOracle:
     def is_recreated_tombstone(self, write: DiskWrite) -> bool:
         """Return True if ``write`` is a tombstone that stands in for an already collected delete.
 
-        A node creates one when it fetches the deleted value from a peer that missed the delete
+        Suppose that node A has collected a key's tombstone, and then fetches the deleted value from node B,
+        which missed the delete. A turns that value into a tombstone with the value's own dot
         (``model/gc/resurrection.py``).
         """
         value = self._stripped_value(write)
@@ -337,7 +356,11 @@ def combine_clock_records(rest: NodeClock, changed: NodeClock) -> NodeClock:
 
 
 def newly_covered_dots(old: NodeClock, new: NodeClock) -> list[Dot]:
-    """The dots that ``new`` covers and ``old`` does not."""
+    """The dots that ``new`` covers and ``old`` does not.
+
+    A node clock stores each writer's counters as sorted, inclusive intervals. This subtracts the intervals of
+    ``old`` from those of ``new``.
+    """
     dots = []
     for replica in sorted(new.ranges):
         ranges = old.ranges.get(replica, ())

@@ -44,10 +44,11 @@ class DiskView:
 
     rows: dict[Key, Register] = field(default_factory=dict)
     non_registers: dict[Key, Entry] = field(default_factory=dict)
-    """The rows of counters, collections and other non-register keys."""
+    """The rows of counters, sets, maps and version history. ``rows`` has the ``kv`` and ``mv`` registers."""
     collected: dict[Key, tuple[Entry, ...]] = field(default_factory=dict)
     """The non-register rows that were garbage-collected on this disk."""
     clock: NodeClock = field(default_factory=NodeClock)
+    """The node clock: the dots of all writes that were applied to this disk."""
     clock_rest: NodeClock = field(default_factory=NodeClock)
     """The rarely rewritten part of the node clock (``node/write_path/clock_record.py``)."""
     digests: set[tuple[Key, int]] = field(default_factory=set)
@@ -58,14 +59,17 @@ class DiskView:
     roots: set[int] = field(default_factory=lambda: {0})
     """The Merkle root of every state that was ever durable on this disk."""
     acked: set[int] = field(default_factory=set)
-    """The numbers of the operations that were acknowledged on this disk, or on the one it is a copy of."""
+    """The client writes, by ``ClientWrite.number``, that this disk must still have after a restart.
+
+    They were acknowledged on this disk, or on the disk from which it was copied.
+    """
     is_rebuilding_clock: bool = False
     """True during the rebuild after data loss, when the clock may not yet cover all stored rows."""
     has_clock_hint: bool = False
-    """True if the disk stores a wall-clock correction for the next start."""
+    """True if the node has saved the offset by which it corrects its wall clock, for its next start."""
 
     def drop_rows(self, keys: Iterable[Key]) -> None:
-        """Drop the rows of ``keys``, and reduce the node clock to the dots of the surviving rows."""
+        """Model disk damage: drop the rows of ``keys``, and reduce the node clock to the surviving rows."""
         for key in keys:
             del (self.rows if key in self.rows else self.non_registers)[key]
             self.root = (self.root - self.row_digests.pop(key)) & DIGEST_MASK

@@ -35,6 +35,7 @@ class Fault(Enum):
     FREEZE = "freeze"
     """A process is paused, as by SIGSTOP."""
     ISOLATE = "isolate"
+    """One node is partitioned from the others."""
     REPLAY = "replay"
     """The network delivers an old frame again."""
     NARROW_LINK = "narrow-link"

@@ -42,7 +42,7 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
     message = decode(data)
     name = type(message).__name__
     match message:
-        # A gossip push, and the three other messages that can carry entries.
+        # A gossip push, and the three anti-entropy messages that can carry entries.
         case messages.RumorPush() | messages.Compared() | messages.Fetched() | messages.Give():
             entries = tuple(
                 (item.key, oracle.decode(item.key, item.data))
@@ -55,8 +55,10 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             return FrameContents(name, entries=entries, digests=digests, dots=dots, relay_to=relay_to)
         case messages.RumorAnswer():
             return FrameContents(name, rumor_response=message)
+        # Part of a large entry. Empty data means that the sender no longer has the entry with this digest.
         case messages.Chunk():
             return FrameContents(name, digests=((message.key, message.digest),) if message.data else ())
+        # An anti-entropy request and its response, in which two nodes exchange their node clocks.
         case messages.ClockShare() | messages.ClockShared():
             clocks = (decode_clock(message.clock),) if message.clock else ()
             return FrameContents(name, clocks=clocks, roots=(message.root,))
@@ -73,4 +75,5 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
 
 
 def _dots(known: messages.ReplicaInfo | None) -> tuple[Dot, ...]:
+    """Return the dot that a handshake names, if any. A counter of 0 means that no write is known."""
     return (Dot(known.replica, known.counter),) if known is not None and known.counter else ()

@@ -2,8 +2,8 @@
 
 A write is *acknowledged* (it must survive), *rejected* (it must never become visible), or *unknown* (the node
 or its disk failed, so it may or may not have been applied). An acknowledged write becomes *erased* when an
-operator replaces the last disk that stored it. It may then reappear from a backup or an in-flight frame, but
-need not.
+operator replaces the last disk that stored it. The write may then reappear from a backup or an in-flight
+frame, but need not.
 
 Almost all bodies are unique, so a value identifies the operation that wrote it. A few are written repeatedly.
 

@@ -34,6 +34,7 @@ class InstantNode:
     skew_ms: int
     """How far its wall clock is ahead."""
     results: dict[Ticket, Result] = field(default_factory=dict)
+    """The result of each completed request, by the ticket (request ID) that the replica returned for it."""
 
 
 class InstantCluster:
@@ -130,7 +131,11 @@ class InstantCluster:
         self.perform(to)
 
     def perform(self, node: InstantNode) -> None:
-        """Perform a node's effects until there are no more. The frames that it sends wait for ``deliver``."""
+        """Perform a node's effects until there are no more. The frames that it sends wait for ``deliver``.
+
+        A replica does no I/O itself. Its *effects* ask the caller to send a frame, commit a batch or return a
+        result, so call this after every direct call into ``node.replica``.
+        """
         while effects := node.replica.take_effects():
             for effect in effects:
                 match effect:

@@ -37,7 +37,11 @@ REPLAY_FRAMES_MAX = 1_000
 QUEUE_WAIT_US_MAX = 4_000 * MS
 """How long a frame may queue for a throttled link or a WAN link."""
 FUTURE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x01\x90")
-"""Message types 123 and 200 of this wire version, and a message of version 2."""
+"""Frames that only a later release would send, for the ``FUTURE_VERSION`` fault.
+
+Each is a version byte and a MessagePack array that starts with the message type: the unknown type 123, a
+message of wire version 2, and the unknown type 200.
+"""
 DUPLICATE_DELAY_US_MAX = 5_000 * MS
 """A duplicate may arrive this late, long after its exchange ended or its sender restarted."""
 
@@ -69,6 +73,7 @@ class NetworkQuality:
     newer_nodes: frozenset[Address] = frozenset()
     """Nodes that imitate a later release by appending an unknown field to their messages."""
     bytes_per_s: int | None = None
+    """The bandwidth of each link during a ``NARROW_LINK`` fault, and otherwise None."""
 
 
 class WanLink(NamedTuple):
@@ -110,6 +115,7 @@ class SimNetwork:
         self._deliver = deliver
         self._injected = injected
         self._blocked: dict[Link, list[Fault]] = {}
+        """The faults that currently block each link. A link works again once all of them have healed."""
         self._last_arrival_us: dict[tuple[Address, Address, bool], int] = {}
         """The latest arrival on each link. Between zones, bulk frames (True) are ordered separately."""
         self._throttled: dict[tuple[str, str], _ThrottledQueue] = {}
@@ -209,6 +215,7 @@ class SimNetwork:
         )
         now_us = self._scheduler.now_us
         start_us = max(now_us, queue.free_us)
+        # Count the fault only if it made this frame wait.
         self._injected[Fault.NARROW_LINK] += start_us > now_us
         if start_us - now_us > QUEUE_WAIT_US_MAX:
             return False
@@ -235,7 +242,10 @@ class SimNetwork:
         )
 
     def _send_over_wan(self, frame: _Frame, zones: tuple[str, str]) -> int:
-        """Send a frame between two zones, and return its arrival time."""
+        """Send a frame between two zones, and return its arrival time.
+
+        Every frame uses up bandwidth, but only a bulk frame waits for the frames ahead of it.
+        """
         assert self.wan_link is not None
         now_us, transmit_us = self._scheduler.now_us, len(frame.data) * SECOND // self.wan_link.bytes_per_s
         free_us = self._wan_free_us[zones] = max(now_us, self._wan_free_us.get(zones, 0)) + transmit_us
@@ -288,4 +298,6 @@ def _with_extra_field(frame: bytes) -> bytes:
     """Append a field to the message, as a later release might. Piggybacked updates are unchanged."""
     message, updates = decode_frame(frame)
     packed: bytes = msgpack.packb((*all_fields(message), None))
+    # A frame is a version byte, the message, and optionally membership updates. ``encode`` gives the updates
+    # a version byte of their own, which ``[1:]`` strips.
     return frame[:1] + packed + (b"" if updates is None else encode(updates)[1:])

@@ -41,7 +41,10 @@ class SimNode:
     is_bootstrapping: bool = False
     """True while the node must not serve clients, because it may be missing data."""
     bootstrap_state: tuple[bytes, bool, bool] | None = None
-    """The fields of the last ``BootstrapState`` that was reported to the checkers."""
+    """The last (cluster ID, ``has_joined_data``, ``is_incomplete``) that was reported to the checkers.
+
+    See ``BootstrapState`` in ``sim/world/checker.py``.
+    """
     deadline_ms: int | None = None
     """The replica's next deadline, by its monotonic clock."""
     timer_us: int | None = None
@@ -51,7 +54,7 @@ class SimNode:
     tickets: dict[Ticket, list[ClientWrite]] = field(default_factory=dict)
     """The pending operations that the replica has accepted, by the request ID that it returned."""
     on_next_commit: Action | None = None
-    """Called once, when the next commit begins."""
+    """Called once, when the next commit begins. Faults use this to crash the node during a commit."""
     is_frozen: bool = False
     backlog: list[Input] = field(default_factory=list)
     """Inputs that arrived while the node was frozen."""
@@ -89,6 +92,7 @@ class SimNode:
             self.seeds,
             self.tuning,
             zone=self.zone,
+            # Report the keys that each commit makes readable, so that the checkers can read them at once.
             announces_visible=True,
         )
         self.replica = Replica(

@@ -67,6 +67,7 @@ class Requests:
         self._log = log
         self._is_isolated = is_isolated
         self._write_callbacks: dict[int, OnResponse] = {}
+        """Callbacks for pending register writes, by operation number."""
         self._result_callbacks: dict[tuple[SimNode, Ticket], Callable[[Any], None]] = {}
         """Callbacks for pending requests other than register writes."""
 
@@ -100,6 +101,7 @@ class Requests:
     def _begin(
         self, node: SimNode, write: Write, observed: ObservedValues, on_response: OnResponse
     ) -> ClientWrite:
+        """Record a write in the history, with the node's state that the checkers need to judge it."""
         now_us = self._scheduler.now_us
         operation = ClientWrite(
             node=node.name,
@@ -133,7 +135,7 @@ class Requests:
         return view
 
     def wall_ms(self, node: SimNode) -> int:
-        """Return the node's corrected wall-clock time."""
+        """Return the time that the node uses for TTLs: its wall clock, corrected if most nodes disagree."""
         return node.running.wall_ms(node.now(self._scheduler.now_us))
 
     def check(self, node: SimNode, on_checked: OnChecked) -> None:
@@ -143,7 +145,10 @@ class Requests:
     def find_copies(
         self, node: SimNode, dot: Dot, goal: AckGoal | None, wait_ms: int, on_copies: OnCopies
     ) -> None:
-        """Query a running node for the replicas that store a write."""
+        """Ask a running node which replicas store the write ``dot``.
+
+        With a ``goal`` (a required number of replicas), the node waits up to ``wait_ms`` for it to be met.
+        """
         self._request(
             node, lambda replica, now: replica.find_copies(dot, now, goal=goal, wait_ms=wait_ms), on_copies
         )
@@ -238,6 +243,7 @@ class Requests:
         self._feed(node, arrive)
 
     def _reply(self, operation: ClientWrite) -> None:
+        """Call the client back in a separate event, so that its next request cannot reenter ``feed``."""
         on_response = self._write_callbacks.pop(operation.number)
         self._scheduler.after(0, partial(on_response, operation))
 

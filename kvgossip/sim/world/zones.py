@@ -22,6 +22,7 @@ HUB = "hub"
 BRANCHES = (*ZONES, "d", "e", "f")
 HUB_SHARE = 0.1
 DELAYS_US = (1 * MS, 20 * MS, 75 * MS)
+"""The one-way delays between zones to draw from."""
 BYTES_PER_S = (125_000, 1_250_000)
 """1 and 10 Mbit/s."""
 
