@@ -66,6 +66,7 @@ class Mass:
         """Validate mass received from a peer. Raises ``EncodingError``."""
         if not all(map(isfinite, (self.weight, self.count, *self.sums))):
             raise EncodingError("mass that is not finite")
+        # A weight of exactly 0 is valid: none of the starting node's weight has reached the sender yet.
         if not (self.is_bounded and self.count >= MASS_MIN and (not self.weight or self.weight >= MASS_MIN)):
             raise EncodingError(f"mass of no nodes, or of more than {COUNT_MAX:.0f}")
         for total, least, greatest in zip(self.sums, self.least, self.greatest, strict=True):
@@ -107,9 +108,9 @@ class Aggregate:
 class Estimate:
     """One node's result at the end of an epoch.
 
-    ``mass`` is its final mass, and ``seen`` lists the masses that it had or received shortly before.
-    ``member_count`` is the size of its membership table, and ``changed_count`` is the number of members that
-    joined or left during the epoch.
+    ``mass`` is its final mass, and ``seen`` lists the masses that it had or received shortly before. The
+    closer these are to ``mass``, the better the epoch has converged. ``member_count`` is the size of its
+    membership table, and ``changed_count`` is the number of members that joined or left during the epoch.
     """
 
     epoch: int

@@ -39,7 +39,11 @@ class IncrementResult(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class IdempotencyRecord:
-    """An increment by ``amount`` and its result. ``counter_value`` is the counter's value afterwards."""
+    """An increment by ``amount`` and its result. ``counter_value`` is the counter's value afterwards.
+
+    The other fields reproduce the original response: the write's ID (``dot``) and HLC timestamp, and the
+    counter's ETag, whether the increment created it, and when it expires.
+    """
 
     amount: int
     counter_value: int

@@ -4,8 +4,9 @@ A storage key is one byte for the data type (``Kind``), followed by the name tha
 type is part of the key, entries of different types never meet in a merge, and the layers below the API handle
 a single bytes object.
 
-A set or map has one row per *element* (a member or field), with the key ``kind name 0x00 element``. The
-collection's expiry row has the key ``kind name``, and so sorts directly before its elements.
+A *collection* (a set or map) has one row per *element* (a set member or map field). The storage key of an
+element is ``kind name 0x00 element``. The row that stores the collection's TTL has the key ``kind name``, and
+so sorts directly before its elements.
 """
 
 from enum import IntEnum
@@ -15,7 +16,12 @@ from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.errors import EncodingError, KeyNameError, LimitError
 
 ReplicaId = NewType("ReplicaId", int)
-"""A random, nonzero 64-bit ID. It identifies a data directory as a member, or the writer in a dot."""
+"""A random, nonzero 64-bit ID.
+
+The type serves two purposes. A *replica ID* identifies a data directory as a cluster member. A *writer ID*
+identifies the author in a dot, the ID of a write. A node can change its writer ID and keep its replica ID
+(``node/write_path/writer_id.py``).
+"""
 
 Generation = NewType("Generation", int)
 """A restart counter, incremented and persisted each time a replica starts."""
@@ -46,13 +52,15 @@ class Kind(IntEnum):
     RECEIPT = 5
     """An idempotency record (``model/idempotency_record.py``)."""
     RECORD = 6
-    POLICY = 7
-    PURGE = 8
-    """RECORD, POLICY and PURGE are history rows (``model/history/``).
+    """One version of a key in its history. This kind and the next two are *history rows*.
 
-    They hold one version of a key, the retention settings of a prefix, and a marker that erases a key's old
-    values, respectively. Their names start with a key or prefix, including its kind.
+    The name of a history row starts with the key or prefix that it concerns, including that key's own kind
+    byte (``model/history/``).
     """
+    POLICY = 7
+    """The history retention settings of a key prefix."""
+    PURGE = 8
+    """A marker that erases the old values from a key's history."""
 
 
 COLLECTIONS = (Kind.SET, Kind.MAP)
@@ -153,7 +161,7 @@ def check_key(raw: bytes) -> Key:
 
 
 def is_history(key: Key) -> bool:
-    """True for the row of a record, a policy or a purge marker."""
+    """True for a history row: a recorded version, a retention policy or a purge marker."""
     return key[0] >= _FIRST_HISTORY_KIND
 
 
@@ -163,7 +171,7 @@ def _check_history_key(raw: bytes) -> Key:
     if raw[0] == Kind.RECORD:
         subject, suffix = subject[:-RECORD_SUFFIX_BYTES], subject[-RECORD_SUFFIX_BYTES:]
         # The suffix is the separator 0xff, a timestamp (which never starts with 0xff), a dot, and a
-        # ``Source`` from 0 to 2 (``model/history/record.py``).
+        # byte from 0 to 2 for the record's ``Source`` (``model/history/record.py``).
         if not subject or suffix[0] != 0xFF or suffix[1] == 0xFF or suffix[-1] > 2:
             raise EncodingError("not the key of a history record")
     if not subject or subject[0] not in (Kind.KV, Kind.MV):

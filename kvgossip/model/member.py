@@ -9,7 +9,8 @@ generation (incremented at every start) and a version (incremented at every chan
 ``MemberClaim`` is the cluster's view of whether the node is alive. The merge is a maximum by (generation,
 incarnation, state). Any node may claim a worse state for the current incarnation. Only the member itself
 increments the incarnation, which refutes the claim (SWIM: Das, Gupta, Motivala 2002). Unlike in the paper,
-*down* does not outrank later incarnations: see ADR 0019.
+*down* does not outrank later incarnations, so a node that was wrongly declared down can return under the same
+ID (ADR 0019).
 
 Both values may be delivered by any path, any number of times, and in any order.
 """
@@ -124,7 +125,8 @@ class Load:
 class Member:
     """The metadata that a member publishes about itself. ``peer`` and ``api`` are ``host:port``.
 
-    Other nodes connect to ``peer``, and clients to ``api``.
+    Other nodes connect to ``peer``, and clients to ``api``. ``version`` counts the changes to this record,
+    and ``software`` is the release that the node runs.
     """
 
     replica: ReplicaId
@@ -136,7 +138,7 @@ class Member:
     software: str
     zone: str = ""
     features: int = FEATURES
-    """The protocol feature level (``FEATURES``) of its release."""
+    """The feature level of its release (``config.FEATURES``), which tells peers what it understands."""
     tags: tuple[tuple[str, str], ...] = ()
     """Sorted by key."""
     troubles: tuple[str, ...] = ()
@@ -150,7 +152,7 @@ class Member:
     entries: int = 0
     """Its row count at the time of ``root``, including tombstones."""
     staleness_ms: int = 0
-    """A coarse upper bound on the staleness of its data, or 0 below one minute."""
+    """The time since it last had all the data of some peer, rounded down to 0, 1, 2, 4, ... minutes."""
 
     @property
     def is_fit(self) -> bool:
@@ -198,6 +200,7 @@ class Member:
             raise EncodingError("a member's version is out of range")
 
     def _persisted_fields(self) -> tuple[object, ...]:
+        """Return the generation and the stable metadata. Load and health change too often to be stored."""
         texts = (self.name, self.peer, self.api, self.software, self.zone)
         return (self.generation, texts, self.features, self.tags)
 

@@ -23,13 +23,18 @@ SUPERSEDED_DOTS_MAX = 256
 
 
 class SupersededDots(NamedTuple):
-    """The dots of one version of a key, and the dots of the in-flight versions that it superseded."""
+    """The dots (write IDs) of one version of a key, and those of the earlier versions that it overwrote.
+
+    ``dots``, ``stamp`` and ``version_vector`` describe the version itself, so that ``includes`` can compare
+    two versions without their entries.
+    """
 
     dots: tuple[Dot, ...]
     stamp: Stamp
     version_vector: VersionVector | None
-    """None for an LWW register."""
+    """The writes that this version incorporates. None for an LWW register, where ``stamp`` decides."""
     superseded: tuple[Dot, ...]
+    """The overwritten writes that were still being gossiped, oldest first."""
 
     def includes(self, other: "SupersededDots") -> bool:
         """Return True if this version incorporates ``other``, which must not be newer."""
@@ -43,8 +48,9 @@ class SupersededDots(NamedTuple):
     def superseding(self, earlier: "SupersededDots") -> "SupersededDots":
         """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.
 
-        The dots are omitted if this version does not incorporate ``earlier``, as happens when a node writes
-        to a row that it has lost. Peers would otherwise record writes whose effect they never received.
+        The dots are omitted if this version does not incorporate ``earlier``, as happens when a node loses a
+        row and then writes the key from scratch. Peers would otherwise add writes to their node clocks whose
+        effect they never received.
         """
         dots, stamp, version_vector, superseded = self
         if not self.includes(earlier):
@@ -68,7 +74,8 @@ def superseded_dots_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> Supers
     dots = entry.dots()
     if isinstance(entry, MvRegister):
         return SupersededDots(dots, entry.stamp, entry.version_vector, superseded)
-    # An increment builds on its node's entire state for the key, including that writer's earlier writes.
+    # This is a counter or the expiry row of a set or map, which has no version vector of its own. Each write
+    # builds on its node's entire state for the key, so a dot also stands for that writer's earlier writes.
     version_vector = VersionVector.up_to(dots)
     register = entry.register if isinstance(entry, CounterEntry) else None
     return SupersededDots(

@@ -56,10 +56,15 @@ Read = Callable[[int], bytes]
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """The backup header. Its field names are JSON keys. A new field needs a default for older backups."""
+    """The backup header. Its field names are JSON keys. A new field needs a default for older backups.
+
+    ``node``, ``replica`` and ``software`` are the name, replica ID and release of the node that was backed
+    up.
+    """
 
     taken_ms: int
-    """The time of the snapshot in Unix milliseconds, by the node's clock after correction for skew."""
+    """The time of the snapshot in Unix milliseconds, corrected for the node's clock skew against its peers.
+    """
     node: str
     replica: str
     software: str
@@ -75,6 +80,8 @@ class About:
 
 
 class BackupRow(NamedTuple):
+    """A storage key (a data type byte and a name), with its entry both encoded and decoded."""
+
     key: Key
     data: bytes
     entry: Entry

@@ -1,9 +1,9 @@
 """The ``Store`` protocol: committed rows, indexed by key and by key hash, and their Merkle tree.
 
-A *row* is a stored entry: its key, key hash, digest, timestamp, GC deadline and encoded bytes. The *digest*
-is a hash of the key and entry, and the *GC deadline* says when the garbage collector must next examine the
-row (``model/gc/deadline.py``). The *fingerprint* of a range of key hashes is the sum and count of its digests
-(``merkle_tree.py``).
+An *entry* is the CRDT state of one key. A *row* is a stored entry: its key, key hash, digest, timestamp, GC
+deadline and encoded bytes. The *digest* is a hash of the key and entry, and the *GC deadline* says when the
+garbage collector must next examine the row (``model/gc/deadline.py``). The *fingerprint* of a range of key
+hashes is the sum and count of its digests (``merkle_tree.py``).
 
 A commit has three phases, because a writer thread (or a simulated disk) performs it while the replica keeps
 running:
@@ -38,8 +38,8 @@ TreePosition = tuple[int, Key]
 class RowSummary(NamedTuple):
     """Row metadata with which two versions can usually be compared without reading the entry.
 
-    ``stamp`` is the timestamp of an LWW register, and 0 for other entries. ``gc_deadline`` is defined in
-    ``model/gc/deadline.py``. It is 0 for never, and for rows written by a release without tombstone GC.
+    ``stamp`` is the timestamp of an LWW register, and 0 for other entries. ``gc_deadline`` is ``NEVER`` (0)
+    if the row has nothing to expire or collect, and for rows written by a release without tombstone GC.
     """
 
     digest: int
@@ -75,11 +75,11 @@ class RowChange:
     old_digest: int | None
     gc_deadline: int = NEVER
     old_gc_deadline: int = NEVER
-    """The GC deadline in the summary of the row being replaced."""
+    """The GC deadline of the row being replaced, which the store must remove from its index of deadlines."""
     keeps_data: bool = False
     """True if only the GC deadline changes, so that ``data`` need not be rewritten."""
     old_size: int = 0
-    """The size of the replaced entry in bytes, or 0 if it was not read."""
+    """The size of the replaced entry in bytes, or 0 if it was not read. It helps to schedule compactions."""
 
 
 @dataclass(slots=True)
@@ -95,7 +95,7 @@ class Batch:
     The scrubber (``node/scrubber.py``) is the background check of the stored data.
     """
     leaves: dict[int, bytes] = field(default_factory=dict)
-    """Set by ``prepare``: the Merkle tree records to write with the rows."""
+    """Set by ``prepare``: the changed Merkle tree records by number. Empty bytes delete a record."""
     tombstone_count: int = 0
     """Set by ``prepare``: the number of tombstones in the store after this batch."""
 
@@ -104,7 +104,7 @@ class Snapshot(Protocol):
     """A point-in-time view of all published rows and metadata records.
 
     It pins overwritten data on disk or in memory, so it should be closed promptly. The store may close it
-    first, after which every read raises ``StoreError``.
+    first, for example on a full disk, after which every read raises ``StoreError``.
     """
 
     def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
@@ -144,7 +144,8 @@ class Store(Protocol):
     def reseed(self, digest_seed: int) -> None:
         """Recompute all hashes and digests with a new seed. No commit may be in progress.
 
-        This reads every row. Raises like ``write``.
+        A node needs this when it adopts a cluster with another seed. This reads every row. Raises like
+        ``write``.
         """
         ...
 
@@ -259,7 +260,10 @@ class Store(Protocol):
 
 
 def count_new_tombstones(changes: Iterable[RowChange]) -> int:
-    """Return the net change in the number of tombstones."""
+    """Return the net change in the number of tombstones.
+
+    The top bit of a GC deadline marks a tombstone, so each change contributes +1, 0 or -1.
+    """
     return sum(
         [
             (c.gc_deadline >= TOMBSTONE_BIT) - (c.old_gc_deadline >= TOMBSTONE_BIT)

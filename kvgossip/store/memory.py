@@ -34,8 +34,9 @@ from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
 class MemorySnapshot:
     """A copy-on-write snapshot of a ``MemoryStore``.
 
-    It reads the store's live rows. The store hands it the old version of each row that changes, which it
-    keeps until the scan has passed that key.
+    The snapshot shares the store's live rows. Before the store changes a row, it passes the old data to
+    ``preserve``. A snapshot is scanned once, in key order, so old data is kept only until the scan has passed
+    its key.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class MemorySnapshot:
         self._replaced: SortedDict[Key, bytes | None] = SortedDict()
         """The old versions of changed rows. None stands for a key that did not exist."""
         self._start = Key(b"")
+        """Where the latest scan started. Lower keys will not be read again."""
         self._is_closed = False
 
     def scan(self, start: Key, *, rows_max: int, bytes_max: int) -> list[StoredRow]:
@@ -62,6 +64,7 @@ class MemorySnapshot:
         results: list[StoredRow] = []
         bytes_read = 0
         last: Key | None = None
+        # An overwritten key occurs in both sequences. ``last`` skips its second occurrence.
         for key in merge(self._rows.irange(start), self._replaced.irange(start)):
             if len(results) >= rows_max or (results and bytes_read >= bytes_max):
                 break
@@ -107,6 +110,7 @@ class MemoryStore:
         self._gc_index: SortedSet[tuple[int, Key]] = SortedSet()
         self.tombstone_count = 0
         self._written: Batch | None = None
+        """The batch between ``write`` and ``publish``. Reads do not see it, but ``reopen`` applies it."""
         self._snapshots: list[MemorySnapshot] = []
         self._tree = MerkleTree(digest_seed, self._read_digests)
 
@@ -220,11 +224,12 @@ class MemoryStore:
         store = self.copy()
         for key in keys:
             gc_deadline = store._gc_deadlines.get(key, NEVER)
+            # The top bit of a GC deadline marks a tombstone. A change without digest and data is a removal.
             store.tombstone_count -= gc_deadline >= TOMBSTONE_BIT
             store._apply_row(
                 RowChange(key, key_hash(store.digest_seed, key), None, None, None, NEVER, gc_deadline)
             )
-        store._leaves.clear()
+        store._leaves.clear()  # makes ``reopen`` rebuild the tree from the remaining rows
         return store.reopen()
 
     def reopen(self, digest_seed: int | None = None) -> "MemoryStore":
@@ -271,6 +276,7 @@ class MemoryStore:
     # -- private
 
     def _apply(self, batch: Batch) -> None:
+        """Apply ``batch`` to everything that a disk would hold. The caller updates the in-memory tree."""
         for snapshot in self._snapshots:
             for change in batch.changes:
                 snapshot.preserve(change.key, self._rows.get(change.key))

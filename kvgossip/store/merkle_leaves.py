@@ -8,14 +8,15 @@ each.
 A leaf is a 128-bit sum of digests and a 32-bit row count. Eight adjacent leaves of one depth form a 160-byte
 *page*: twenty 64-bit words in memory, and one record with the same bytes on disk. Pages are large enough that
 the tree for ten million rows loads in a fraction of a second, and small enough that a single-key write is
-cheap. A commit touches one page per row, so pages are copied verbatim and never unpacked.
+cheap. A commit rewrites one page per row, so pages are copied verbatim and never unpacked.
 
     record 0                     header = version seed-check depth split-count sum row-count
     record depth << 32 | page    page   = 8 high halves, 8 low halves, 8 row counts
 
-All integers are little-endian, and two row counts share a word, with the even leaf's count in the low half.
-An all-zero page may be omitted. Once a leaf has been split, its value in the page is meaningless. The page is
-deleted when all its leaves have been split.
+The halves are the upper and lower 64 bits of each leaf's sum, so words 0 to 7 and 8 to 15 hold the sums, and
+words 16 to 19 the row counts. All integers are little-endian, and two row counts share a word, with the even
+leaf's count in the low half. An all-zero page may be omitted. Once a leaf has been split, its value in the
+page is meaningless. The page is deleted when all its leaves have been split.
 """
 
 import struct
@@ -118,6 +119,7 @@ class Leaves:
         The sum is not yet reduced modulo 2 ** 128. The row count must be below 2 ** 32, because counts are
         added in their packed pairs, and the low half must not carry into the high half.
         """
+        # The pages that lie entirely within the range. Leaves outside those pages are added one by one.
         first_page, end_page = -(-first // PAGE_LEAVES), end // PAGE_LEAVES
         if first_page >= end_page:
             return self._total_one_by_one(range(first, end))
@@ -138,7 +140,7 @@ class Leaves:
             self.put_page(page_number, data)
 
     def equals(self, other: "Leaves", first: int) -> bool:
-        """True if all leaves from ``first`` on are equal."""
+        """True if all leaves from ``first`` on are equal. This lets callers skip split leaves."""
         count = len(self._words) // PAGE_WORDS * PAGE_LEAVES
         return len(self._words) == len(other._words) and all(
             self[index] == other[index] for index in range(first, count)
@@ -157,9 +159,11 @@ class Leaves:
                 page = pages[page_number] = words[offset : offset + PAGE_WORDS] or array(
                     "Q", bytes(PAGE_BYTES)
                 )
+            # Join the halves of the sum, add the delta, and split the result again, modulo 2 ** 128.
             digests += page[slot] << 64 | page[_LOW_OFFSET + slot]
             page[slot], page[_LOW_OFFSET + slot] = digests >> 64 & _MASK_64, digests & _MASK_64
             if rows:
+                # An odd leaf's count is in the high half of the word that it shares with its neighbor.
                 page[_COUNTS_OFFSET + (slot >> 1)] += rows << 32 if slot & 1 else rows
         if _IS_BIG_ENDIAN:
             for page in pages.values():
@@ -192,7 +196,7 @@ class Leaves:
 
 
 def _leaf(words: "array[int]", offset: int, slot: int) -> tuple[int, int]:
-    """Return one leaf of the page that starts at ``words[offset]``."""
+    """Return the (sum, row count) of leaf ``slot`` in the page that starts at ``words[offset]``."""
     pair = words[offset + _COUNTS_OFFSET + (slot >> 1)]
     return words[offset + slot] << 64 | words[
         offset + _LOW_OFFSET + slot

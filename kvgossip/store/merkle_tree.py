@@ -8,20 +8,24 @@ to forge, so the digests are seeded from the cluster secret.
 
 The tree grows by linear hashing (Litwin 1980) on the top bits. With ``depth`` d and ``split_count`` s, the
 first s of the 2**d ranges have been split into two *deep* leaves of d + 1 bits, and the others are still
-*shallow* leaves. Each commit splits the next few leaves by reading their rows, so no commit pays for a full
-rebuild. When s reaches 2**d, d is incremented. Leaves hold 16 to 64 rows, 32 on average, except that there
-are always at least 256 leaves. The tree never shrinks. A nearly empty tree pre-splits for the rows announced
-through ``expect``, because splitting an empty leaf needs no read.
+*shallow* leaves. For example, with d = 2 and s = 1 the leaves would have the prefixes 000, 001, 01, 10 and
+11, and 01 would be split next.
+
+Each commit splits the next few leaves by reading their rows, so no commit pays for a full rebuild. When s
+reaches 2**d, d is incremented. Leaves hold 16 to 64 rows, 32 on average, except that there are always at
+least 256 leaves. The tree never shrinks. A nearly empty tree pre-splits for the rows announced through
+``expect``, because splitting an empty leaf needs no read.
 
 Leaves are stored in flat arrays (``store/merkle_leaves.py``), with no Python object per entry. They take 20
 bytes each, or about 6 MB for ten million rows. The root and the 256 sums at depth 8 are cached separately.
 
-``prepare`` computes the tree records that a batch changes, which are written atomically with its rows, and
-``publish`` applies them in memory. The persisted tree therefore always matches the persisted rows, and is
-loaded rather than rebuilt at startup.
+On disk, the tree consists of numbered *records*: a header, and one record per *page* of eight leaves.
+``prepare`` computes the records that a batch changes. The store writes them atomically with the batch's rows,
+and then calls ``publish`` to apply them in memory. The persisted tree therefore always matches the persisted
+rows, and is loaded rather than rebuilt at startup.
 
-Invariants: the root is the sum of all unsplit leaves. There are at least row_count / 32 leaves, unless the
-last batch completed a level, in which case the next batch performs the remaining splits.
+Invariants: the root is the sum of all deep and shallow leaves. There are at least row_count / 32 leaves,
+unless the last batch completed a level, in which case the next batch performs the remaining splits.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -145,6 +149,7 @@ class MerkleTree:
         The cost is linear in the leaves of the range, or in its rows if a child is below the leaf level.
         """
         assert 0 <= bits <= child_bits <= HASH_BITS
+        # The children have the prefixes [first, end). Here and below, shifts bind less tightly than + and -.
         first = prefix << child_bits - bits
         end = prefix + 1 << child_bits - bits
         if child_bits == TOP_BITS:
@@ -175,6 +180,7 @@ class MerkleTree:
 
         Reads no rows, so it is also True for an empty part of a leaf that has some.
         """
+        # Convert the bounds to a range (prefix, bits). If it is smaller than a leaf, check its whole leaf.
         bits = HASH_BITS - (last - first).bit_length()
         prefix = first >> HASH_BITS - bits
         if hash_range(prefix, bits) != (first, last):
@@ -187,7 +193,10 @@ class MerkleTree:
     # -- commits
 
     def expect(self, row_count: int) -> None:
-        """Hint that the store will soon have this many rows. No fingerprint changes."""
+        """Hint that the store will soon have this many rows. No fingerprint changes.
+
+        Anti-entropy passes a peer's row count, so that a bootstrapping node splits leaves before they fill.
+        """
         self._expected_count = row_count
 
     def prepare(
@@ -200,6 +209,7 @@ class MerkleTree:
         header = self._header
         split_count = header.split_count
         shift = HASH_BITS - header.depth
+        # Coalesce per deep leaf, so that the two halves of a leaf stay separate if this batch splits it.
         deltas = _coalesce_deltas(changes, header.depth + 1)
         shallow: list[LeafDelta] = []
         deep: list[LeafDelta] = []
@@ -207,6 +217,8 @@ class MerkleTree:
         for hash_, digests, rows in chain(corrections, deltas):
             total += digests
             row_count += rows
+            # ``index`` is the hash's shallow leaf. If that has been split, one more bit selects the deep
+            # leaf.
             if (index := hash_ >> shift) >= split_count:
                 shallow.append((index, digests, rows))
             else:
@@ -232,8 +244,10 @@ class MerkleTree:
         for record, data in records.items():
             if record != HEADER_RECORD and data:
                 depth, page = divmod(record, 1 << 32)
+                # ``self._header`` is still the old header, so its depth is that of ``_shallow``.
                 (self._shallow if depth == self._header.depth else self._deep).put_page(page, data)
         if header.depth > self._header.depth:
+            # Every leaf of the old depth has been split, so the deep leaves become the shallow ones.
             self._shallow, self._deep = self._deep, Leaves(0)
         self._header = header
         sums, counts = self._top_sums, self._top_counts
@@ -313,13 +327,19 @@ class MerkleTree:
         shallow: Sequence[LeafDelta],
         deep: list[LeafDelta],
     ) -> list[LeafDelta]:
-        """Split the next ``new_splits`` leaves, and append their halves, including ``changed``, to ``deep``.
+        """Split the next ``new_splits`` leaves, and append their halves to ``deep``.
 
-        Return the deltas in ``shallow`` whose leaves were not split. Only the rows of each lower half are
-        read, and the upper half is computed by subtraction.
+        ``changed`` holds the row changes of the batch by key hash. ``shallow`` holds its changes and
+        corrections by shallow leaf. Return the deltas in ``shallow`` whose leaves were not split.
+
+        The batch is not stored yet, so a lower half is the sum of its stored rows and its part of
+        ``changed``. The upper half needs no read, because it is the parent leaf minus the lower half. New
+        deep leaves start at zero, so their totals also serve as their deltas.
         """
         depth, split_count = self._header.depth, self._header.split_count
         end = split_count + new_splits
+        # Both map a leaf to (digest sum, row count). ``parents`` accumulates the leaf's total after the
+        # batch, and ``lower_halves`` only the batch's change to the lower half.
         parents = {leaf: self._shallow[leaf] for leaf in range(split_count, end)}
         lower_halves = dict.fromkeys(parents, (0, 0))
         for leaf, digests, rows in shallow:
@@ -330,6 +350,7 @@ class MerkleTree:
             if leaf in lower_halves and not is_high:
                 lower_halves[leaf] = lower_halves[leaf][0] + digests, lower_halves[leaf][1] + rows
         for leaf, (digests, rows) in parents.items():
+            # Skip the read if the leaf is empty both after and before the batch.
             has_rows = rows or self._shallow[leaf][1]
             low = [digest for _, digest in self._read(*hash_range(2 * leaf, depth + 1))] if has_rows else []
             low_sum, low_rows = sum(low) + lower_halves[leaf][0], len(low) + lower_halves[leaf][1]
@@ -346,6 +367,7 @@ class MerkleTree:
             records[page_record(depth, page)] = data
         for page, data in self._deep.pages_with(deep):
             records[page_record(depth + 1, page)] = data
+        # Each split adds one leaf. ``header.split_count`` is no use here: it restarts at 0 on a new level.
         split_end = split_count + header.leaf_count - self._header.leaf_count
         for page in Leaves.completed_pages(split_count, split_end):
             records[page_record(depth, page)] = b""
@@ -361,7 +383,8 @@ def hash_range(prefix: int, bits: int) -> tuple[int, int]:
 def _coalesce_deltas(changes: Iterable[DigestChange], bits: int) -> list[_HashDelta]:
     """Convert ``changes`` to deltas, summing consecutive changes that share a ``bits``-bit prefix.
 
-    This pays off because anti-entropy delivers rows in hash order.
+    Each delta carries the hash of the first change in its run. Coalescing pays off because anti-entropy
+    delivers rows in hash order.
     """
     deltas: list[_HashDelta] = []
     shift = HASH_BITS - bits

@@ -51,7 +51,10 @@ from kvgossip.wire import messages
 _U64_MAX = (1 << 64) - 1
 _ITEMS_MAX = 16_384
 MEMBER_ITEMS_MAX = 1_024
-"""The limit on digests or records per message, because each record can trigger a message to its member."""
+"""The limit on each list in a membership message.
+
+It is lower than ``_ITEMS_MAX``, because the receiver may send a message to every node that is listed.
+"""
 EPOCH_MAX = (1 << 48) - 1
 EPOCH_MS_MAX = 60_000
 """The maximum remaining duration of an aggregation epoch."""
@@ -59,7 +62,7 @@ WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
 _new = tuple.__new__
-"""Constructs a named tuple in a third of the usual time."""
+"""Constructs a named tuple in a third of the usual time, by skipping its Python-level constructor."""
 
 
 def _reject_container(*parts: object) -> None:
@@ -115,6 +118,8 @@ def decode_frame(frame: bytes) -> tuple[messages.Message, messages.MemberNews | 
     unpacker.feed(memoryview(frame)[1:])
     try:
         message = _read_message(unpacker)
+        # Any bytes after the first message must be exactly one ``MemberNews``. The unpacker was not given the
+        # version byte, so its input ends at ``len(frame) - 1``.
         piggyback = _read_message(unpacker) if unpacker.tell() != len(frame) - 1 else None
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
         raise EncodingError(f"not a message within the limits: {type(error).__name__}: {error}") from None
@@ -136,6 +141,7 @@ def all_fields(message: messages.Message) -> tuple[Any, ...]:
 
 def _pack_message(message: messages.Message) -> bytes:
     fields = all_fields(message)
+    # ``fields[0]`` is the type number, which is always sent in addition to the required fields.
     packed: bytes = _pack(_trim_empty_fields(fields, 1 + _REQUIRED_COUNTS[fields[0]]))
     return packed
 
@@ -302,7 +308,10 @@ def _array(make: Callable[..., Any], fields: Fields, write: Callable[[Any], Any]
 
 
 def _record(cls: Any, fields: Fields) -> _Field:
-    """A dataclass or named tuple, with one of ``fields`` for each attribute."""
+    """A dataclass or named tuple, with one of ``fields`` for each attribute.
+
+    ``__match_args__`` provides the attribute names of either kind of class, in declaration order.
+    """
     return _array(cls, fields, _writer(cls.__match_args__, fields))
 
 
@@ -338,10 +347,10 @@ def _make_mass(*fields: Any) -> Mass:
 
 
 def _make_record(*fields: Any) -> messages.Record:
-    """Build a record from its wire fields, which interleave the member's metadata and its claim.
+    """Build a membership record: a node's metadata and its *claim* (SWIM state and incarnation).
 
-    The *claim* is the member's SWIM state and incarnation. The last three fields were added in later
-    releases, so they follow the claim although two of them belong to ``Member``.
+    The wire order is ``_MEMBER_FIELDS``, the claim, and then three fields that later releases appended. That
+    is why ``entries`` and ``staleness_ms`` are separated from the other attributes of ``Member``.
     """
     *member_fields, incarnation, state, entries, staleness_ms, gone_ms = fields
     member = Member(*(*member_fields, entries, staleness_ms))
@@ -350,6 +359,7 @@ def _make_record(*fields: Any) -> messages.Record:
 
 
 def _write_record(record: messages.Record) -> tuple[Any, ...]:
+    """Flatten a membership record into the wire order that ``_make_record`` reads."""
     member, claim = record.member, record.claim
     fields = (*_write_member(member), claim.incarnation, claim.state)
     return _trim_empty_fields((*fields, member.entries, member.staleness_ms, record.gone_ms), len(fields))
@@ -362,7 +372,9 @@ _u64 = _uint(_U64_MAX)
 _u16 = _uint((1 << 16) - 1)
 _u32 = _uint((1 << 32) - 1)
 _size = _uint(MERGED_ENTRY_BYTES_MAX)
+"""The size of an encoded entry, or an offset into it."""
 _bits = _uint(64)
+"""The length of a key hash prefix, which is the depth of a Merkle tree node."""
 _wall_ms = _uint(STAMP_MS_MAX)
 _replica = _u64
 _any_blob = _blob(FRAME_BYTES_MAX)
@@ -381,7 +393,9 @@ _entries = _list_of(_inline_entry)
 _offers = _list_of(_record(messages.Offer, (_key, _u128, _size, _list_of(_dot))))
 """Announcements of entries that are too large to send inline: key, digest, size and dots."""
 _superseded = _list_of(_array(messages.SupersededWrites, (_u32, _any_blob)))
+"""For an item of a gossip push: its index, and the encoded dots of the writes that it overwrote."""
 _confirmation = _optional_record(messages.DeliveryConfirmation, (_u64, _u64, _u64, _u32))
+"""The part of the sender's replication log that has reached all its peers."""
 _REPLICA_INFO_FIELDS: Fields = (_replica, _u32, _u64, _u64)
 _replica_info = _record(messages.ReplicaInfo, _REPLICA_INFO_FIELDS)
 _optional_replica_info = _optional_record(messages.ReplicaInfo, _REPLICA_INFO_FIELDS)
@@ -402,19 +416,19 @@ _tags = _list_of(_tag, items_max=TAGS_MAX)
 _health_problems = _list_of(_text(HEALTH_PROBLEM_CHARS_MAX), items_max=HEALTH_PROBLEMS_MAX)
 _load = _record(Load, (_metric,) * 5)
 _MEMBER_FIELDS = (
-    _replica,
-    _u32,
-    _u64,
-    _name,
-    _address,
-    _address,
-    _name,
-    _zone,
-    _u16,
-    _tags,
-    _health_problems,
-    _load,
-    _u128,
+    _replica,  # replica
+    _u32,  # generation
+    _u64,  # version
+    _name,  # name
+    _address,  # peer
+    _address,  # api
+    _name,  # software
+    _zone,  # zone
+    _u16,  # features
+    _tags,  # tags
+    _health_problems,  # troubles
+    _load,  # load
+    _u128,  # root
 )
 """The attributes of ``Member`` up to ``root``. On the wire, the remaining ones follow the claim."""
 _write_member = _writer(Member.__match_args__[: len(_MEMBER_FIELDS)], _MEMBER_FIELDS)
@@ -425,6 +439,7 @@ _members = _list_of(_member_record, items_max=MEMBER_ITEMS_MAX)
 _sums = _list_of(_float, items_min=len(METRICS), items_max=len(METRICS))
 _extremes = _list_of(_metric, items_min=len(METRICS), items_max=len(METRICS))
 _MASS_FIELDS = (_float, _float, _sums, _extremes, _extremes)
+"""The push-sum state of ``model/aggregate.py``: weight, count, sums, minima and maxima."""
 _mass = _array(_make_mass, _MASS_FIELDS, _writer(Mass.__match_args__, _MASS_FIELDS))
 _epoch = _uint(EPOCH_MAX)
 _requested = _list_of(_replica, items_max=MEMBER_ITEMS_MAX)
@@ -439,21 +454,21 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
         1,
         messages.Hello,
         (
-            _replica_info,
-            _optional_replica_info,
-            _flag,
-            _u64,
-            _cluster,
-            _appended(_u64, 0),
-            _appended(_flag, False),
-            _appended(_flag, False),
+            _replica_info,  # sender
+            _optional_replica_info,  # receiver
+            _flag,  # has_receiver_report
+            _u64,  # receiver_start
+            _cluster,  # cluster
+            _appended(_u64, 0),  # digest_seed
+            _appended(_flag, False),  # is_same_cluster
+            _appended(_flag, False),  # has_data
             _appended(_enum(messages.DiscoveryState, "a state of a search"), messages.DiscoveryState.UNKNOWN),
-            _appended(_flag, False),
-            _appended(_name, ""),
-            _appended(_u16, 0),
-            _appended(_u64, 0),
-            _appended(_u64, 0),
-            _appended(_u64, 0),
+            _appended(_flag, False),  # is_unconditional
+            _appended(_name, ""),  # name
+            _appended(_u16, 0),  # features
+            _appended(_u64, 0),  # repair_bytes_per_s
+            _appended(_u64, 0),  # entry_count
+            _appended(_u64, 0),  # incomplete_version
         ),
     ),
     (2, messages.Ping, (_u64, _replica, _wall_ms)),

@@ -9,9 +9,7 @@ The class names of messages appear in simulator traces and in ``docs/PROTOCOL.md
 a request, and ``*Answer`` or ``*Told`` is its response.
 
 A response echoes the ``sequence`` or ``number`` of its request. A ``clock`` is an encoded node clock, the set
-of dots (write identifiers) that a node has applied, and a ``root`` is a Merkle root. The *GC horizon* is the
-set of writes that all members have seen, whose tombstones may be collected (``model/gc/horizon.py``). A
-*feature level* tells which messages a release understands (``FEATURES`` and ``*_SINCE`` in ``config.py``).
+of dots (write identifiers) that a node has applied, and a ``root`` is a Merkle root.
 """
 
 from dataclasses import dataclass
@@ -46,7 +44,11 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
-    """Identifies one process start of a replica, with the highest known counter of its dots."""
+    """Identifies one process start of a replica, with the highest known counter of its dots.
+
+    ``generation`` counts the starts of the replica's data directory. ``start_number`` is random, and so
+    distinguishes two processes that were started from copies of one directory.
+    """
 
     replica: ReplicaId
     generation: Generation
@@ -74,10 +76,11 @@ class DiscoveryState(IntEnum):
 class Hello:
     """The handshake message. Peers exchange it until each has learned what the other knows about it.
 
-    ``sender`` describes the sending node. ``receiver`` is its knowledge of the receiving node, or None if it
-    has not heard from that node. ``has_receiver_report`` is True once the receiver has reported what it knows
-    about the sender. Both refer to the receiver's process ``receiver_start`` (``NO_START`` if unknown), and
-    are void after a restart.
+    Suppose that node A sends it to node B. ``sender`` describes A. ``receiver`` is what A knows about B, or
+    None if A has not heard from B. B uses this to detect that it runs on a cloned data directory
+    (``protocol/swim/address_book.py``). ``has_receiver_report`` is True once A has received the same report
+    from B, so that B need not respond. These two fields are meant for B's process ``receiver_start``
+    (``NO_START`` if unknown), and B ignores them if it has restarted since.
     """
 
     sender: ReplicaInfo
@@ -87,25 +90,35 @@ class Hello:
     cluster: bytes = b""
     """The sender's cluster ID, set when the message is sent."""
     digest_seed: int = 0
+    """The seed of the sender's key hashes and digests. Merkle trees are comparable only with equal seeds."""
     is_same_cluster: bool = False
     """The sender regards the receiver as part of its cluster."""
     has_data: bool = False
     """The sender, or its cluster, holds data."""
     discovery: DiscoveryState = DiscoveryState.UNKNOWN
     is_unconditional: bool = False
-    """``is_same_cluster`` applies even if the receiver has since joined another cluster, because it is a
-    known member or an operator requested the join.
+    """``is_same_cluster`` applies even if the receiver has since joined another cluster.
+
+    The sender sets this if the receiver is a known member, or if an operator requested the join.
     """
     name: str = ""
     """The sender's node name."""
     features: int = 0
-    """The sender's protocol feature level (``FEATURES``), set when the message is sent."""
+    """The sender's *feature level*, a number that tells which messages its release understands.
+
+    It is set to ``config.FEATURES`` when the message is sent. Each ``*_SINCE`` constant in ``config.py`` is
+    the first level that supports a feature.
+    """
     repair_bytes_per_s: int = 0
-    """The sender's bandwidth limit for repair, or 0 if it has none. Set when the message is sent."""
+    """The sender's bandwidth limit for anti-entropy, or 0 for none. Set when the message is sent."""
     entry_count: int = 0
-    """The size of the sender's copy of the data; 0 if that copy is incomplete."""
+    """The sender's row count, or 0 while it is *incomplete*: it has yet to copy its cluster's data."""
     incomplete_version: int = 0
-    """The version of the sender's member record if its copy is incomplete, otherwise 0."""
+    """The version of the sender's membership record if the sender is incomplete, otherwise 0.
+
+    A ``Hello`` can overtake membership gossip. With this version, the receiver knows not to trust an older
+    record that still shows the sender as complete.
+    """
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------
@@ -113,7 +126,11 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """A liveness probe of ``target``. ``wall_ms`` is the sender's uncorrected wall time when it is sent."""
+    """A liveness probe of ``target``.
+
+    ``wall_ms``, here and in ``Ack``, lets nodes estimate their clock skew. It is the sender's system time
+    when the message is sent, without any correction for that skew.
+    """
 
     sequence: int
     target: ReplicaId
@@ -124,7 +141,8 @@ class Ping:
 class Ack:
     """The response to a ``Ping``, or to a ``PingReq`` whose target has responded.
 
-    ``table`` is the fingerprint of the sender's membership table.
+    ``table`` is a hash of the sender's membership table. If the receiver's table has a different hash, the
+    receiver starts a comparison with ``MemberSyn``.
     """
 
     sequence: int
@@ -152,7 +170,10 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A member's state without its metadata. ``suspected_by`` is 0 unless the state is suspect."""
+    """A member's SWIM state and incarnation (``claim``), without its metadata.
+
+    ``suspected_by`` is the node that suspects the member, and is 0 unless the state is suspect.
+    """
 
     replica: ReplicaId
     claim: MemberClaim
@@ -166,7 +187,7 @@ class Record:
     member: Member
     claim: MemberClaim
     gone_ms: int = 0
-    """How long the member has been absent. It is 0 if it is present, or if the sender runs 0.3.0 or older."""
+    """How long the member has been absent. 0 if it is alive or suspect, or the sender is 0.3.0 or older."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,10 +245,11 @@ class MemberNews:
 
 
 class SupersededWrites(NamedTuple):
-    """The writes that one item of a push superseded before they had reached every node.
+    """Writes that were overwritten by one item of a ``RumorPush`` before they had reached every node.
 
-    ``item_index`` counts the entries of the push first, and then its offers. ``clock`` holds the dots of the
-    superseded writes, which the receiver adds to its node clock (``model/superseded_dots.py``).
+    Such writes are no longer sent, and would leave gaps in the receiver's node clock. ``clock`` holds their
+    dots, so that the receiver can fill those gaps (``model/superseded_dots.py``). ``item_index`` identifies
+    the overwriting item, counting the entries of the push first and then its offers.
     """
 
     item_index: int
@@ -235,14 +257,16 @@ class SupersededWrites(NamedTuple):
 
 
 class DeliveryConfirmation(NamedTuple):
-    """The delivery status in a push from the replication log (``protocol/gossip/replication_log.py``).
+    """Tells the receiver of a push which writes have reached every node, so that it need not gossip them.
 
-    In a small cluster, the node that accepts a write sends it to the other members directly. This status
-    tells them whether that is succeeding, in which case they need not gossip the write themselves.
+    In a small cluster, node A appends each write that it accepts to a log, and sends that log directly to all
+    other members (``protocol/gossip/replication_log.py``). A receiver B holds back its own gossip of these
+    writes, and forwards them only if A fails to confirm their delivery.
 
-    All members of the set with the fingerprint ``members`` have acknowledged the log positions from
-    ``acked_from`` up to but excluding ``acked_to``, and are being sent the writes in this push. The
-    confirmation for those writes should arrive within ``wait_ms``.
+    Here A confirms that all its live peers have acknowledged the log positions from ``acked_from`` up to but
+    excluding ``acked_to``. ``members`` is a hash of those peers and A, with which B checks that A has left
+    nobody out. A is sending the writes in this push to the same peers, and expects to confirm them within
+    ``wait_ms``.
     """
 
     members: int
@@ -256,15 +280,17 @@ NOT_ALL_REACHABLE = 0
 REPLAY_MARKER = DeliveryConfirmation(NOT_ALL_REACHABLE, 1, 0)
 """Marks a push that replays writes which the receiver missed while it was away. They are not forwarded.
 
-From feature level ``BACKLOG_SINCE`` on, a nonzero ``wait_ms`` announces more such writes within that time.
+Its range of log positions, from 1 to 0, is empty and confirms nothing. From feature level ``BACKLOG_SINCE``
+on, a nonzero ``wait_ms`` announces more such writes within that time.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class RumorPush:
-    """Gossiped updates, acknowledged once they are durable. A bare ``confirmation`` is not acknowledged.
+    """Gossiped updates, which the receiver acknowledges with ``RumorAnswer`` once they are durable.
 
-    ``relay_to`` lists the zones to which the receiver should forward them (from ``RELAYS_SINCE`` on).
+    A push that carries only a ``confirmation`` is not acknowledged. ``relay_to`` lists the zones to which the
+    receiver should forward the updates on the sender's behalf (from feature level ``RELAYS_SINCE`` on).
     """
 
     sequence: int
@@ -315,15 +341,17 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class ExchangeOpen:
-    """Starts an anti-entropy exchange with a comparison of roots. ``salt`` salts the truncated hashes.
+    """Starts an anti-entropy exchange with a comparison of Merkle roots.
 
     The initiator sends every request, and ``session`` identifies the exchange. It descends the Merkle tree
     with ``Compare``, pulls entries with ``Fetch``, pushes entries with ``Give``, and finally swaps node
-    clocks with ``ClockShare``.
+    clocks with ``ClockShare``. Fingerprints below the root are truncated to 32 bits. They are mixed with a
+    fresh ``salt``, so that a collision cannot hide the same difference twice.
 
-    ``gc_horizon_id`` identifies the sender's GC horizon (``model/gc/horizon.py``). ``is_behind`` means that
-    the sender knows of a later horizon but lacks some of its writes, so it may hold data that all other nodes
-    have deleted and collected.
+    ``gc_horizon_id`` identifies the sender's *GC horizon*: the writes that all members have seen, whose
+    tombstones may be removed (``model/gc/horizon.py``). ``is_behind`` means that the sender knows of a later
+    horizon, but lacks some of the writes in that horizon. The sender may then still hold deleted values for
+    which no node has a tombstone anymore.
     """
 
     session: int
@@ -397,7 +425,8 @@ class Compared:
 
     For a range sent as rows, it contains the responder's differing or additional entries. ``wanted`` (8 bytes
     each) lists the key hashes of the rows that the responder needs. For the last ``earlier_count`` of these
-    hashes, the responder has a row with an older timestamp.
+    hashes, the responder does have a row, but with an older timestamp. The initiator pushes its newer rows
+    for those hashes, and counts them in ``Give.later_count``.
     """
 
     session: int
@@ -448,7 +477,8 @@ class Give:
     """Pushes entries for the peer to merge.
 
     The first ``later_count`` items, counting entries before offers, are newer than the peer's rows at the
-    same key hashes.
+    same key hashes. ``RangeRows`` lists no keys, so the initiator has only assumed that each such row has the
+    same key as its own. The peer checks this, and reports the exceptions in ``Given.collisions``.
     """
 
     session: int
@@ -484,8 +514,9 @@ class Given:
 class ClockShare:
     """One part of the initiator's node clock as of the start of the exchange.
 
-    ``clock`` is empty unless every difference was repaired. ``root`` is the sender's current Merkle root, and
-    ``index`` counts the parts from 0.
+    Once every difference is repaired, the responder has all the writes in that clock, and may add their dots
+    to its own clock. Otherwise ``clock`` is empty. A large clock is sent in several parts. ``root`` is the
+    sender's current Merkle root, and ``index`` counts the parts from 0.
     """
 
     session: int
@@ -576,7 +607,11 @@ class WriteTold:
 
 @dataclass(frozen=True, slots=True)
 class WriterAsk:
-    """Sent by a restarted node to check whether it can safely reuse its stored writer ID."""
+    """Sent by a restarted node to check whether it can safely reuse its stored writer ID.
+
+    The *writer ID* is the ID in the dots that a node issues, and is separate from its replica ID. Reuse is
+    unsafe if a copy of the data directory has also written under it (``node/write_path/writer_id.py``).
+    """
 
     start_number: StartNumber
     writer: ReplicaId
@@ -600,7 +635,12 @@ class WriterAnswer:
 
 @dataclass(frozen=True, slots=True)
 class ClockAsk:
-    """Requests a member's committed node clock, unless its hash equals ``clock_hash``."""
+    """Requests a member's committed node clock, unless its hash equals ``clock_hash``.
+
+    This is the first step in agreeing on a GC horizon. The requester proposes the union of all members'
+    clocks (``FrontierDraft``), waits until every member has applied those writes (``FrontierCovered``), and
+    then announces the new horizon (``FrontierShare``).
+    """
 
     number: int
     clock_hash: int
@@ -611,8 +651,11 @@ class ClockTold:
     """The response to ``ClockAsk``. ``clock`` is empty if its hash matched the request.
 
     The responder will issue no further write with a timestamp up to ``until``. ``members`` is the fingerprint
-    of the set of members whose agreement it requires. The responder has deleted the elements of the sets and
-    maps that had irrevocably expired by ``cleared_ms``.
+    of the set of members that, in the responder's view, must agree to a horizon.
+
+    ``cleared_ms`` is a wall time. The responder has deleted the elements of every set and map that had
+    expired by then and whose TTL no node can still extend. The row that stores such a TTL may be removed only
+    after every member has reported this.
     """
 
     number: int
@@ -649,7 +692,10 @@ class FrontierShare:
 
 @dataclass(frozen=True, slots=True)
 class HandoverAsk:
-    """Sent by a leaving node to learn whether the receiver is staying, and which writes it has."""
+    """Sent by a leaving node to learn whether the receiver is staying, and which writes it has.
+
+    The leaving node can thus check that its own writes will survive on another node.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -683,6 +729,8 @@ class GatewayAsk:
 
 
 class GatewayOutcome(IntEnum):
+    """The status of a sync that was requested with ``GatewayAsk``."""
+
     PENDING = 0
     """The sync has not finished, so the node that asked should keep waiting."""
     SYNCED = 1
@@ -721,10 +769,11 @@ class RouteAnswer:
 
 @dataclass(frozen=True, slots=True)
 class AggregatePush:
-    """Half of the sender's push-sum mass.
+    """A *share*: half of the sender's push-sum mass (``model/aggregate.py``).
 
-    An epoch is identified by its number and its ``starter`` node. ``sequence`` identifies this share, which
-    is retransmitted until it is acknowledged. ``remaining_ms`` is the time until the epoch ends.
+    An *epoch* is one run of the algorithm, and is identified by its number and its ``starter`` node.
+    ``sequence`` identifies this share, which is retransmitted until it is acknowledged. ``remaining_ms`` is
+    the time until the epoch ends.
     """
 
     epoch: int

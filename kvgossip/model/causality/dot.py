@@ -1,8 +1,9 @@
 """Dots: the unique identifiers of writes.
 
-A writer numbers its writes consecutively. If it keeps its writer ID across a restart, it resumes at a counter
-derived from the wall clock (``first_counter``). That counter is above any that a copy of its data directory
-can have issued.
+A node numbers its writes consecutively under a *writer ID*, which is separate from its ID as a cluster member
+(``node/write_path/writer_id.py``). If it keeps its writer ID across a restart, it resumes at a counter
+derived from the wall clock (``first_counter``). The stored counter is not enough: if the data directory was
+restored from an older copy, higher counters have already been issued.
 
 Source: Almeida, Baquero, Gonçalves, Preguiça, Fonte, "Scalable and Accurate Causality Tracking for Eventually
 Consistent Stores" (2014).

@@ -11,7 +11,7 @@ keep the clock as it was before the first comparison.
 Invariant: a writer's ranges are ascending, disjoint and not adjacent, and there are at most
 ``CLOCK_RANGES_MAX`` of them. Excess ranges are dropped rather than bridged, so the clock may understate but
 never overstates. The highest range is always kept, because a node uses the highest counter to detect that a
-clone has written under its writer ID.
+copy of its data directory has written under its writer ID.
 """
 
 from collections.abc import Iterable, Mapping
@@ -33,7 +33,10 @@ from kvgossip.model.ids import ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class NodeClock:
-    """An immutable set of dots, stored as ranges."""
+    """An immutable set of dots, stored as inclusive ``(first, last)`` ranges of counters per writer.
+
+    Throughout this class, ``replica`` is a writer ID.
+    """
 
     ranges: Mapping[ReplicaId, Intervals] = field(default_factory=dict)
 
@@ -43,6 +46,8 @@ class NodeClock:
 
     def uncovered(self, dots: Iterable[Dot]) -> list[Dot]:
         """Return the ``dots`` that this clock does not cover."""
+        # This is ``covers``, inlined for speed: ``dot[0]`` is the writer and ``dot[1]`` the counter. A new
+        # write usually lies above the writer's last range, which is checked before searching.
         ranges_of = self.ranges.get
         return [
             dot
@@ -57,7 +62,8 @@ class NodeClock:
 
         A writer that has ``CLOCK_RANGES_MAX`` ranges keeps its lowest ranges and its highest, so a new range
         between the last two is dropped at once. This happens to most dots during bootstrap, when they arrive
-        out of order. A dot that adjoins a range only extends that range, and is kept.
+        out of order. A dot that adjoins a range only extends that range, and is kept. For example, if the
+        last two ranges are 10-20 and 50-60, counters 22 to 48 are omitted.
         """
         gaps = {
             writer: range(intervals[-2][1] + 2, intervals[-1][0] - 1)

@@ -10,9 +10,10 @@ the lower one.
 
 **A write covers an interval, not just its dot.** Write ``d`` of writer ``r`` covers ``p + 1`` to ``d``, where
 ``p`` is the highest counter of ``r`` that the entry covered before. For example, if ``r`` writes this key
-with counters 3 and 9, the second write covers 4 to 9. This is safe because the entry on ``r`` reflects all of
-its writes to the key, so counters 4 to 8 cannot belong to this key. The cloud therefore compacts into the
-vector as soon as the missing writes arrive, and the only client of a key never has a cloud.
+with counters 3 and 9, the second write covers 4 to 9. A writer has one counter for all keys, and its own
+entry reflects all its writes to this key. Counters 4 to 8 must thus belong to other keys, and covering them
+is harmless. The cloud therefore compacts into the vector as soon as the missing writes arrive, and if only
+one client writes a key, its context never has a cloud.
 
 Source: Malkhi, Terry, "Concise Version Vectors in WinFS" (2005). The paper stores the gaps. We store the
 covered intervals instead, because node-wide counters make gaps the common case.
@@ -35,7 +36,10 @@ from kvgossip.model.ids import ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class VersionVector:
-    """An immutable set of dots of one key."""
+    """An immutable set of dots of one key, as inclusive ``(first, last)`` intervals per writer.
+
+    A dot is the (writer ID, counter) pair of one write. Throughout this class, ``replica`` is a writer ID.
+    """
 
     intervals: Mapping[ReplicaId, Intervals] = field(default_factory=dict)
 
@@ -120,13 +124,17 @@ class VersionVector:
     def bounded(self, cloud_size_max: int, *, newest_of: ReplicaId) -> "VersionVector":
         """Limit the dot cloud to ``cloud_size_max`` intervals.
 
-        The lowest intervals are dropped first. The newest interval of the writer ``newest_of`` is always
-        kept.
+        This bounds the causal context that a client receives after a write. Covering less is safe: the
+        client's next write may leave an extra sibling, but cannot overwrite a value that it has not seen.
+
+        The intervals with the lowest last counter are dropped first. The newest interval of the writer
+        ``newest_of`` is always kept, because it contains the client's own write.
         """
         cloud = self.cloud
         excess = len(cloud) - cloud_size_max
         if excess <= 0:
             return self
+        # A (writer, first, last) triple, as in ``cloud``. The default (0, 0) matches no interval.
         newest = (newest_of, *self.intervals.get(newest_of, ((0, 0),))[-1])
         dropped = set(
             [interval for interval in sorted(cloud, key=lambda interval: interval[2]) if interval != newest][

@@ -5,11 +5,16 @@
     expiry            = stamp writer dot-counter at before
     shard             = writer last total stamp reset reset-total
 
-Bit 0 of ``flags`` is set if an expiry follows. The register is a ``kv`` or ``mv`` entry. Totals are signed.
+Bit 0 of ``flags`` is set if an expiry follows. The register is a ``kv`` or ``mv`` entry (``registers.py``),
+and holds the result of any PUT or DELETE of the same key. Totals are signed.
 
 A shard is one writer's share of the increments (``model/crdt/counter_shards.py``), and a collection expiry
-row holds the TTL of a set or map (``model/crdt/expiry.py``). Those modules explain the fields. The leading 3
-or 4 is the format byte, ``count`` has 4 bytes, and each field of an expiry or shard has 8.
+row holds the TTL of a set or map (``model/crdt/expiry.py``). In a shard, ``last`` and ``total`` are the dot
+counter and running total of the writer's latest increment. ``reset`` and ``reset-total`` are the same for the
+latest increment that a PUT or DELETE has removed. In an expiry, ``at`` is the wall time at which the data
+expires, and writes with a timestamp below ``before`` are already gone.
+
+The leading 3 or 4 is the format byte, ``count`` has 4 bytes, and each field of an expiry or shard has 8.
 """
 
 import struct
@@ -48,6 +53,7 @@ def encode_counter(entry: CounterEntry, encode_register: Callable[[Register], by
 
 def decode_counter(data: bytes, decode_register: Callable[[bytes], Register]) -> CounterEntry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
+    # ``data[1]`` is the flags byte. The caller has already checked the format byte.
     require(data[1] <= _HAS_EXPIRY, "unknown flags")
     expiry, start = (_decode_expiry(data, 2), 2 + _EXPIRY.size) if data[1] else (None, 2)
     (count,) = _U32.unpack_from(data, start)

@@ -11,6 +11,9 @@ encoder can produce, so nothing needs normalizing. The first byte is the format 
     sibling = replica counter stamp flags [expires] type-length type body-length body
     clock   = version count (replica count (first last)*)*
 
+``kv`` is a last-write-wins (LWW) register, and ``mv`` a multi-value register with its version vector.
+``clock`` is a node clock: the writes that a node has applied, as ranges of counters per writer.
+
 A *touch* is a change of the TTL without rewriting the value, and a *dot cloud* is the part of a version
 vector beyond its gap-free prefix. ``replica counter`` is a dot, ``stamp`` an HLC timestamp, and ``type`` the
 content type.
@@ -71,7 +74,12 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def decode_entry(key: Key, data: bytes) -> Entry:
-    """The entry of ``key`` in ``data``. Raises ``EncodingError``."""
+    """Decode the entry of ``key`` from ``data``. Raises ``EncodingError``.
+
+    A counter is recognized by its format byte, ``data[0]``. The key of a set or map itself holds that
+    collection's expiry row. Everything else is a register, whose type follows from the key's kind byte,
+    ``key[0]``. The test ``key[0] > _MV`` only saves a call for the common ``kv`` and ``mv`` keys.
+    """
     try:
         decode_register = _REGISTER_DECODERS[key[0]]
         if data[0] == COUNTER_FORMAT:
@@ -88,7 +96,8 @@ def decode_entry(key: Key, data: bytes) -> Entry:
 def encode_without_touch(entry: Entry, data: bytes) -> bytes:
     """Return the bytes that determine the client-visible version, which ignores touches.
 
-    ``data`` is the encoding of ``entry``, and is reused if possible.
+    The version is a hash of these bytes, and so stays the same when only the TTL changes. ``data`` is the
+    encoding of ``entry``, and is reused if possible.
     """
     untouched = entry.without_touch()
     return data if untouched is entry else encode_entry(untouched)
@@ -97,7 +106,8 @@ def encode_without_touch(entry: Entry, data: bytes) -> bytes:
 def peek_stamp(key: Key, data: bytes) -> Stamp:
     """Read the timestamp of a ``kv`` LWW register without decoding it. Return 0 for any other entry.
 
-    ``data`` must be canonical, and is not validated.
+    Anti-entropy uses it to tell which of two rows wins. Other entries have no single winner, and must be
+    merged. ``data`` must be canonical, and is not validated.
     """
     return Stamp(int.from_bytes(peek_stamp_bytes(key, data)))
 
@@ -153,7 +163,7 @@ history row are LWW registers.
 def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
     require_format(data[0], CLOCK_FORMAT, "clock")
     (count,) = _U32.unpack_from(data, 1)
-    end = 5
+    end = 5  # after the format byte and the count
     clock: dict[ReplicaId, Intervals] = {}
     previous = 0
     for _ in range(count):
@@ -163,6 +173,7 @@ def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
         require(1 <= range_count <= CLOCK_RANGES_MAX, "no ranges, or too many")
         ranges = tuple(_RANGE.unpack_from(data, end + i * _RANGE.size) for i in range(range_count))
         end += range_count * _RANGE.size
+        # With exclusive ends, the bounds strictly ascend only if the ranges are sorted and have gaps between.
         bounds = [bound for first, last in ranges for bound in (first, last + 1)]
         require(bounds[0] > 0 and is_ascending(bounds), "ranges overlap, touch or are reversed")
         clock[ReplicaId(replica)] = ranges

@@ -36,11 +36,11 @@ TOUCH_FLAG = 4
 
 _new = tuple.__new__
 """Constructs a named tuple in a third of the usual time. Every read and merge decodes an entry."""
-_KV_HEADER = struct.Struct(">BBQQQ")
-_TOUCH_BYTES = struct.Struct(">QQQQ")
-_MV_SIBLING = struct.Struct(">QQQB")
-_DOT = struct.Struct(">QQ")
-_INTERVAL = struct.Struct(">QQQ")
+_KV_HEADER = struct.Struct(">BBQQQ")  # format, flags, timestamp, writer, counter
+_TOUCH_BYTES = struct.Struct(">QQQQ")  # timestamp, writer, counter, new expiry time
+_MV_SIBLING = struct.Struct(">QQQB")  # writer, counter, timestamp, flags
+_DOT = struct.Struct(">QQ")  # writer (also called ``replica`` below), counter
+_INTERVAL = struct.Struct(">QQQ")  # writer, first counter, last counter
 _U64 = struct.Struct(">Q")
 _U32 = struct.Struct(">I")
 _ONE = _U32.pack(1)
@@ -58,13 +58,18 @@ def encode_kv(entry: LwwRegister) -> bytes:
     if value is None:
         return _KV_HEADER.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
     if not value.expires_ms and not value.content_type:  # fast path for the common case
+        # The zero byte is the length of the empty content type.
         return _KV_HEADER.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
     header = _KV_HEADER.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
     return header + _encode_attributes(value) + value.body
 
 
 def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
-    """Encode the original write, with the touch inserted before the content type."""
+    """Encode the original write, with the touch inserted before the content type.
+
+    In memory, the value has the current expiry time and the touch remembers the original one. The encoding is
+    the other way around: the write keeps its original expiry time, and the touch carries the current one.
+    """
     value, dot = entry.value, entry.dot
     expires = b"" if not touch.original_expires_ms else _U64.pack(touch.original_expires_ms)
     flags = TOUCH_FLAG | (TOMBSTONE_FLAG if value is None else _EXPIRES if expires else 0)
@@ -107,6 +112,10 @@ def peek_persistent_stamp(data: bytes) -> Stamp | None:
 
 
 def _decode_touched(data: bytes, flags: int, entry: LwwRegister, start: int) -> LwwRegister:
+    """Decode the rest of a touched ``kv`` entry, from the offset ``start``.
+
+    ``entry`` holds the dot and timestamp from the header, and ``flags`` has ``TOUCH_FLAG`` cleared.
+    """
     require(flags in (0, TOMBSTONE_FLAG, _EXPIRES), "unknown flags")
     original_expires_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
     stamp, writer, counter, touch_expires_ms = _TOUCH_BYTES.unpack_from(data, end)
@@ -173,6 +182,8 @@ def _decode_cloud(data: bytes, start: int, intervals: dict[ReplicaId, Intervals]
     previous = 0
     for replica, first, last in _INTERVAL.iter_unpack(data[start + 4 : end]):
         below = intervals.get(replica, ())
+        # An interval must leave a gap after the writer's previous one, or the encoder would have joined them.
+        # For the same reason it cannot start at 1, which would make it part of the vector.
         is_adjacent = first <= (below[-1][1] if below else 0) + 1
         require(previous <= replica > 0 and not is_adjacent and first <= last, "the cloud is not in order")
         intervals[replica] = (*below, (first, last))
@@ -201,10 +212,12 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     """
     if data[0] != ENTRY_FORMAT:
         return None
+    # Skip the version vector, whose length is in bytes 1 to 4, to reach the sibling count.
     start = 5 + _DOT.size * int.from_bytes(data[1:5], "big")
     if data[start : start + 4] != _ONE:
         return None
     writer, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start + 4)
+    # A sibling's flags are 0 for a plain value, ``_EXPIRES`` or ``TOMBSTONE_FLAG``.
     return None if flags == _EXPIRES else (_new(Dot, (writer, counter)), stamp, not flags)
 
 
@@ -213,6 +226,7 @@ def element_tombstone(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, 
 
     ``dot`` and ``stamp`` belong to the delete, which replaces the only sibling in ``data``.
     """
+    # Read the version vector as {writer: counter}, and advance it to cover the delete.
     vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
     vector[dot.writer] = dot.counter
     version_vector = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})

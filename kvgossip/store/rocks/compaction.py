@@ -9,8 +9,8 @@ starts only if it fits in the free space above ``RESERVE_BYTES``, which is set a
 flushes.
 
 In that mode the writer thread also compacts level 0 and the *base level* (the level into which level 0 is
-compacted) before each batch. Otherwise level 0 would grow, and its SST files can only be compacted together.
-Writes are thus slower, but never outpace compaction.
+compacted) before each batch. The SST files of level 0 overlap and can only be compacted together, so if they
+piled up, that step might no longer fit. Writes are thus slower, but never outpace compaction.
 """
 
 from collections.abc import Callable, Mapping
@@ -63,7 +63,7 @@ class Compactor:
         self._options = CompactOptions()
         self._options.set_exclusive_manual_compaction(False)  # automatic compactions keep running
         self.lock = Lock()
-        """Held during each step."""
+        """Held during each step, so that ``Database.close`` can wait for the step to end."""
 
     @property
     def file_bytes(self) -> int:
@@ -84,6 +84,8 @@ class Compactor:
                 with suppress(Exception):  # ``check`` reports the RocksDB error
                     self._families[family].flush()
                 skipped_sizes += self._empty_level_0(family)
+            # Push the files of the intermediate levels down to the bottom level, in key order. Appending a
+            # zero byte to a step's key gives the next possible key.
             start: bytes | None = b""
             while start is not None:
                 with self.lock:
@@ -98,6 +100,7 @@ class Compactor:
 
     def update_mode(self, free: int) -> None:
         """Enable or disable automatic compaction, depending on whether ``free`` bytes are enough for it."""
+        # With room for the largest compaction, there is no need to measure the data.
         if not self._is_low_space and free - RESERVE_BYTES >= AUTO_COMPACTION_BYTES_MAX:
             return
         data_bytes = self.file_bytes
@@ -125,7 +128,7 @@ class Compactor:
                         break
 
     def _empty_level_0(self, family: Family) -> list[int]:
-        """Compact level 0. Return the size of the step that did not fit, if any, as a list."""
+        """Compact level 0. Return ``[size]`` if a step of that size did not fit, and otherwise ``[]``."""
         for _ in range(STEPS_MAX):
             step = self._tables(family).next_from_level_0()
             if step is None:

@@ -49,6 +49,7 @@ class CompactionPlanner:
     @classmethod
     def parse(cls, text: str, *, base_level: int) -> "CompactionPlanner":
         """Parse the value of the ``rocksdb.sstables`` property."""
+        # The parts alternate between a level number and the lines that list the files of that level.
         parts = _LEVEL.split(text)[1:]
         return cls(
             (
@@ -67,6 +68,7 @@ class CompactionPlanner:
         size = 0
         bottom = max(self._levels, default=0)
         for level in self._levels:
+            # Files in the bottom level have no level to move to, unless all files are still in level 0.
             inputs = self._overlapping(level, key, key) if level < bottom or level == 0 else []
             if inputs:
                 size = max(

@@ -10,14 +10,15 @@ A compaction rewrites the data next to the garbage, at worst the entire database
 these rules:
 
 * Without garbage there is no compaction. A compaction resets the sum, so an idle node writes nothing.
-* A compaction waits for a quiet period, in which the garbage barely grows. Under a steady trickle of
-  writes, the growth becomes negligible after ``QUIET_GROWTH_DIVISOR`` such periods.
-* The threshold is a tenth of the data, but at most ``GARBAGE_THRESHOLD_MAX``.
-* When space is low, it does not wait for quiet, but pauses for as long as the last compaction took.
-  Garbage below the threshold then qualifies too, with a pause that is ten times as long.
+* A compaction waits for a quiet period, in which the garbage barely grows. Growth is measured relative to
+  the existing garbage, so even a steady trickle of writes counts as quiet after ``QUIET_GROWTH_DIVISOR``
+  such periods.
+* The garbage must reach a threshold: a tenth of the data, but at most ``GARBAGE_THRESHOLD_MAX``.
+* When space is low, no quiet period is needed. The pause between compactions is then as long as the last
+  compaction took. Garbage below the threshold qualifies too, after a pause that is ten times as long.
 
-The sum is persisted in a metadata record. Release 0.1.0 has no such record, so all data in its directories
-counts as garbage and is compacted once.
+The garbage estimate is persisted in a metadata record. Release 0.1.0 has no such record, so all data in its
+directories counts as garbage and is compacted once.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -34,7 +35,7 @@ GARBAGE_THRESHOLD_MIN = 8 << 20
 """Less garbage than this is only compacted when space is low."""
 GARBAGE_THRESHOLD_MAX = 64 << 20
 QUIET_GROWTH_DIVISOR = 64
-"""The store counts as quiet while the garbage grows by less than its size divided by this."""
+"""A quiet period lasts until the garbage has grown by more than 1/64 of its size at the period's start."""
 URGENT_BYTES = 1 << 20
 """On a full disk, less garbage than this is not worth a compaction."""
 URGENT_PAUSE_S = 10.0
@@ -54,6 +55,7 @@ def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
         if change.old_size:
             known_bytes += change.old_size
         elif change.old_digest is not None and not change.keeps_data:
+            # The old row is removed, or replaced with a tombstone (the top bit of the GC deadline).
             is_deleted = change.data is None or change.gc_deadline >= TOMBSTONE_BIT
             (deleted if is_deleted else overwritten).append((change.old_digest, change.key))
     estimated = _estimate(deleted, DELETED_SAMPLE_ROWS, read_many)
@@ -102,7 +104,10 @@ class CompactionPolicy:
     # -- writer thread
 
     def next_record(self, replaced_bytes: int) -> bytes | None:
-        """Return the estimate to persist with a batch, or None if the stored one is close enough."""
+        """Return the estimate to persist with a batch, or None if the stored one is close enough.
+
+        ``replaced_bytes`` is the garbage that this batch adds, from ``measure_replaced``.
+        """
         total = self.garbage_bytes + replaced_bytes
         if self._persisted_bytes is not None and abs(total - self._persisted_bytes) < PERSIST_STEP_BYTES:
             return None
@@ -126,6 +131,7 @@ class CompactionPolicy:
         is_enough = garbage >= max(min(data_bytes // 10, GARBAGE_THRESHOLD_MAX), GARBAGE_THRESHOLD_MIN)
         if is_low_space:
             return garbage >= URGENT_BYTES and now_s >= (self._next_s if is_enough else self._next_urgent_s)
+        # Start a new quiet period if the garbage has grown too much, or a compaction has reduced it.
         if not 0 <= garbage - self._quiet_bytes <= self._quiet_bytes // QUIET_GROWTH_DIVISOR:
             self._quiet_since_s, self._quiet_bytes = now_s, garbage
         is_quiet = now_s - self._quiet_since_s >= quiet_s
@@ -136,7 +142,8 @@ class CompactionPolicy:
     def handle_compacted(self, covered_bytes: int | None, *, started_s: float, now_s: float) -> None:
         """Account for a finished compaction.
 
-        ``covered_bytes`` is the value of ``replaced_bytes`` when it started, or None if it ran out of space.
+        ``covered_bytes`` is the value of ``replaced_bytes`` when the compaction started, because garbage that
+        arose later may remain. It is None if the compaction ran out of space.
         """
         if covered_bytes is not None:
             self._reclaimed_bytes = covered_bytes

@@ -5,17 +5,19 @@ The column families are flushed atomically, so they are consistent with each oth
 **WAL recovery.** A power loss can leave a torn last record. It was never acknowledged, so it is truncated
 silently (``wal_tail.py``). Any other corruption means data loss: the database is opened in point-in-time
 mode, which drops everything after the corruption, possibly including acknowledged batches. Corruption that
-RocksDB would overlook is first repaired or made detectable (``record_headers.py``). ``data_loss_reason`` is
-then set, and the node must use a new writer ID, or it could reissue the dots (write identifiers) of the lost
-batches. In case the node crashes again, the file ``LOST-LOG`` preserves the reason until the first batch
-under the new ID is durable.
+RocksDB would overlook is first repaired or made detectable (``record_headers.py``).
+
+After a loss, ``data_loss_reason`` is set. A node identifies each write by a *dot*: its writer ID and a
+counter. The counter may have been rolled back with the lost batches, so the node must take a new writer ID to
+avoid reusing a dot. In case the node crashes again, the file ``LOST-LOG`` preserves the reason until the
+first batch under the new ID is durable.
 
 **A full disk at startup.** RocksDB cannot open for writing without space, so it is opened read-only. The WAL
 is synced first, because reads could otherwise return rows that a power loss would still remove.
 
-**Disk space.** Nothing is written below ``RESERVE_BYTES`` (``limits.py``). New values require more, to leave
-space for compaction (``disk_space.py``). If a compaction fails anyway, its inputs remain. If writes then
-stall, the database is reopened once there is space.
+**Disk space.** Nothing is written if less than ``RESERVE_BYTES`` is free (``limits.py``). New values require
+more free space than deletes, to leave room for compaction (``disk_space.py``). If a compaction fails anyway,
+its inputs remain. If writes then stall, the database is reopened once there is space.
 
 **Memory** consists of the memtables (at most twice ``MEMTABLE_BYTES_MAX``) and one shared block cache, which
 includes indexes and filters. It does not grow with the number of rows. ``python -m bench memory`` measures it
@@ -66,6 +68,7 @@ QUICK_SYNC_S = 0.05
 """Memtables are flushed on close only if the disk syncs within this time."""
 
 _TOLERANT = DBRecoveryMode.tolerate_corrupted_tail_records()
+"""The normal recovery mode. It ignores an incomplete last WAL record, but fails on other corruption."""
 
 
 class Database:
@@ -112,7 +115,7 @@ class Database:
         return values
 
     def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
-        """Look up ``positions`` in the *hashes* family. Absent rows yield None."""
+        """Look up the encoded row summary at each (key hash, key). Absent rows yield None."""
         db_keys = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in positions]  # ``position_key``
         values: list[bytes | None] = self._families[Family.HASHES].get(db_keys)  # type: ignore[arg-type,assignment]
         return values
@@ -152,20 +155,25 @@ class Database:
         self._rdict.write(batch)
 
     def sync(self) -> None:
-        """Sync the WAL to disk. Releases the GIL."""
+        """Sync the WAL to disk. Releases the GIL.
+
+        The synced length is then recorded, so that recovery can tell a torn write from a lost batch.
+        """
         end = self._sync_marker.measure()
         self._rdict.flush_wal(True)
         self._sync_marker.record(end)
 
     def compact(self) -> int:
-        """Run a full compaction, and return the result of ``Compactor.run``. Releases the GIL.
+        """Run a full compaction. Releases the GIL.
 
-        Raises ``StoreError`` if it fails or the database is closed.
+        Return 0 if it completed, or else the bytes needed by the smallest step that it skipped for lack of
+        space. Raises ``StoreError`` if it fails or the database is closed.
         """
         with self.compactor.lock:  # so that the database is not closed meanwhile
             self._check_open()
             failures = self.background_error_count()
 
+        # A manual compaction reports no errors itself, so the compactor calls this between its steps.
         def check() -> None:
             self._check_open()
             reason = self._stopped_reason()
@@ -207,6 +215,7 @@ class Database:
         ``db/db_impl/db_impl.cc``), and also aborts a running compaction.
         """
         self.is_closed = True
+        # The compactor's lock is held while a manual compaction step runs.
         if not self.is_read_only and (self.compactor.lock.locked() or not self._syncs_quickly()):
             with suppress(Exception):  # closed already
                 self._rdict.cancel_all_background(False)
@@ -288,6 +297,8 @@ def _open(path: Path, cache_bytes: int) -> Database:
     data_loss_reason = (marker.read_text() or "unknown damage") if marker.exists() else None
     for log in log_files(path):
         repair_headers(log)
+    # ``damage`` describes a newly found loss. A WAL shorter than its synced length is such a loss, although
+    # RocksDB would open it without complaint.
     damage, is_truncated = find_lost_tail(path), False
     while damage is None:
         try:
@@ -304,6 +315,7 @@ def _open(path: Path, cache_bytes: int) -> Database:
     try:
         _write_data_loss_marker(path, damage)
     except OSError:
+        # The loss cannot be recorded, so leave the WAL as it is for the next start to examine.
         return _open_read_only(path, damage, cache_bytes)
     return _open_with(path, DBRecoveryMode.point_in_time(), damage, cache_bytes)
 

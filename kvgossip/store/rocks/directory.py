@@ -41,6 +41,7 @@ def check_directory(path: Path) -> None:
         names = os.listdir(path)
     except OSError as error:
         raise open_error(path, f"{error.strerror}") from None
+    # Every RocksDB database has a file named CURRENT.
     if "CURRENT" in names:
         if not _is_ours(path, names):
             raise StoreError(f"{path} holds another program's database: use an empty directory")

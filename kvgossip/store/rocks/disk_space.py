@@ -25,6 +25,7 @@ from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 
 VALUES_BYTES_MIN = RESERVE_BYTES + (64 << 20)
 RECHECK_S = 0.1
+"""How often ``full_reason`` measures the free space again while values are being rejected."""
 REJECT_VALUES_S = 1.0
 """How long values are rejected after a batch did not fit.
 

@@ -30,10 +30,11 @@ class GcIndexBounds:
         return max(gc_index_key(first), self._lower_bounds[first >= TOMBSTONE_BIT])
 
     def record_scan(self, first: int, last: int, results: Sequence[tuple[int, Key]]) -> None:
-        """Raise the bound, given the earliest committed deadlines between ``first`` and ``last``.
+        """Raise the bound after a scan of the deadlines from ``first`` to ``last`` has returned ``results``.
 
-        A scan proves that nothing precedes its first result only if it started at or below the bound and
-        stayed within one section. Other scans are ignored.
+        The bound moves to the first (deadline, key) result, or up to ``last`` if there is none. This is valid
+        only if the scan started at or below the old bound and stayed within one section. Other scans may have
+        missed an earlier deadline, and are ignored.
         """
         section = first >= TOMBSTONE_BIT
         if section is (last >= TOMBSTONE_BIT) and gc_index_key(first) <= self._lower_bounds[section]:

@@ -9,8 +9,8 @@ which supports multi-gets. A pinned view retains files that compaction has repla
 as the batch is published.
 
 An iterator steps over all deleted but uncompacted rows until it finds a live one, so each scan sets an upper
-bound. (A pinned iterator has none, because it predates the scan.) No lower bound is available, and each
-deleted row costs 1.2 µs in reverse, so a reverse scan first finds its last row with a forward seek.
+bound. (A pinned iterator has none, because it predates the scan.) rocksdict offers no working lower bound,
+which ``scan`` has to make up for in reverse.
 
 A snapshot raises the same exception class for a missing key and a corrupt block, and only the message
 differs. An iterator simply ends at a corrupt block, so every scan checks its status. An exhausted iterator's
@@ -131,7 +131,10 @@ def get_many(view: ReadView, keys: Sequence[Key]) -> list[bytes | None]:
 
 
 def get_summaries(view: ReadView, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
-    """Return the row summary at each position, or None where there is no row."""
+    """Return the row summary at each position, or None where there is no row.
+
+    A position is a (key hash, key) pair. A summary holds the row's digest, timestamp and GC deadline.
+    """
     try:
         return [None if data is None else decode_summary(data) for data in view.get_hash_records(positions)]
     except Exception as error:
@@ -143,7 +146,12 @@ def get_summaries(view: ReadView, positions: Sequence[TreePosition]) -> list[Row
 def scan(
     view: Scannable, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool
 ) -> list[StoredRow]:
-    """Return the rows with ``start <= key < end``, up to the limits, in ascending or reverse order."""
+    """Return the rows with ``start <= key < end``, up to the limits, in ascending or reverse order.
+
+    An iterator has no lower bound. After the lowest live row of the range, a reverse scan would step over all
+    deleted rows below it, at 1.2 µs each. It therefore first finds that row with a forward seek, and stops
+    there.
+    """
     results: list[StoredRow] = []
     if reverse:
         with suppress(CorruptRowError):  # the reverse scan can still return the rows after it
@@ -165,6 +173,7 @@ def scan(
         step = cursor.prev if reverse else cursor.next
         while cursor.valid() and len(results) < rows_max and (not results or bytes_read < bytes_max):
             key = cursor.key()
+            # Stop on leaving the range: below ``start`` in reverse, and otherwise at ``end``.
             if key < start if reverse else end is not None and key >= end:
                 break
             data = cursor.value()
@@ -182,12 +191,14 @@ def scan(
 
 
 def scan_hashes(view: ReadView, first: int, last: int, *, rows_max: int, after: Key | None) -> list[HashRow]:
+    """Return the rows with ``first <= key hash <= last``, with their digests and timestamps."""
     return _scan_by_hash(view, _collect_hash_rows, first, last, rows_max, after)
 
 
 def scan_positions(
     view: ReadView, first: int, last: int, *, rows_max: int, after: Key | None
 ) -> list[TreePosition]:
+    """Like ``scan_hashes``, but return only each (key hash, key), which avoids decoding the summaries."""
     return _scan_by_hash(view, _collect_positions, first, last, rows_max, after)
 
 
@@ -199,6 +210,10 @@ def _scan_by_hash(
     rows_max: int,
     after: Key | None,
 ) -> list[Placed]:
+    """Scan the *hashes* family, which maps ``hash key`` to a row's summary.
+
+    With ``after``, resume after the row that has the hash ``first`` and the key ``after``.
+    """
     results: list[Placed] = []
     start = first.to_bytes(HASH_BYTES, "big") + (after or b"")
 
@@ -221,7 +236,8 @@ def _scan_by_hash(
 def scan_ranges(view: ReadView, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
     """Return the rows of each (first, last) hash range, using a single iterator.
 
-    With no ``bounds`` the iterator is not touched, because a pinned one may still be in an error state.
+    With no ``bounds`` the iterator is not used at all. A pinned iterator is shared, and without a new seek it
+    would report the error of an earlier scan.
     """
     results: list[list[HashRow]] = []
     if not bounds:
@@ -271,7 +287,11 @@ def _collect_positions(cursor: RdictIter, last: int, rows_max: int, results: lis
 def scan_gc_deadlines(
     view: ReadView, start: bytes, last: int, *, rows_max: int, is_exclusive: bool
 ) -> list[tuple[int, Key]]:
-    """Scan the GC index from the index key ``start`` up to the deadline ``last``."""
+    """Scan the GC index from the index key ``start`` up to the deadline ``last``.
+
+    The index orders rows by the time at which the garbage collector must next examine them. An index key is a
+    prefix byte, that deadline (8 bytes) and the row's key. ``is_exclusive`` skips ``start`` itself.
+    """
     results: list[tuple[int, Key]] = []
 
     def collect(cursor: RdictIter) -> None:
@@ -361,7 +381,8 @@ def _with_iterator(
 ) -> None:
     """Call ``collect`` with an iterator over the keys below ``end``.
 
-    Raises ``CorruptRowError`` if the iteration stopped at an unreadable row.
+    Raises ``CorruptRowError`` if the iteration stopped at an unreadable row. ``describe_position`` then
+    supplies the place for the error message.
     """
     cursor = view.iterator(family, end)
     try:

@@ -9,8 +9,9 @@ can make it look like something harmless:
 * A length beyond the end of the file looks like a torn write. This and all later records are dropped.
 
 Acknowledged batches would be lost silently, so headers are checked before RocksDB opens a file. The checksum
-covers the type and payload, so it can often recover the original header, and nothing is lost. Otherwise the
-header is given a type that RocksDB rejects, except at the end of a file, where truncation is normal.
+covers the type and payload, so the original header can often be recovered by trying every type and length
+until the checksum matches. Nothing is lost then. Otherwise the header is given a type that RocksDB rejects,
+except at the end of a file, where truncation is normal.
 
 A power loss may leave zeros at the end of a file. In the WAL they may have replaced an acknowledged batch, so
 RocksDB must reject them, and ``wal_tail.py`` then decides whether data was lost. In the MANIFEST they are

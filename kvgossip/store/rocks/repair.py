@@ -1,8 +1,9 @@
 """Offline repair: copies all readable rows to a new database, and reports the lost keys.
 
 A corrupt block cannot be deleted from RocksDB. Scans stop at it, and a compaction that reaches it halts all
-writes. The rows are therefore copied, and the node clock is copied unchanged. To its peers the node simply
-lacks the lost rows, and its first anti-entropy exchange restores them.
+writes. The rows are therefore copied, and the node clock (the set of writes that the node has applied) is
+copied unchanged. To its peers the node simply lacks the lost rows, and its first anti-entropy exchange
+restores them.
 
 Rows are read in key order. Each *gap*, an unreadable key range, is skipped by exponential and binary search.
 The *hashes* column family lists every key a second time (``schema.py``), and so reveals which keys a gap
@@ -45,7 +46,7 @@ class RepairResult:
     lost_count: int = 0
     lost: list[Key] = field(default_factory=list)
     gap_count: int = 0
-    """The number of unreadable ranges, in rows or in derived data."""
+    """The number of unreadable ranges, in the rows or in the *hashes* column family."""
     discard_reason: str | None = None
     """If set, the reason why nothing was kept. The directory then no longer contains a database."""
 
@@ -62,6 +63,7 @@ def repair_directory(path: Path) -> RepairResult:
         try:
             return _copy_directory(path, _open_for_repair(path))
         except (DamagedError, CorruptRowError) as error:
+            # Nothing can be kept. Swapping in an empty copy moves all the old files aside.
             begin_copy(path)
             _swap(path)
             return RepairResult(
@@ -91,6 +93,7 @@ def _copy_directory(path: Path, damaged: Database) -> RepairResult:
                     f"a repair lost {result.lost_count} {'row' if result.lost_count == 1 else 'rows'}"
                 )
             if data_loss_reason is not None:
+                # This file makes the node take a new writer ID at its next start (``database.py``).
                 (target / LOST_LOG).write_text(data_loss_reason)
         finally:
             copy.close()
@@ -122,7 +125,12 @@ def _copy(damaged: Database, copy: Database) -> RepairResult:
 
 
 def _read_metadata(damaged: Database) -> list[tuple[bytes, bytes]]:
-    """Read the identity, clock and member records. Raises ``CorruptRowError`` if any is unreadable."""
+    """Read the identity, clock and member records. Raises ``CorruptRowError`` if any is unreadable.
+
+    The *meta* family holds, in key order: the GC index, these records, ``FORMAT_KEY``, statistics and the
+    Merkle tree. Reaching ``FORMAT_KEY`` without a gap thus proves that no record was missed. The other parts
+    are not copied, because the next start rebuilds them.
+    """
     records = []
     progress = RepairResult()
     for name, data in _read_past_gaps(damaged, Family.META, progress, start=GC_INDEX_END):

@@ -24,7 +24,10 @@ from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePosition
 from kvgossip.store.merkle_leaves import HEADER_RECORD
 
 STORE_FORMAT = b"4"
-"""The base disk format. It is raised only when a newer feature is used, so a downgrade stays possible."""
+"""The base disk format.
+
+A database moves to a higher format only when it uses a newer feature. Until then, a downgrade is possible.
+"""
 TYPES_FORMAT = b"5"
 """The format once a database has held counters, touches, sets or maps. Release 0.2.0 cannot open it.
 
@@ -33,7 +36,7 @@ A touch is a change of the TTL without rewriting the value.
 TYPES_RECORD = "types"
 """The metadata record whose presence triggers ``TYPES_FORMAT``."""
 HISTORY_FORMAT = b"6"
-"""The format once a database has held history. Release 0.3.0 cannot open it."""
+"""The format once a database has held key history (past versions). Release 0.3.0 cannot open it."""
 HISTORY_RECORD = "history"
 """The metadata record whose presence triggers ``HISTORY_FORMAT``."""
 FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT)
@@ -145,7 +148,11 @@ def encode_batch(
 
 
 def encode_indexes(changes: Iterable[RowChange], leaves: Mapping[int, bytes], handles: Handles) -> WriteBatch:
-    """Encode the updates to derived data: the *hashes* family, the GC index and the Merkle tree."""
+    """Encode the updates to derived data: the *hashes* family, the GC index and the Merkle tree.
+
+    ``leaves`` holds the changed tree records by number, and empty bytes delete a record. A deadline of 0
+    means never, and appears neither in the summary nor in the GC index.
+    """
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
     for change in changes:

@@ -84,7 +84,7 @@ STALL_PAUSE_MS = 5
 SCAN_ROWS = 512
 CLUSTERED_LOOKUPS_MIN = 64
 CLUSTERED_SPAN_MAX = HASH_MAX // 16
-"""Many lookups within this span of hashes probably come from a bulk transfer.
+"""At least ``CLUSTERED_LOOKUPS_MIN`` lookups within this span of key hashes suggest a bulk transfer.
 
 A single scan can then show that none of the rows exists yet.
 """
@@ -118,17 +118,24 @@ class RocksStore:
     ) -> None:
         """Open or create the database in ``path``. Raises ``StoreError`` with a one-line message.
 
-        ``digest_seed`` may be a function that reads the seed from the store's metadata. Offline commands that
-        edit metadata set ``keeps_data_loss_marker``, so that the node still learns of lost rows at its next
-        start. ``cache_bytes`` is the size of the block cache.
+        ``digest_seed`` may be a function that reads the seed from the store's metadata. ``cache_bytes`` is
+        the size of the block cache.
+
+        If recovery loses rows, it leaves a marker file, which the first batch normally removes. Offline
+        commands that edit metadata set ``keeps_data_loss_marker``, so that the node still finds the marker at
+        its next start.
         """
         self._lock = Lock()
+        """Held during each read, so that no other thread replaces or closes the view that it uses."""
         self._cache_bytes = cache_bytes
         self._database = open_database(path, cache_bytes)
         self._must_reopen = self._database.is_read_only
         self._keeps_data_loss_marker = keeps_data_loss_marker
         self.data_loss_reason = self._database.data_loss_reason
-        """Why WAL records were dropped at startup, or None. If set, the node must use a new writer ID."""
+        """Why WAL records were dropped at startup, or None.
+
+        If set, the node must take a new writer ID, or it could reuse the dots (write IDs) of lost writes.
+        """
         self._failure: str | None = None
         """Why all batches are rejected until the node restarts, or None."""
         self._space = DiskSpace(path)
@@ -137,9 +144,12 @@ class RocksStore:
         """The batch that has been written but not yet published."""
         self._snapshots: list[RocksSnapshot] = []
         self._compaction_bytes_needed = 0
-        """The space above the reserve that the last compaction would have needed to continue."""
+        """The free space that the last compaction needed to continue, or 0 if it completed.
+
+        This is in addition to the space reserved for the WAL and flushes (``limits.py``).
+        """
         self._sequence = 0
-        """The sequence number after the last batch. A reopened database must have the same one."""
+        """RocksDB's sequence number after the last batch. A reopened database must have the same one."""
         self._format: bytes | None = None
         """The on-disk format, or None in a new directory."""
         self._gc_index_bounds = GcIndexBounds()
@@ -166,9 +176,11 @@ class RocksStore:
 
     @property
     def full_reason(self) -> str | None:
-        """Why there is no space for values, after aborting any running backups to free some.
+        """Why there is no space for values, or None if there is. Reading this may abort running backups.
 
-        A backup that was started on a full disk continues, because it pins little deleted data.
+        A backup's snapshot keeps RocksDB from deleting obsolete files. If the disk filled up during a backup,
+        the snapshot may be the cause, so it is closed and values are accepted again. A backup that was
+        started on a full disk does not trigger this, because it pins little deleted data.
         """
         reason = self._space.full_reason
         if reason is None or not any(s.had_free_space and not s.is_closed for s in self._snapshots):
@@ -187,6 +199,12 @@ class RocksStore:
             return reads.get_many(self._view(), keys)
 
     def get_summaries(self, positions: Sequence[TreePosition]) -> list[RowSummary | None]:
+        """Return the summary of the row at each (key hash, key), or None where there is no row.
+
+        A bootstrapping node receives rows in hash order, and has none of them yet. If the hashes lie close
+        together, one scan of their range is therefore tried first. Comparing the first and last position
+        rules out most other calls before the exact range is computed.
+        """
         if (
             len(positions) >= CLUSTERED_LOOKUPS_MIN
             and abs(positions[-1][0] - positions[0][0]) <= CLUSTERED_SPAN_MAX
@@ -224,6 +242,8 @@ class RocksStore:
     def scan_gc_deadlines(
         self, first: int, last: int, *, rows_max: int, after: Key | None = None
     ) -> list[tuple[int, Key]]:
+        # The index begins with many deleted records. A new scan skips those that earlier scans have passed
+        # (``gc_index.py``), while a resumed scan already has its position.
         start = self._gc_index_bounds.seek_key(first) if after is None else gc_index_key(first, after)
         with self._lock:
             results = reads.scan_gc_deadlines(
@@ -267,6 +287,7 @@ class RocksStore:
         self._ensure_writable(batch_bytes_max(batch))
         with self._lock:
             self._pinned = PinnedView(self._database, batch)
+        # The batch also persists the new garbage estimate. ``garbage`` is None if that has barely changed.
         replaced_bytes = measure_replaced(batch.changes, self._database.get_many)
         garbage = self._compaction_policy.next_record(replaced_bytes)
         try:
@@ -313,7 +334,8 @@ class RocksStore:
     def needs_compaction(self, *, quiet_s: float) -> bool:
         """Return True if a compaction is worthwhile (``compaction_policy.py``) and has enough space.
 
-        ``quiet_s`` is the required quiet period. Raises ``StoreError``.
+        ``quiet_s`` is how long the garbage must have stayed nearly constant, unless space is low. Raises
+        ``StoreError``.
         """
         if self._failure is not None or self.is_read_only:
             return False
@@ -346,6 +368,7 @@ class RocksStore:
             if not is_fatal(str(error)):
                 self._must_reopen = True  # RocksDB may have stopped; do not let a batch fail first
             raise
+        # Only a complete compaction has reclaimed all the garbage that existed when it started.
         covered = None if self._compaction_bytes_needed else covered_bytes
         self._compaction_policy.handle_compacted(covered, started_s=started_s, now_s=time.monotonic())
         disk_bytes = used_bytes(database.path)
@@ -547,14 +570,14 @@ class RocksStore:
     def _rebuild_indexes(self) -> None:
         """Rebuild the hashes, digests, GC index and Merkle tree from the rows.
 
-        The header is written last, so an interrupted rebuild is repeated at the next start. The WAL preserves
-        the order of writes, so one final sync makes them all durable.
+        The tree's header record is written last, so an interrupted rebuild is repeated at the next start. The
+        WAL preserves the order of writes, so one final sync makes them all durable.
         """
         database = self._database
         self._gc_index_bounds = GcIndexBounds()
         self._ensure_writable(0)
         self._write_with_retry(lambda: encode_clear_indexes(database.handles))
-        leaves = self._tree.prepare([])
+        leaves = self._tree.prepare([])  # provides a header even if there are no rows
         self.tombstone_count = 0
         for rows in self._all_rows():
             changes = [self._index_change(row) for row in rows]
@@ -570,6 +593,7 @@ class RocksStore:
         )
 
     def _index_change(self, row: StoredRow) -> RowChange:
+        """Describe an existing row as an insert, which adds it to the emptied indexes."""
         (key, data), seed = row, self.digest_seed
         gc_deadline = gc_deadline_of(decode_entry(key, data))
         return RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, None, gc_deadline)

@@ -46,11 +46,12 @@ class SyncMarker:
         self._file: int | None = None
 
     def measure(self) -> bytes | None:
-        """Return the encoded number and size of the current WAL, or None if unknown.
+        """Return the encoded number and size of the current WAL file, or None if unknown.
 
-        Call this before a sync.
+        Call this before a sync, and pass the result to ``record`` afterwards.
 
-        Every batch extends the WAL, so if the file has not grown, RocksDB has started a new one.
+        The file's path is cached, to avoid listing the directory at every commit. Every batch extends the
+        WAL, so if the cached file has not grown, RocksDB has started a new file.
         """
         try:
             size = -1 if self._log is None else os.stat(self._log).st_size
