@@ -21,22 +21,13 @@ which is a peer that has a complete copy:
     DISCOVERING ── no response for DISCOVERY_MS, or no data ──> ALONE ── peers have no data ──> COMPLETE
          └──────────────── a peer has data ───────────────────> COPYING ── exchange finished ──────┘
 
+The peer from which a node learned that the cluster has data is its *introducer*. The introducer need not be a
+source, because it may still be copying from a third node.
+
 A node without seeds starts as ``ALONE``. Other members may contact it, so it can still begin copying. If two
 nodes both accepted writes before they met, the one that adopts the other's cluster ID copies
-(``node/membership/cluster_check.py``).
-
-Empty nodes that are partitioned from their seeds become complete among themselves. When they later join a
-cluster with data, each of them bootstraps, even if it has accepted writes. The exception is a node whose own
-cluster was *established*: it had data, and was the older of the two or had finished seed discovery. Such a
-node stays ready for its clients while it copies, but counts as incomplete too. Only a peer with the new
-cluster ID can be a source. The peer from which a node learned that the cluster has data is its *introducer*.
-The introducer need not be a source, because it may still be copying from a third node.
-
-Discovery continues while a connection to a seed is in progress, for up to ``CONNECT_MS_MAX``. That can be too
-short if the seeds are cached DNS names, which stay stale for half a minute after all nodes restart. With
-``wait_for_seeds_ms``, a node that has never stored a write waits that long, unless every seed has responded.
-If its seeds resolve only to itself, the list may be stale too. The node then waits to be contacted by a peer
-that is already serving, because such a peer has heard from all of its own seeds.
+(``_handle_join``). Discovery lasts longer than ``DISCOVERY_MS`` if a seed may still respond
+(``_is_waiting_for_seeds``).
 
 If no complete copy is reachable for ``SOURCE_TIMEOUT_MS``, a copying node serves the data that it has. It
 remains incomplete, and becomes unready again when a source returns. If no complete copy exists because all
@@ -48,7 +39,7 @@ sync with. The node assumes that it is the sole survivor, and starts serving, on
 backup is down or gone and no seed has responded for ``SOURCE_TIMEOUT_MS``. A peer that rejects this node does
 not count as gone. If the backup lists no members, the node waits for its seeds, if it has any.
 
-Both kinds persist their phase, so a restart resumes the bootstrap.
+Both empty and restored nodes persist their phase, so a restart resumes the bootstrap.
 """
 
 from collections.abc import Callable, Sequence
@@ -123,7 +114,9 @@ class Bootstrap:
         self._cluster_check = cluster_check
         self._scheduler = scheduler
         self._send_hello = send_hello
+        """Sends a Hello to which the peer always responds with its own."""
         self._wait_for_seeds_ms = 0 if cluster_check.seed_discovery.has_ever_had_data else wait_for_seeds_ms
+        """The ``--wait-for-seeds`` setting, which applies only to a node that has never stored a write."""
         self._seeds_contacted_ms: int | None = None
         """When a Hello was last sent to the silent seeds. None during the first ``DISCOVERY_MS``."""
         self._now_ms = now_ms
@@ -141,7 +134,7 @@ class Bootstrap:
         self._has_incomplete_peer = False
         """True while a live peer is incomplete, which means that it may know of data elsewhere."""
         self._rejected_ms = -SOURCE_TIMEOUT_MS
-        """When a peer last rejected a connection from this node."""
+        """When a peer last rejected a connection from this node. The initial value means "long ago"."""
         self._has_timed_out = False
         """True while a copying node serves partial data, after ``SOURCE_TIMEOUT_MS`` without a source."""
         self._handled_join: BootstrapSource | None = None
@@ -153,9 +146,12 @@ class Bootstrap:
         self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
         self._has_requested_full_sync = False
-        """True once exchanges with all peers were requested because no complete copy is reachable."""
+        """True once extra exchanges were requested because no complete copy is reachable."""
         self._replica_by_address: dict[Address, ReplicaId] = {}
-        """The sender of each address's last Hello. A new replica may replace one that lost its disk."""
+        """The replica ID in the last Hello from each address. Empty until this node has met a peer.
+
+        The ID identifies a data directory, so a peer that loses its disk returns under another ID.
+        """
         self._peers_with_data: set[Address] = set()
         """The peers whose Hello announced data, or that have finished their own bootstrap since."""
         self._synced_while_empty: set[Address] = set()
@@ -192,6 +188,7 @@ class Bootstrap:
             effects.log("catching-up", reason="bootstrapping is not complete yet")
 
     def _read_phase(self) -> BootstrapPhase:
+        """Return the phase at startup. ``start`` turns ``ALONE`` into ``DISCOVERING`` if there are seeds."""
         if self._store.get_meta(META_RESTORED) is not None:
             return BootstrapPhase.RESTORED
         stored = self._store.get_meta(META_BOOTSTRAP)
@@ -283,7 +280,11 @@ class Bootstrap:
         self.advance(now_ms)
 
     def handle_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
-        """Handle a Hello from a node of this cluster, and start copying if it announces data."""
+        """Handle a Hello from a node of this cluster, and start copying if it announces data.
+
+        Only the first Hello from each address can start a copy. A later Hello can change whether its sender
+        qualifies as a source.
+        """
         if self.phase is BootstrapPhase.COMPLETE:
             return
         is_first = sender not in self._replica_by_address
@@ -299,6 +300,7 @@ class Bootstrap:
         if has_changed:
             self.handle_members(now_ms)
         if is_first and hello.has_data and self._must_copy():
+            # Not upstream: nothing shows that the sender was in the cluster before this node.
             self._introducer = BootstrapSource(sender, hello.sender.replica, is_upstream=False)
             self._start_copying(sender, now_ms)
 
@@ -317,7 +319,8 @@ class Bootstrap:
                 self._has_incomplete_peer, self._complete_since_ms[address] = True, None
                 if DATA_INCOMPLETE in peer.member.troubles and address not in self._bootstrapping_peers:
                     self._bootstrapping_peers.add(address)
-                    # Retry the empty sources, which may have been insufficient only because of this peer.
+                    # ``_is_sufficient_source`` may have been waiting for this peer, but does not wait for
+                    # peers that are copying. Repeat the exchanges, so that it decides again.
                     for source in sorted(self._synced_while_empty):
                         self._scheduler.request(source, now_ms)
                 continue
@@ -326,11 +329,13 @@ class Bootstrap:
             if not self._is_confirmed(address):
                 self._complete_since_ms[address] = None
                 continue
+            # A peer that has finished copying has data, whatever its Hello said.
             if address in self._bootstrapping_peers:
                 self._bootstrapping_peers.remove(address)
                 self._peers_with_data.add(address)
             self._has_source |= address in self._peers_with_data
             # The peer has just proved complete. Earlier exchanges with it did not count, so sync again.
+            # The default ``now_ms`` only keeps a peer that was never in doubt out of this branch.
             if self._complete_since_ms.get(address, now_ms) is None:
                 self._complete_since_ms[address] = now_ms
                 self._scheduler.request(address, now_ms)
@@ -346,7 +351,12 @@ class Bootstrap:
             self._finish("an operator has declared this node's copy complete")
 
     def handle_synced(self, peer: Address, at_ms: int) -> None:
-        """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible."""
+        """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible.
+
+        The exchange proves a complete copy only if ``peer`` is in this cluster, was itself complete at
+        ``at_ms``, and is not among ``_unverified_peers``. A peer that fails one of the first two tests is put
+        in doubt, and ``handle_members`` requests another exchange once the doubt is gone.
+        """
         if self.phase is BootstrapPhase.COMPLETE:
             return
         if self.is_incomplete and (self._cluster_check.is_changing or not self._has_same_cluster_id(peer)):
@@ -355,7 +365,7 @@ class Bootstrap:
         replica = self._replica_by_address.get(peer)
         if not any(other.member.replica == replica and _is_complete(other) for other in self._table.live()):
             self._complete_since_ms[peer] = None  # unknown until its member record arrives
-        # The exchange yields a complete copy only if the peer was already complete at ``at_ms``.
+        # The default ``at_ms`` lets a peer that was never in doubt pass the comparison below.
         complete_since_ms = self._complete_since_ms.get(peer, at_ms)
         is_verified = peer not in self._unverified_peers
         is_complete = is_verified and complete_since_ms is not None and at_ms >= complete_since_ms
@@ -392,6 +402,7 @@ class Bootstrap:
                 self._wait_for_seeds(now_ms)
             else:
                 self._enter(BootstrapPhase.ALONE, now_ms)
+        # Current member records have had time to arrive. Repeat the exchanges that did not count so far.
         if self._unverified_peers and now_ms >= self._phase_started_ms + DISCOVERY_MS:
             self._unverified_peers = frozenset()
             self._scheduler.request_each(now_ms)
@@ -418,7 +429,7 @@ class Bootstrap:
             self._table.set_local_member(replace(local, troubles=health_problems))
 
     def stage_records(self) -> None:
-        """Stage the metadata that a restarted node needs to resume the bootstrap."""
+        """Add to the next commit the metadata that resumes the bootstrap after a restart, or delete it."""
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_DISCOVERING)
@@ -454,12 +465,23 @@ class Bootstrap:
         return self.phase is BootstrapPhase.DISCOVERING and not self._has_own_data
 
     def _handle_join(self, joined: BootstrapSource, now_ms: int) -> None:
-        """Start to copy the data of the cluster that this node has just joined."""
+        """Start to copy the data of the cluster whose ID this node has just adopted.
+
+        This can happen in any phase. For example, empty nodes A and B are partitioned from their seeds,
+        become complete among themselves and accept writes. When the partition heals, both join the seeds'
+        cluster (``node/membership/cluster_check.py``) and bootstrap. Having been complete in the old cluster
+        does not count: only a peer with the new cluster ID can be a source.
+
+        ``joined.keeps_serving`` is True if this node's former cluster was established: it had data, and was
+        the older of the two or had finished seed discovery. Such a node counts as incomplete too, but stays
+        ready for its clients while it copies.
+        """
         self._handled_join, self._hellos_requested_ms = joined, now_ms
         self._synced_while_empty.clear()
         # Exchanges from before the join do not count.
         self._complete_since_ms = {peer.member.peer: None for peer in self._table.live()}
         if self.phase is not BootstrapPhase.RESTORED:
+            # A node that was unready, or ``ALONE`` without having reached its seeds, does not stay ready.
             was_serving = not self.is_bootstrapping and (self.is_incomplete or self.incomplete_reason is None)
             self._introducer = replace(joined, keeps_serving=joined.keeps_serving and was_serving)
             self._start_copying("the cluster that this node has joined", now_ms)
@@ -477,7 +499,8 @@ class Bootstrap:
         * The peer's Hello has another cluster ID. The peer is then complete only with respect to that
           cluster.
         * The Hello said that the peer was incomplete as of version ``incomplete_version`` of its record, and
-          no later version has arrived. The Hello has overtaken the gossip.
+          no later version has arrived. The Hello has overtaken the gossip. Records are ordered by generation
+          (which increases with each restart), then by version. A complete peer sets the field to 0.
         """
         if not self.is_incomplete:
             return True
@@ -507,6 +530,7 @@ class Bootstrap:
         return not self._has_own_data and bool(discovery.other_than(self._pending_seeds, responded))
 
     def _wait_limit_ms(self) -> int:
+        """Return how long discovery may last in total while this node waits for its seeds."""
         return max(self._wait_for_seeds_ms, CONNECT_MS_MAX if self._is_connecting() else 0)
 
     def _silent_seeds(self) -> list[Address]:
@@ -516,7 +540,16 @@ class Bootstrap:
         )
 
     def _is_waiting_for_seeds(self) -> bool:
-        """True if this node has to wait for its seeds, and cannot tell yet that they hold no data."""
+        """True if this node has to wait for its seeds, and cannot tell yet that they hold no data.
+
+        Discovery continues while a connection to a seed is in progress, for up to ``CONNECT_MS_MAX``. That
+        can be too short if the seeds are cached DNS names, which stay stale for half a minute after all nodes
+        restart. With ``wait_for_seeds_ms``, a node that has never stored a write waits that long, unless
+        every seed has responded.
+
+        If the seeds resolve only to this node, the DNS result may be stale too. The node then waits to be
+        contacted by a peer that is already serving, because such a peer has heard from all of its own seeds.
+        """
         if self._is_connecting():
             return True
         if not self._wait_for_seeds_ms:
@@ -560,6 +593,7 @@ class Bootstrap:
             self._send_hello(seed)
 
     def _start_copying(self, source: str, now_ms: int) -> None:
+        """Enter the phase ``COPYING``. ``source`` says who has the data, and is used only for logging."""
         self._enter(BootstrapPhase.COPYING, now_ms)
         self._has_timed_out = self._has_requested_full_sync = False
         if self._cluster_check.has_joined_cluster_with_data:
@@ -593,8 +627,9 @@ class Bootstrap:
         """Return True if being in sync with ``peer`` proves that this node has the announced data.
 
         Normally it is enough that ``peer`` announced data. But if both nodes have no rows after the sync,
-        either all data was deleted and collected, or the first write has not reached ``peer``. This node must
-        then sync with all other peers that announced data, except bootstrapping ones, which would in turn
+        there are two explanations. Either all keys were deleted and GC has removed their tombstones, or the
+        cluster's first write has not reached ``peer`` yet. To rule out the second, this node must sync with
+        every live peer that announced data. Peers that are copying are exempt, because they would in turn
         wait for this node.
         """
         if self._store.tree.root.row_count or peer not in self._peers_with_data:
@@ -665,6 +700,8 @@ class Bootstrap:
         The introducer could be a silent seed that never became a member, or a member that is copying too. A
         copying member is awaited only for ``SOURCE_TIMEOUT_MS``, or nodes that all restarted would wait for
         each other forever.
+
+        Releases up to 0.4.0 did not store the introducer, so ``_awaits_introducer`` alone is not enough.
         """
         if not self._is_resumed:
             return False
@@ -683,7 +720,12 @@ class Bootstrap:
         )
 
     def _is_sole_survivor(self, now_ms: int) -> bool:
-        """Return True if no node can be left whose data is newer than the backup."""
+        """Return True if no node can be left whose data is newer than the backup.
+
+        A member whose SWIM state (``claim``) is alive or suspect may be such a node, and so may a peer that
+        has recently rejected a connection. If there are seeds, they get ``SOURCE_TIMEOUT_MS`` to respond, or
+        unlimited time if this node knows no members.
+        """
         others = self._other_members()
         was_rejected = now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS
         if was_rejected or any(peer.claim.is_present for peer in others):

@@ -1,21 +1,23 @@
 """Graceful leave: a node hands its data over to the remaining peers, then announces its departure.
 
-The data directory may be deleted afterward, so the node must hand over every write in its node clock,
-including those that it received from other nodes. It requests the committed clocks of live peers
-(``HandoverAsk``, answered by ``HandoverTold``), and runs anti-entropy with them until those clocks cover its
-own. A peer that is also leaving says so and does not count. A peer that starts to leave after responding must
-hand the same writes over in turn, so some node is always responsible for each write.
+The data directory may be deleted afterward, so the node must hand over every write in its node clock (the set
+of dots that it has seen), including writes that it received from other nodes. It asks live peers for their
+committed node clocks (request ``HandoverAsk``, response ``HandoverTold``), and runs anti-entropy with the
+peers until their clocks together cover its own. A peer that is also leaving says so and does not count. A
+peer that starts to leave after responding must hand the same writes over in turn, so some node is always
+responsible for each write.
 
-Peers of release 0.3.0 do not support the request. The clock from an exchange with such a peer is used
-instead, unless its member record lists ``stopping`` among its health problems (``troubles``).
+Peers of release 0.3.0 do not support the request: their protocol feature level (``features``) is below
+``HANDOVER_SINCE``. The node clock from an anti-entropy exchange with such a peer is used instead, unless the
+peer's gossiped member record lists ``stopping`` among its health problems (``troubles``).
 
 The node leaves without confirmation in these cases:
 
 * The timeout expires. ``LeaveResult`` then counts the writes that no remaining peer has confirmed.
 * All members have left or are leaving, so the whole cluster is stopping. The latest writes are still gossiped
   to any live peer for up to ``GRACE_MS``.
-* ``GRACE_MS`` has passed and waiting is pointless: earlier exchanges show that *every* member that may remain
-  has all writes, or all of them were down before the leave and are unreachable.
+* ``GRACE_MS`` has passed and waiting is pointless. Either earlier exchanges show that *every* member that may
+  remain has all writes, or all those members were down before the leave and are still unreachable.
 
 A node that knows no member yet treats its seeds as members. A crashed node announces nothing, so a silent
 member counts as down, not as having left.
@@ -56,6 +58,7 @@ _EMPTY_CLOCK = NodeClock()
 @dataclass(slots=True)
 class _LeaveState:
     ticket: Ticket
+    """Identifies the caller's request. The ``Done`` effect returns it with the result."""
     to_hand_over: NodeClock
     """The writes that the staying peers must have between them before this node leaves."""
     started_ms: int
@@ -69,6 +72,7 @@ class _LeaveState:
     leaving: set[_InstanceId] = field(default_factory=set)
     """The peers that responded that they are leaving too."""
     unreachable: set[Address] = field(default_factory=set)
+    """The addresses to which a send has failed during the leave."""
 
 
 class GracefulLeave:
@@ -92,6 +96,7 @@ class GracefulLeave:
         self._outbox = outbox
         self._effects = effects
         self._is_staying = True
+        """False from ``begin`` on, even after the handover has finished."""
         self._leave: _LeaveState | None = None
 
     @property
@@ -101,6 +106,7 @@ class GracefulLeave:
     # -- the node that leaves
 
     def begin(self, ticket: Ticket, now_ms: int, timeout_ms: int) -> None:
+        """Start the handover: gossip pending writes now, and try to reconnect if no peer is live."""
         present = {peer.member.peer for peer in self._table.known() if peer.claim.is_present}
         self._is_staying = False
         to_hand_over = self._group_commit.committed_clock
@@ -121,6 +127,7 @@ class GracefulLeave:
             return
         # A clock that is too large for a frame is omitted. Use the clock from anti-entropy instead.
         clock = decode_clock(response.clock) if response.clock else self._exchanges.peer_clocks.get(sender)
+        # Peers that keep restarting must not grow the dictionary beyond the size of the cluster.
         if instance in leave.peer_clocks or len(leave.peer_clocks) < len(self._table.peers):
             leave.peer_clocks[instance] = clock.join(leave.peer_clocks.get(instance, _EMPTY_CLOCK))
 
@@ -141,6 +148,7 @@ class GracefulLeave:
         else:
             unreplicated_count = self._count_by_earlier_exchanges(leave.to_hand_over, targets)
         is_grace_over = now_ms >= leave.started_ms + GRACE_MS
+        # No target was alive or suspect when the leave began, and a send to each has failed since.
         are_all_unreachable = leave.initially_present.isdisjoint(targets) and leave.unreachable.issuperset(
             targets
         )
@@ -202,6 +210,8 @@ class GracefulLeave:
     # -- the responding peers
 
     def handle_request(self, sender: Address) -> None:
+        """Tell a leaving peer whether this node is staying and, if so, which writes it has committed."""
+        # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
         self._exchanges.zone_router.handle_leaving(sender)
         clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
         sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
@@ -227,7 +237,7 @@ class GracefulLeave:
         return not is_leaving and member.peer != self._table.local_member.peer
 
     def _staying_members(self, leave: _LeaveState) -> list[Member]:
-        """The members that are not known to leave, reachable or not."""
+        """The members that have not left and are not known to be leaving, including those that are down."""
         return [peer.member for peer in self._table.expected_members() if self._may_stay(leave, peer.member)]
 
     def _handover_targets(self, leave: _LeaveState) -> list[Address]:
@@ -237,7 +247,11 @@ class GracefulLeave:
         return self._seeds()
 
     def _seeds(self) -> list[Address]:
-        """The seeds that may lead to this node's cluster. The target of a failed ``join`` is not one."""
+        """Return the seeds that may lead to this node's cluster.
+
+        Seeds that turned out to belong to another cluster (``foreign_nodes``) are left out, as is the target
+        of a failed ``kvgossip join``.
+        """
         cluster_check, own_address = self._peers.cluster_check, self._table.local_member.peer
         return [
             seed
@@ -273,6 +287,7 @@ class GracefulLeave:
         responded = [
             member for instance in leave.peer_clocks for member in live if _instance_id(member) == instance
         ]
+        # ``live * 2`` lets the slice wrap around, and the dictionary removes duplicates.
         targets = {
             member.peer: member for member in (*responded[:1], *(live * 2)[offset : offset + PEERS_PER_ROUND])
         }

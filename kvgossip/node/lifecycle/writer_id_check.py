@@ -5,13 +5,16 @@ give two writes the same dot, so the node writes under a temporary ID until this
 
 The stored ID is safe if no member has seen a later dot under it than this data directory has
 (``node/write_path/writer_id.py``). Every member must confirm this, including members that are down and
-members that only peers know of. Any of them may hold a write that this directory has lost, and the next write
-to that key would supersede it unseen. There are two exceptions: a member that has left has handed its writes
-over, and a member whose address another one has taken is gone with its data.
+members that only peers know of. Suppose that this node wrote a key with dot counter 7, was rolled back to
+counter 5, and only member B has the write. This node's next write to that key would have a higher counter
+under the same ID, and would supersede B's value without having seen it.
+
+Two kinds of member need not confirm. A member that has left has handed its writes over. A member whose
+address now belongs to another node is gone with its data.
 
 Each response carries a fingerprint of the responder's member list, and counts only if it equals the local
-fingerprint. That rules out members that this node has not heard of. A node clock never shrinks, so it does
-not matter when a member responds.
+fingerprint. That rules out members that this node has not heard of. A node clock (the set of dots that a node
+has seen) never shrinks, so it does not matter when a member responds.
 """
 
 from collections.abc import Callable, Sequence
@@ -48,7 +51,9 @@ class WriterIdCheck:
         self._outbox = outbox
         self._clock = clock
         self._start_number = start_number
+        """Identifies this run of the process. Responses echo it."""
         self._replica_at = replica_at
+        """Looks up a peer's replica ID, which identifies it as a member and is separate from writer IDs."""
         self._has_seeds = False
         self._confirmations: dict[ReplicaId, int] = {}
         """The replicas that know no later dot, each with the fingerprint of its member list at the time."""
@@ -81,6 +86,7 @@ class WriterIdCheck:
             writer.persistent_id,
         ):
             return
+        # The callback gives the peer's highest counter per writer ID. The response covers only one ID.
         if writer.has_conflict(lambda replica: response.counter if replica == response.writer else 0):
             self._group_commit.renew_writer(
                 f"the node at {sender} has seen later writes from this data directory"
@@ -122,6 +128,7 @@ class WriterIdCheck:
             if peer.is_live or peer.member.peer not in live_addresses
         ]
         missing = [peer for peer in required if self._confirmations.get(peer.member.replica) != fingerprint]
+        # A node that has seeds but knows no members may simply not have met its cluster yet.
         if not missing and (required or not self._has_seeds):
             self._group_commit.writer.mark_verified(self._clock.wall_ms(now))
         return missing

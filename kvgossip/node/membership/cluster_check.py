@@ -6,8 +6,9 @@ neither proves that two nodes belong together. They do if one of these condition
 * Their data directories have the same cluster identity (``model/cluster_identity.py``).
 * One knows the other as a member, so they shared a cluster before their identities diverged.
 * An operator has requested it with ``kvgossip join``.
-* One is a seed of the other, and one of them is empty or has not yet *settled* on a cluster
-  (``node/membership/seed_discovery.py``). Seeds never merge two settled clusters with data.
+* One is a seed of the other, and one of them is empty or has not yet *settled*. A node settles, that is,
+  commits to its cluster, when it joins a cluster with data, or when it has data and peers and all its seeds
+  have responded (``node/membership/seed_discovery.py``). Seeds never merge two settled clusters with data.
 
 Both nodes and all their members then adopt one identity. An identity consists of the cluster ID and the
 *digest seed*, which keys the Merkle tree's hashes and is unrelated to seed nodes. IDs start with their
@@ -15,13 +16,14 @@ creation time, so ``a < b`` means that ``a`` is older. The identity of a settled
 between two such clusters the older identity wins. A node of a foreign cluster receives only a Hello (the
 handshake message), in case it has its own reason to admit this node.
 
-A long-running cluster may never have settled, because it has a single node or a dead seed. It would then lose
-to any settled cluster, however new. So if the other cluster is younger and has less than half as many entries
-(a *newcomer*), the long-running cluster settles at once, and wins by age.
+Adoption takes three steps. ``admit`` makes the winning identity *pending*. ``adopt`` applies it between two
+commits, and rehashes the store if the digest seed differs. Once the identity is on disk, peers get a new
+Hello, which lets them adopt it too.
 
 A node first learns who is at its seeds and only then joins one of them, so it never belongs to two clusters.
-It admits no new peer while it is adopting an identity. If the target cluster changes its identity before the
-node has become a member, the node follows its *introducer*, the peer from which it got the first identity.
+It admits no new peer while it is adopting an identity. Suppose that A adopts the identity of B, its
+*introducer*, and B's cluster changes its identity before A knows any member. A then follows B and adopts the
+new identity too.
 
 A data directory of release 0.1.0 has no cluster identity, so its first start creates one.
 """
@@ -94,13 +96,18 @@ class ClusterCheck:
         """The peer that last led this node into another cluster with data. Each join makes a new object."""
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
         self._newcomer: StartNumber | None = None
-        """The start number (ID of one process run) of the peer from the newcomer cluster, if any."""
+        """The start number (ID of one process run) of the peer that made this node settle early, if any.
+
+        The peer is from a younger and much smaller cluster (``_is_outranked_by_newcomer``). Two settled nodes
+        would normally reject each other, so this field lets their merge finish.
+        """
         self._peers_to_notify: set[Address] = set()
         """The peers that get a new Hello once the adopted identity is durable."""
         stored = store.get_meta(META_CLUSTER)
         if stored is not None:
             self.identity = ClusterRecord.decode(stored).identity
         else:
+            # A directory of release 0.1.0 has an unknown age, and counts as older than any new cluster.
             created_ms = wall_ms if is_new else 0
             self.identity = ClusterIdentity.generate(rng, wall_ms=created_ms, digest_seed=store.digest_seed)
             self.stage()
@@ -122,7 +129,7 @@ class ClusterCheck:
 
         ``admitted_replica`` is the replica that this node has admitted at ``to``, if any.
         """
-        # A join target, a member or a newcomer belongs with this node even if it has settled elsewhere.
+        # A join target, a member and ``_newcomer`` must accept this node even if they have settled.
         is_definite = self.seed_discovery.is_reached_via(to, self._join_targets) or (
             admitted_replica is not None and self._is_member(admitted_replica)
         )
@@ -171,9 +178,9 @@ class ClusterCheck:
         """Handle a Hello. Return True if ``sender`` is in this cluster and uses the same digest seed.
 
         A sender with another cluster ID is accepted if this node has a reason to (``_recognizes``), or if the
-        sender claims to have one (``is_same_cluster``). The claim is ignored if it addresses an earlier run
-        of this process than ``local_start``. If the sender's identity wins, it becomes pending until
-        ``adopt``.
+        sender claims to have one (``is_same_cluster``). The claim is ignored if it is meant for an earlier
+        run of this process. ``local_start`` identifies the current run, and ``NO_START`` means that the
+        sender knows no run. If the sender's identity wins, it becomes pending until ``adopt``.
         """
         remote = ClusterIdentity(hello.cluster, hello.digest_seed)
         local = self._pending_identity or self.identity
@@ -204,6 +211,7 @@ class ClusterCheck:
         return remote.digest_seed == self._store.digest_seed
 
     def notify_after_adoption(self, addresses: Iterable[Address]) -> None:
+        """Add ``addresses`` to the peers that ``adopt`` returns once the new identity is durable."""
         self._peers_to_notify.update(addresses)
 
     def adopt(self) -> set[Address]:
@@ -274,13 +282,19 @@ class ClusterCheck:
             return True
         if hello.sender.start_number == self._newcomer:
             return True
+        # The only reason left is that the sender is a seed. A node restored from a backup admits no seeds.
         if not self.seed_discovery.leads_to(sender) or not self.seed_discovery.admits_seeds:
             return False
+        # ``LOOKING``: the sender has not settled, and one of its own seeds has yet to respond.
         is_discovering = hello.discovery is DiscoveryState.LOOKING or not hello.has_data
         return not self._is_settled or is_discovering or self._is_replacement(sender, hello)
 
     def _is_replacement(self, sender: Address, hello: Hello) -> bool:
-        """True if ``sender`` is a member whose disk was replaced: a new node with its name and address."""
+        """True if ``sender`` is a member whose disk was replaced: a new node with its name and address.
+
+        ``ALONE`` means that the sender has not settled and has no seed to wait for. It may therefore have
+        accepted writes before its old cluster found it.
+        """
         return hello.discovery is DiscoveryState.ALONE and any(
             (peer.member.peer, peer.member.name) == (sender, hello.name) for peer in self._table.known()
         )
@@ -312,7 +326,13 @@ class ClusterCheck:
     def _is_outranked_by_newcomer(
         self, local: ClusterIdentity, remote: ClusterIdentity, hello: Hello
     ) -> bool:
-        """Return True if this node would adopt the identity of a younger and much smaller cluster."""
+        """Return True if this node would adopt the identity of a younger and much smaller cluster.
+
+        A long-running cluster may never have settled, because it has a single node or a dead seed. It would
+        then lose to any settled cluster, however new. So if the other cluster is younger and has less than
+        half as many entries (a *newcomer*), ``admit`` settles this node at once, and its identity wins by
+        age. An ``entry_count`` of 0 proves nothing, because a bootstrapping peer reports 0 too.
+        """
         is_smaller = 0 < 2 * hello.entry_count < self._store.tree.root.row_count
         return is_smaller and local < remote and self._should_adopt(local, remote, hello)
 
@@ -321,9 +341,10 @@ class ClusterCheck:
     def _record_join(self, adopted: ClusterIdentity) -> None:
         """Set ``joined_through``, which makes ``node/lifecycle/bootstrap.py`` copy the new cluster's data.
 
-        The introducer is *upstream*, meaning that it was in that cluster first, unless this node is returning
-        to its own former ID. A node whose cluster had data, and was settled or the older one, keeps serving
-        while it copies.
+        The introducer is *upstream*, meaning that it was in that cluster first, so a bootstrap can wait for
+        it without deadlock. That does not hold if this node is returning to its own former ID, which the
+        introducer may have got from this node. A node whose cluster had data, and was settled or the older
+        one, keeps serving while it copies.
         """
         assert self.introducer is not None
         is_established = self.seed_discovery.has_ever_had_data and (

@@ -56,8 +56,9 @@ class LocalMember:
     def replica_info(self) -> ReplicaInfo:
         """Return this node's identity and latest dot counter, for a Hello.
 
-        Peers report back what they know of this replica. A later state than this one reveals a cloned data
-        directory.
+        Peers report back what they know of this replica ID. If a peer knows a different process with the same
+        or a higher ``generation`` (the count of starts), another copy of this data directory has been
+        running.
         """
         identity = self.identity
         counter = self._group_commit.committed_clock.max_counter(identity.replica)

@@ -6,9 +6,10 @@ as a sign of life only for the replica that sent a Hello from its address.
 The handshake is complete once each side has reported what it knows about the other. No data is sent before
 that, because the report may reveal that a data directory is a clone.
 
-A member's *claim* is its SWIM state. It is *present* if alive or suspect, and *absent* if it is down, has
-left or is *forgotten*. A forgotten member has been removed from the cluster, and its record remains for a
-while only as a tombstone. To *stage* a record is to add it to the next commit.
+The registry also ages members out. A member is *present* while its SWIM state (``claim``) is alive or
+suspect, and otherwise *absent*. After a long absence it is *forgotten*: it no longer belongs to the cluster,
+and its member record remains only as a tombstone, which is dropped later. Such changes are *staged*, that is,
+added to the next commit, so that a restarted node still knows its members.
 """
 
 from collections.abc import Sequence
@@ -48,9 +49,11 @@ Further messages are dropped, and the components that sent them retry.
 MEMBER_TABLE_MESSAGES = (messages.MemberSyn, messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack, *MEMBER_TABLE_MESSAGES)
 AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
+"""The gossip that computes cluster-wide aggregates."""
 PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
 """The messages that may be sent before the Hello handshake is complete. None of them carries data."""
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
+"""The messages that carry full member records."""
 
 _WithRecords = TypeVar("_WithRecords", bound=messages.MemberAck | messages.MemberAck2 | messages.MemberNews)
 
@@ -111,6 +114,7 @@ class PeerRegistry:
     def request_hello(self, to: Address) -> None:
         """Send a Hello that the peer responds to even if the handshake is already complete."""
         hello = self.address_book.hello_for(to, self._local_member.replica_info())
+        # Pretend that the peer's half of the handshake is missing, so that the peer repeats it.
         self._outbox.send(to, replace(hello, has_receiver_report=False))
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
@@ -158,6 +162,7 @@ class PeerRegistry:
             self.address_book.reject(sender, hello, local)
             return False, None
         clone_reason = None
+        # ``hello.receiver`` is what the sender knows about this node.
         if hello.receiver is not None and indicates_clone(local, hello.receiver):
             clone_reason = f"the node at {sender} knows a later state of this replica"
         is_new = self.address_book.handle_hello(sender, hello, local)
@@ -179,8 +184,8 @@ class PeerRegistry:
     def outgoing(self, to: Address, message: messages.Message) -> list[messages.Message]:
         """Return the messages to send now. A Hello goes first, and data waits for the handshake.
 
-        Nothing is sent to this node's own address, which may still belong to the member that this node was
-        before its data directory was deleted.
+        Nothing is sent to this node's own address. A node that loses its data directory returns under a new
+        replica ID, so the member table may still list the old ID as a peer at that address.
         """
         if to == self.membership.table.local_member.peer:
             return []
@@ -231,6 +236,7 @@ class PeerRegistry:
         self.membership.handle_send_failed(to, now_ms)
 
     def receive(self, sender: Address, message: MemberMessage, now: Now) -> None:
+        """Pass a message to SWIM, after noting the wall time or the downtimes that it carries."""
         if isinstance(message, messages.Ping | messages.Ack) and message.wall_ms:
             replica = self.address_book.replica_at(sender)
             if replica is not None:
@@ -255,7 +261,11 @@ class PeerRegistry:
             self.membership.handle_peer_activity(replica, now_ms)
 
     def vote_on_clock(self, now: Now) -> None:
-        """Recompute the clock correction, because the live peers or their clocks may have changed."""
+        """Recompute the clock correction, because the live peers or their clocks may have changed.
+
+        A node whose wall clock is far from the median of the live nodes' wall clocks corrects its time by the
+        difference (``protocol/clock_skew.py``).
+        """
         self._clock.vote({peer.member.replica for peer in self.membership.table.live()}, now)
 
     def handle_new_identity(self) -> None:
@@ -275,6 +285,7 @@ class PeerRegistry:
         for change in changes:
             if not change.claim.is_present:
                 self._gone_since_ms[change.member.replica] = now.wall_ms
+                # "joined" means new to this node's table, even if the member departed long ago.
                 if change.kind == "joined" and change.member.replica in reported:
                     self._gone_since_ms[change.member.replica] = reported[change.member.replica]
             if change.kind not in ("alive", "suspect"):
@@ -297,8 +308,8 @@ class PeerRegistry:
     def _forget_expired(self, now: Now) -> None:
         """Forget members that have been gone for a long time, provided that a majority is present.
 
-        The majority is counted among the members that have not left. Without it, this node may be the one
-        that is partitioned. The record of a forgotten member is kept for the same period again, so that a
+        The majority is counted among the members that have not left. Without a majority, this node may be the
+        one that is partitioned. The record of a forgotten member is kept for the same period again, so that a
         returning node does not bring the member back. A member tagged as ephemeral is not expected to return,
         and is forgotten after only ``FORGET_AFTER_PROBES`` probe intervals.
         """
@@ -425,7 +436,8 @@ class PeerRegistry:
 def _read_members(store: Store, effects: EffectQueue) -> list[MemberRow]:
     """Load the stored members with their versions lowered by one.
 
-    Health problems are not stored, so the full record from gossip must win over the loaded one.
+    A member's health problems (``troubles``) are not stored. The member record with the higher version wins a
+    merge, so the lowered version lets the full record from a peer replace the loaded record.
     """
     rows: list[MemberRow] = []
     for name, data in store.scan_meta(META_MEMBERS):

@@ -82,7 +82,7 @@ class SeedDiscovery:
         """The discovery state to announce in a Hello, the handshake message.
 
         An unsettled node is ``LOOKING`` while some seed has not responded as a member, and otherwise
-        ``ALONE``.
+        ``ALONE``, which means that it has no seed left to wait for, not that it has no peers.
         """
         if self.is_settled:
             return DiscoveryState.SETTLED

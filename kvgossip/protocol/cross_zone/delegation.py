@@ -8,8 +8,8 @@ The node first syncs with the gateway, so that the gateway has all of its data. 
 prevent convergence, the node may *bypass* the gateway and exchange with the other zone directly in two cases:
 
 * The gateway does not respond.
-* The gateway cannot reach the other zone, although this node has heard from it. If neither can reach
-  it, the request waits for the first frame from that zone. Otherwise all nodes would be bypassing the
+* The gateway cannot reach the other zone, although this node has heard from it. If neither node can reach the
+  zone, the request waits for the first frame from that zone. Otherwise all nodes would be bypassing the
   gateway when a partition heals.
 
 Invariant: there is at most one request per zone.
@@ -44,7 +44,7 @@ class _Request:
     is_synced: bool = False
     """True once the gateway has all that this node had at ``since_ms``."""
     first_sent_ms: int | None = None
-    """When the first ``GatewayAsk`` was sent."""
+    """When the first ``GatewayAsk`` was sent. Setting it back to None makes the gateway try afresh."""
     last_response_ms: int = 0
     contact_ms: int | None = None
     """When the first frame from the zone arrived."""
@@ -73,6 +73,7 @@ class Delegation:
         return zones
 
     def keep_only(self, zones: Collection[str]) -> None:
+        """Cancel the requests for all zones except ``zones``, without reporting an outcome."""
         self._requests = {zone: request for zone, request in self._requests.items() if zone in zones}
 
     def request(self, zone: str, now_ms: int) -> bool:
@@ -126,6 +127,7 @@ class Delegation:
             request.first_sent_ms = None  # the zone may have come back after the gateway's last attempt
 
     def handle_timer(self, now_ms: int) -> None:
+        """Advance each due request: sync with the gateway, then poll it, and bypass it if it is silent."""
         for zone, request in list(self._requests.items()):
             if request.poll_ms is None or now_ms < request.poll_ms:
                 continue

@@ -2,10 +2,10 @@
 
 The receiver is normally the zone's gateway, its first live member in an order that all nodes share
 (``zone_map.py``). ``sender.py`` pushes the writes to it. If the receiver fails to acknowledge a push, this
-node probes it and a few other nodes of the zone with empty pushes, and sends no data until one responds. If
-only the others respond, the failed node is avoided for ``AVOID_MS``. If none does, the zone is *unreachable*
-until a frame arrives from it. Probing first avoids sending data into a partition, where it would be delivered
-after the heal and duplicate the work of anti-entropy.
+node probes the receiver and a few other nodes of the zone with empty pushes, and sends no data until a probe
+is acknowledged. If only the other nodes respond, the failed receiver is avoided for ``AVOID_MS``. If no node
+responds, the zone is *unreachable* until a frame arrives from it. Probing first avoids sending data into a
+partition, where it would be delivered after the heal and duplicate the work of anti-entropy.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,10 @@ ZONE_SEQUENCE_BASE = 1 << 61
 PROBE = RumorPush(ZONE_SEQUENCE_BASE, (), ())
 """An empty push. Every release acknowledges it, unless the node cannot accept entries."""
 BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, (), ())
-"""Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
+"""An empty push that announces a large push.
+
+The receiver then delays anti-entropy, which would fetch the same entries while they are in transit.
+"""
 PROBED_MAX = 4
 """The most nodes of a zone that are probed at once."""
 PROBE_ROUNDS = 2
@@ -132,5 +135,6 @@ class ZoneReceivers:
         probing.deadline_ms = now_ms + self._tuning.rumor_timeout_ms
 
     def _by_preference(self, now_ms: int) -> list[Address]:
+        """Return the members by rank, with those that are still being avoided moved to the end."""
         self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if now_ms < ms}
         return sorted(self.members, key=lambda address: address in self._avoided_until_ms)

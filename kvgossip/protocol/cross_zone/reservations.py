@@ -90,12 +90,17 @@ class ZoneReservations:
             reservation.is_running, reservation.until_ms = True, max(reservation.until_ms, until_ms)
 
     def record_progress(self, peer: ZoneMember, now_ms: int, *, has_transferred: bool) -> None:
+        """Extend the reservation of ``peer``, because another message of its exchange has arrived."""
         reservation = self._reservation_of(peer)
         if reservation is not None and reservation.is_running:
             reservation.until_ms = now_ms + IDLE_TIMEOUTS * self._timeout_ms
             reservation.has_transferred |= has_transferred
 
     def record_ended(self, peer: ZoneMember, now_ms: int) -> None:
+        """End the exchange with ``peer``, and release its zone unless entries were recently transferred.
+
+        After a transfer the zone stays reserved for a while, so that ``peer`` can spread the entries there.
+        """
         reservation = self._reservation_of(peer)
         if reservation is None or not reservation.is_running:
             return

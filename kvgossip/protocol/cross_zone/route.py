@@ -3,8 +3,8 @@
 Suppose that this node pushes writes to zone B, which stays silent. The node probes B, and asks a few other
 zones whether they can reach B (``RouteAsk``). Each of them probes B too, and responds once its probe is
 acknowledged. If zone C responds while B is still silent, the link is at fault rather than the receiving node
-in B, and C becomes the relay. A receiver that is merely slow is just as slow for the others, so it is not
-sent a second copy.
+in B, and C becomes the relay. If B is merely slow, it is just as slow to answer C. No relay is then chosen,
+and B is not sent a second copy of the writes.
 
 Any frame from B restores the direct route. This module holds only the state and the timer of a route.
 ``sender.py`` sends the messages.

@@ -8,17 +8,17 @@ exchange with other zones, no two peers send a zone the same entry either. So wh
 exchange with a peer in another zone:
 
 * a gateway runs it with the gateway of that zone, or with another of its nodes if that fails;
-* any other node asks its own gateway to run the exchange (``delegation.py``), and also has the gateway sync
-  first when the other zone opens an exchange;
+* any other node asks its own gateway to run the exchange (``delegation.py``), and *bypasses* the gateway only
+  if that fails;
 * a node that is bootstrapping tries better sources first (``choose_source``).
 
 A node that receives many entries from another zone then syncs with each peer in its own zone. A gateway also
 passes repaired entries on to the remaining zones. An exchange that triggers further exchanges in this way is
 a *cascade*.
 
-A bootstrapping node prefers a complete copy in its own zone. Without one, all new nodes try the gateways of
-the other zones in the same order. They therefore meet at one gateway, which serves them one at a time
-(``reservations.py``), and the nodes that had to wait can then copy from the neighbor that was served first.
+An exchange that finds differences *reserves* the peer's zone: exchanges with other nodes of that zone are
+blocked until the transfer is over (``reservations.py``). So are all exchanges with a zone from which a large
+batch of new writes is on its way.
 
 The router only delays and redirects exchanges, and replaces a route that fails. In a cluster with one zone it
 allows everything, sends nothing and draws no random numbers.
@@ -42,12 +42,14 @@ REJOIN_TIMEOUTS = 3
 """How long a node that has been away waits for an exchange in its own zone before it turns to others, in
 multiples of ``exchange_timeout_ms``."""
 UNKNOWN_ZONE_TIMEOUTS = 2
-"""How long a gateway waits to learn of a zone that it is asked to sync with."""
+"""In the same unit, how long a gateway waits to learn of an unknown zone that it is asked to sync with."""
 RETENTION_TIMEOUTS = 10
-"""A failure is remembered for one periodic round, but at least for this long. Otherwise the first unreachable
-peer would be eligible again by the time the second one has failed, and the third would never be tried."""
+"""A failed peer is avoided for one anti-entropy interval, but at least for this many exchange timeouts.
+
+Otherwise unreachable peer A would be eligible again by the time B has failed, and C would never be tried.
+"""
 REQUEST_JITTER_MS = 50
-"""How much the delays of two ``GatewayAsk`` messages may differ."""
+"""The allowance for varying network delay when a gateway works out when a neighbor first asked it to sync."""
 CASCADES_MAX = 4
 """The budget of cascades after a membership change. Once it is spent, each periodic round allows one.
 
@@ -95,6 +97,7 @@ class ZoneRouter:
         self._bootstrap_sources: set[Address] = set()
         """The peers whose data this node has copied while bootstrapping."""
         self._leaving: set[Address] = set()
+        """The peers in other zones that are shutting down. Their exchanges are always accepted."""
         self._swapped: set[Address] = set()
         """Peers with which this node takes over the initiator role, in order to apply its bandwidth limit."""
         self._opened_ms = 0
@@ -147,7 +150,9 @@ class ZoneRouter:
     def handle_swap(self, peer: Address) -> None:
         """Allow the next exchange with ``peer``, in which the two nodes swap roles.
 
-        The peer's exchange was already approved, but this node will initiate it to apply its bandwidth limit.
+        The initiator paces an exchange, and a peer of an older release would ignore this node's bandwidth
+        limit. This node has therefore declined the peer's exchange, which was already approved, and initiates
+        it instead.
         """
         if self._map.find_in_other_zone(peer) is not None:
             self._swapped.add(peer)
@@ -173,6 +178,7 @@ class ZoneRouter:
             if peer.zone not in self._bypassed:
                 self._delegate(peer.zone, now_ms)
                 return False
+        # This node acts as a gateway. Redirect to the other zone's gateway, unless that has recently failed.
         elif peer != gateway and not self._reachability.has_failed(gateway.address, now_ms):
             self._schedule_exchange(gateway.address, now_ms)
             return False
@@ -183,9 +189,15 @@ class ZoneRouter:
         return True
 
     def may_accept(self, sender: Address, now_ms: int) -> bool:
-        """True if ``sender``, whose data differs from this node's, may start an exchange now."""
+        """True if ``sender``, whose data differs from this node's, may start an exchange now.
+
+        Suppose that B1 in zone B opens an exchange with A2, whose gateway is A1. A2 declines, and asks A1 to
+        sync with B. Once A1 has succeeded or failed, A2 accepts exchanges from B for one anti-entropy
+        interval. A sender whose release predates gateways (not ``supports_gateways``) is spared this step.
+        """
         peer = self._map.find(sender)
         if peer is None:
+            # Only a node without a zone accepts an unknown sender.
             return not self._map.zone  # its member record, which gives its zone, has not arrived yet
         if peer.zone == self._map.zone or sender in self._leaving:
             return True
@@ -225,7 +237,13 @@ class ZoneRouter:
             self._reservations.reserve(peer, now_ms)
 
     def observe(self, sender: Address, message: messages.Message, now_ms: int) -> None:
-        """Learn from a received message what is being transferred."""
+        """Update reachability and reservations from a received message.
+
+        A ``RumorPush`` carries new writes, or announces a large batch of them if it has the sequence number
+        of ``BACKLOG_NOTICE``. The other messages are the steps of an exchange: comparing Merkle ranges,
+        moving entries (``Fetch`` pulls, ``Give`` pushes), and finally sharing node clocks. Large entries are
+        announced as ``offers`` and then fetched in chunks.
+        """
         if not self._map.has_other_zones:
             return
         self._reachability.record_heard(sender, now_ms)
@@ -269,6 +287,7 @@ class ZoneRouter:
         peer = self._map.find(address) if self._map.has_other_zones else None
         if peer is None:
             return
+        # One side was busy with another exchange, which is not a failure.
         if phase is ExchangePhase.POSTPONED:
             self._reachability.record_reached(address)
             return
@@ -278,6 +297,7 @@ class ZoneRouter:
         self._reachability.record_failed(address, now_ms)
         self._delegation.handle_failed(address, now_ms)
         if peer.zone in self._map.other_zones:
+            # Date the failure to the unanswered message, because the link may have healed during the timeout.
             self._failed_ms[peer.zone] = max(self._opened_ms, now_ms - self._timeout_ms)
             self._try_another(peer.zone, now_ms)
         elif address == self._find_delegate(now_ms) or (
@@ -291,10 +311,12 @@ class ZoneRouter:
             return
         source = self._map.find_in_other_zone(sender)
         neighbors = [peer.address for peer in self._map.same_zone if peer.address != sender]
-        # Gossip will not spread these entries: they are too many, or direct mail forwards nothing.
+        # Gossip will not spread these entries if they are too many, or in direct mail mode (``MAIL``), where
+        # a writer sends to every peer itself and receivers forward nothing.
         if source is not None and (is_bulk or self._tuning.rumor_targets is RumorTargets.MAIL):
             for address in neighbors:
                 self._schedule_exchange(address, now_ms)
+        # An exchange is merged in many batches, but is charged to the cascade budget only once.
         if self._last_cascade != (sender, session):
             if not self._cascades_left:
                 return
@@ -305,12 +327,14 @@ class ZoneRouter:
                 [z for z in self._map.other_zones if source is None or z != source.zone], now_ms
             )
         elif is_bulk and neighbors:  # in a large zone, this is faster than waiting for the gateway
+            # Seeding with the session ID picks the same neighbors for every batch of the exchange.
             for address in Random(session).sample(neighbors, min(CASCADE_FANOUT, len(neighbors))):
                 self._schedule_exchange(address, now_ms)
 
     def receive(
         self, sender: Address, message: messages.GatewayAsk | messages.GatewayAnswer, now_ms: int
     ) -> None:
+        """Handle a neighbor's sync request (``GatewayAsk``), or the gateway's response to this node's."""
         if isinstance(message, messages.GatewayAsk):
             self._outbox.send(sender, messages.GatewayAnswer(message.zone, self._serve(message, now_ms)))
         else:
@@ -339,6 +363,7 @@ class ZoneRouter:
             # No node there has a complete copy to sync with. Wait only while one is copying from this node.
             is_serving = self._reservations.is_reserved(request.zone, now_ms)
             return messages.GatewayOutcome.PENDING if is_serving else messages.GatewayOutcome.SYNCED
+        # The default of ``requested_ms - 1`` stands for "never".
         if self._synced_ms.get(request.zone, requested_ms - 1) >= requested_ms:
             return messages.GatewayOutcome.SYNCED
         if self._failed_ms.get(request.zone, requested_ms - 1) >= requested_ms:
@@ -361,6 +386,7 @@ class ZoneRouter:
         self._schedule_zones([zone for zone in zones if zone in self._map.other_zones], now_ms)
 
     def _schedule_zones(self, zones: list[str], now_ms: int) -> None:
+        """Schedule an exchange with the gateway (first member) of each zone, up to ``ZONES_AT_ONCE_MAX``."""
         if len(zones) > ZONES_AT_ONCE_MAX:
             zones = self._rng.sample(zones, ZONES_AT_ONCE_MAX)
         for zone in zones:
@@ -371,8 +397,10 @@ class ZoneRouter:
     def _find_delegate(self, now_ms: int) -> Address | None:
         """The gateway that exchanges on this node's behalf; None if this node does so itself.
 
-        An unhealthy gateway, which a zone has if it has no better node, is not used: it may be unable to
-        store or request anything. As a side effect, requests to a previous gateway are rescheduled.
+        None usually means that this node is the gateway. It is also returned if the gateway's release
+        predates this role, or if the gateway is unhealthy and so may be unable to store or request anything.
+        A zone has such a gateway only if it has no better node. As a side effect, requests to a previous
+        gateway are rescheduled.
         """
         gateway = self._map.own_gateway(self._read_local_member())
         delegate = gateway.address if gateway and gateway.supports_gateways and gateway.is_healthy else None
@@ -407,6 +435,7 @@ class ZoneRouter:
             self._schedule_exchange(peer.address, now_ms)
 
     def _try_another(self, zone: str, now_ms: int) -> None:
+        """Schedule an exchange with a node of ``zone`` that has not failed, or else end the bypass."""
         address = self._reachability.choose(self._map.other_zones.get(zone, ()), now_ms)
         if address is None:
             self._bypassed.discard(zone)
@@ -428,7 +457,12 @@ class ZoneRouter:
 
 
 def choose_source(zone_map: ZoneMap, is_untried: Callable[[Address], bool]) -> Address | None:
-    """Return the best untried bootstrap source, or None if all peers are equally good."""
+    """Return the best untried bootstrap source, or None if all peers are equally good.
+
+    A bootstrapping node prefers a complete copy in its own zone. Without one, all new nodes try the gateways
+    of the other zones in the same order. They therefore meet at one gateway, which serves them one at a time
+    (``reservations.py``). The nodes that had to wait can then copy from the neighbor that was served first.
+    """
     gateways = [members[0] for members in zone_map.other_zones.values()]
     sources = (peer.address for peer in (*zone_map.same_zone, *gateways) if peer.is_bootstrapped)
     return next(filter(is_untried, sources), None)

@@ -15,8 +15,9 @@ If this node cannot reach zone B but zone C can, C becomes the *relay* that forw
 crosses each link once.
 
 A premature timeout would send data twice over a link that is already congested. The timeout therefore grows
-with the size of a push, and restarts when the receiver shows signs of life. An offer is acknowledged only
-after the transfer, so entries of more than one chunk have their own window and do not delay small writes.
+with the size of a push, and restarts when the receiver shows signs of life. Each zone has two send *windows*,
+each a queue with a limit on unacknowledged pushes. An offer is acknowledged only after all its chunks have
+been fetched, so entries of more than one chunk use the second window and do not delay small writes.
 
 Invariants: each zone has at most ``rumors_hot_max`` unacknowledged keys, and ``PUSHES_MAX`` unacknowledged
 pushes per window.
@@ -56,7 +57,7 @@ class _Update:
     key: Key
     superseded_dots: SupersededDots
     relay_to: frozenset[str] = frozenset()
-    """The zones to which the receiver should forward it."""
+    """The zones to which the receiver, acting as a relay, should forward the entry."""
     is_repeat: bool = False
     """True if the relay was already sent this entry, so an offer is enough to have it forwarded."""
 
@@ -67,7 +68,7 @@ class _Push:
     updates: list[_Update]
     size: int
     started_ms: int
-    """When it was sent, or when the receiver last made progress on it or on an earlier push."""
+    """When the push was sent, or the receiver last acknowledged an earlier push or requested a chunk."""
     heard_ms: int
     """Like ``started_ms``, but any frame from the receiver also advances it, unless the push is lost."""
     is_lost: bool = False
@@ -120,7 +121,11 @@ class ZoneSender:
     """The writes that this node has accepted or relays, on their way to other zones."""
 
     def __init__(self, tuning: Tuning, outbox: Outbox, load: ReadRow, load_offer: ReadRow) -> None:
-        """``load_offer`` reads an entry as an offer, however small it is."""
+        """Create a sender without zones. ``set_map`` adds them.
+
+        ``load`` reads a key's current entry, inline or as an offer depending on its size. ``load_offer``
+        always reads it as an offer. Both return None if there is no entry to send.
+        """
         self._tuning = tuning
         self._outbox = outbox
         self._load = load
@@ -129,7 +134,9 @@ class ZoneSender:
         self._zones: dict[str, _Zone] = {}
         self._zone_by_address: dict[Address, _Zone] = {}
         self._sequences = count(BACKLOG_NOTICE.sequence + 1)
+        """Numbers the pushes. Lower numbers identify the empty pushes ``PROBE`` and ``BACKLOG_NOTICE``."""
         self._flush_ms: int | None = None
+        """When to send the queued updates. They wait briefly, so that several writes share a push."""
         self.skipped: list[Address] = []
         """The gateways of zones to which anti-entropy has to deliver writes that were discarded here."""
         self.sent_count = 0
@@ -142,6 +149,7 @@ class ZoneSender:
         return max((len(zone.updates) for zone in self._zones.values()), default=0)
 
     def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
+        """Apply a membership change, and requeue the writes whose receiver or relay is no longer live."""
         previous, self._zones, self._map = self._zones, {}, zone_map
         for name, members in zone_map.other_zones.items():
             zone = self._zones[name] = previous.get(name) or _Zone(
@@ -169,6 +177,7 @@ class ZoneSender:
         self, key: Key, superseded_dots: SupersededDots, now_ms: int, *, except_zone: str | None = None
     ) -> None:
         """Send the current version of ``key`` to every other zone but ``except_zone``."""
+        # For each relay, the zones to which it forwards. A relay gets the key even if it is ``except_zone``.
         relayed: dict[str, list[str]] = {}
         for name, zone in self._zones.items():
             if zone.route.relay is not None and name != except_zone:
@@ -186,9 +195,10 @@ class ZoneSender:
         updates: Sequence[tuple[Key, SupersededDots]],
         now_ms: int,
     ) -> None:
-        """Relay a durable push from ``sender`` to ``zones``.
+        """Act as a relay: forward to ``zones`` the writes of ``sender`` that this node has just committed.
 
-        If this node has no direct link either, it tells ``sender`` to drop the route, which breaks any loop.
+        If this node has no direct link to a zone either, it tells ``sender`` to stop using it as the relay.
+        Otherwise two zones could keep relaying through each other.
         """
         for name in sorted(self._zones.keys() & zones):
             zone = self._zones[name]
@@ -216,7 +226,11 @@ class ZoneSender:
             self._drop_route(zone, now_ms)
 
     def record_replaced(self, key: Key, superseded_dots: SupersededDots) -> None:
-        """Extend the superseded dots of a queued update, because a peer's version has replaced its entry."""
+        """Extend the superseded dots of a queued update, because a peer's version has replaced its entry.
+
+        Suppose that local write W1 is still queued when a peer's write W2 overwrites it. Entries are read
+        when they are sent, so the push will carry W2, and must list the dot of W1 as superseded.
+        """
         for zone in self._zones.values():
             update = zone.updates.get(key)
             if update is not None:
@@ -232,7 +246,11 @@ class ZoneSender:
             self._flush_by(now_ms)
 
     def handle_ack(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
-        """Process an acknowledgment, ignoring one that is late, duplicated or of the wrong length."""
+        """Process the acknowledgment of a probe or a push, and send more if the window allows it.
+
+        ``ack.was_new`` has one flag per pushed entry. An ack with the wrong number of flags is ignored, as is
+        an ack of a push that has already timed out or been acknowledged.
+        """
         zone = self._zone_by_address.get(sender)
         if zone is None:
             return
@@ -250,6 +268,7 @@ class ZoneSender:
         if window is zone.entries:
             zone.route.record_round_trip(now_ms - push.started_ms)
         self.useful_count += sum(map(bool, ack.was_new))
+        # A key that was written again since the push has a newer update, which remains unacknowledged.
         for update in push.updates:
             if zone.updates.get(update.key) is update:
                 del zone.updates[update.key]
@@ -270,7 +289,10 @@ class ZoneSender:
                 push.started_ms = push.heard_ms = now_ms
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
-        """Record that a frame arrived from ``sender``. Return True if its zone has missed writes."""
+        """Record that a frame arrived from ``sender``, which restores the direct route to its zone.
+
+        Return True if the zone was unreachable until now, so that it has missed writes.
+        """
         zone = self._zone_by_address.get(sender)
         if zone is None:
             return False
@@ -339,7 +361,11 @@ class ZoneSender:
     # -- sending
 
     def _enqueue(self, zone: _Zone, update: _Update, now_ms: int) -> None:
-        """Queue an update. It replaces any earlier update of the key, and inherits its superseded dots."""
+        """Queue an update, which replaces any earlier update of the key and inherits its superseded dots.
+
+        If the earlier update is still unsent, the new update also takes over its relay targets. Without a
+        direct link to ``zone``, the update is discarded, and anti-entropy is requested a little later.
+        """
         if not zone.is_direct:  # the gateway of this node's zone may still reach it
             zone.repair_ms = zone.repair_ms or now_ms + self._tuning.rumor_timeout_ms
             return
@@ -368,6 +394,7 @@ class ZoneSender:
         for window in zone.windows:
             while window.queue and self._has_capacity(window):
                 self._push(zone, window, to, now_ms)
+        # ``_push`` may have moved an update back to the first window after that window had its turn.
         if zone.entries.queue and not zone.entries.pushes:  # an offered entry has shrunk
             self._flush_by(now_ms)
         self._start_silence_timer(zone, now_ms)
@@ -384,6 +411,7 @@ class ZoneSender:
         batch: list[tuple[_Update, InlineEntry | Offer]] = []
         size = 0
         while window.queue and size < tuning.batch_bytes_max and len(batch) < tuning.batch_rows_max:
+            # ``relay_to`` applies to a whole push, so an update with other relay targets ends the batch.
             if batch and next(iter(window.queue.values())).relay_to != batch[0][0].relay_to:
                 break
             key, update = window.queue.popitem(last=False)
@@ -409,6 +437,8 @@ class ZoneSender:
         entries = tuple(item for item in items if isinstance(item, InlineEntry))
         offers = tuple(item for item in items if isinstance(item, Offer))
         superseded = encode_superseded(enumerate(update.superseded_dots.superseded for update in updates))
+        # Announce a large or continuing transfer, so that the receiver delays anti-entropy, which would fetch
+        # the same entries again.
         if entries and (window.queue or size >= tuning.batch_bytes_max // 4):
             self._outbox.send(to, BACKLOG_NOTICE)
         relay_to = tuple(sorted(updates[0].relay_to))
@@ -424,6 +454,7 @@ class ZoneSender:
         self._leave_to_anti_entropy(zone)
 
     def _leave_to_anti_entropy(self, zone: _Zone) -> None:
+        """List the zone's gateway in ``skipped``. The caller of ``take_skipped`` then syncs with it."""
         if zone.receivers.members[0] not in self.skipped:
             self.skipped.append(zone.receivers.members[0])
 
@@ -432,6 +463,7 @@ class ZoneSender:
     def _start_silence_timer(self, zone: _Zone, now_ms: int) -> None:
         """Search for a relay if ``zone`` does not respond soon. Does nothing without a third zone."""
         if len(self._zones) > 1 and (zone.updates or zone.receivers.is_unreachable):
+            # Allow time for the bytes that must arrive before the zone responds: one push and one chunk.
             oldest = next(iter(zone.entries.pushes.values()), None)
             size = CHUNK_BYTES if zone.offers.pushes else 0
             size += 0 if oldest is None else oldest.size
@@ -440,6 +472,7 @@ class ZoneSender:
     def _review_route(self, zone: _Zone, now_ms: int) -> None:
         """Handle the route's timer: retest the direct link of a relayed zone, or search for a relay."""
         if zone.route.relay is not None:
+            # Selecting the same relay again only restarts the timer.
             zone.route.use_relay(zone.route.relay, now_ms)
             self._probe(zone, now_ms)
         elif zone.updates or zone.receivers.is_unreachable:
@@ -453,6 +486,7 @@ class ZoneSender:
     def _relay_candidates(self, target: _Zone, now_ms: int) -> list[Address]:
         """The receivers of the zones that might relay to ``target``, the most recently heard first."""
         zones = [zone for zone in self._zones.values() if zone is not target and zone.is_direct]
+        # A zone for which this node is also seeking a relay is silent, and so is a last resort.
         zones = [zone for zone in zones if not zone.route.is_searching] or zones
         zones.sort(key=lambda zone: -(zone.route.heard_ms or 0))
         return [to for zone in zones if (to := zone.receivers.choose(now_ms)) and self._can_relay(to)]
@@ -462,12 +496,15 @@ class ZoneSender:
         return peer is not None and peer.can_relay
 
     def _probe(self, zone: _Zone, now_ms: int) -> None:
+        """Send an empty push, whose acknowledgment shows that the direct link to ``zone`` works."""
         self._outbox.send(zone.receivers.choose(now_ms) or zone.receivers.members[0], PROBE)
 
     def _switch_to_relay(self, zone: _Zone, relay: _Zone, now_ms: int) -> None:
+        """Send the unacknowledged and future writes for ``zone`` through ``relay``."""
         zone.route.use_relay(relay.name, now_ms)
         zone.receivers.stop_probing()
         updates = zone.take_updates()
+        # ``zone`` may itself have been the relay for other zones.
         self._abandon_relay(zone, updates, now_ms)
         for update in updates:
             self._reroute(zone, update.key, update.superseded_dots, now_ms)
@@ -484,7 +521,11 @@ class ZoneSender:
             self._enqueue(self._zones[zone.route.relay], update, now_ms)
 
     def _abandon_relay(self, relay: _Zone, updates: Sequence[_Update], now_ms: int) -> None:
-        """Stop routing through ``relay``, and return its ``updates`` to the zones that they were for."""
+        """Stop using the zone ``relay`` as a relay, if it is one.
+
+        ``updates`` were on their way to ``relay``. Those that it should have forwarded are queued directly
+        for their target zones.
+        """
         for zone in self._zones.values():
             if zone.route.relay == relay.name:
                 self._drop_route(zone, now_ms)
@@ -506,11 +547,19 @@ class ZoneSender:
                     yield zone, window, next(iter(window.pushes.values()))
 
     def _deadline_ms(self, push: _Push) -> int:
+        """Return when ``push`` fails because its receiver is silent, or is active but makes no progress."""
         timeout_ms = 2 * self._tuning.rumor_timeout_ms
         transit_ms = min(push.size, self._tuning.batch_bytes_max) // SLOW_BYTES_PER_MS
         return transit_ms + min(push.heard_ms + timeout_ms, push.started_ms + STALL_TIMEOUTS * timeout_ms)
 
     def _apply_probe_result(self, zone: _Zone, probe_result: ProbeResult, now_ms: int) -> None:
+        """Decide what happens to the queued writes once the probes that follow a failed push have ended.
+
+        * ``UNREACHABLE``: no node of the zone responded. All writes are left to anti-entropy.
+        * ``RECOVERED``: the same receiver responded, so it may already have many of the writes. A queue that
+          is too long for gossip (over ``hot_after_exchange_max``) is left to anti-entropy.
+        * ``REPLACED``: another node becomes the receiver, and the queue is kept for it.
+        """
         if probe_result is ProbeResult.UNREACHABLE:
             self._abandon_relay(zone, zone.take_updates(), now_ms)
             self._start_silence_timer(zone, now_ms)
@@ -532,5 +581,6 @@ class ZoneSender:
                     window.queue[update.key] = update
                     window.queue.move_to_end(update.key, last=False)
                 elif later := zone.updates.get(update.key):
+                    # The key was written again. Its newer update must reach these relay targets too.
                     later.relay_to |= update.relay_to
         return bool(sequences)

@@ -53,6 +53,7 @@ class ZoneMap:
         self.other_zones = dict(sorted(live.items()))
         """The live members of each other zone that has any, by rank."""
         self.has_other_zones = any(peer.zone != zone for peer in self._by_address.values())
+        """True if another zone has members. Unlike in ``other_zones``, they need not be live."""
         self.has_neighbors = any(peer.zone == zone for peer in self._by_address.values())
         """True if this node's zone has other members, live or not."""
 

@@ -3,7 +3,8 @@
 The transport proves only that a peer has the cluster secret. The first message, ``Hello``, carries the
 sender's identity (replica ID, generation and a start number that identifies the process) and its *view* of
 the receiver: what it knew about that replica beforehand. Nothing else is accepted from an address before its
-``Hello``. An earlier frame gets a ``Hello`` in response, so a lost ``Hello`` costs one frame.
+``Hello``. A frame that arrives before the ``Hello`` is dropped and answered with a ``Hello``, so a lost
+``Hello`` costs one frame.
 
 The *generation* is stored in the data directory and increases with every start, and the *start number* is
 random. A clone, such as a copied disk or a restored snapshot, would reuse the write IDs (*dots*) of the
@@ -68,7 +69,7 @@ class AddressBook:
         return address not in self._handshakes
 
     def former_replica_id(self, address: Address, identity: ReplicaInfo) -> ReplicaId | None:
-        """Return the peer's former replica ID if it has replaced it after detecting a clone, or None.
+        """Return the old replica ID of a peer that took a new ID after detecting a clone, or None.
 
         Such a peer presents a new replica ID with the start number that is already known at ``address``.
         """
@@ -153,7 +154,9 @@ class AddressBook:
     def _prior_view(self, identity: ReplicaInfo) -> ReplicaInfo:
         """Return what was known about a replica before its current process first made contact.
 
-        Only that can reveal a clone, because later knowledge may come from the current process itself.
+        Only this earlier knowledge can reveal a clone, because later knowledge may come from the current
+        process itself. The first call for a process therefore saves the view, and later calls return it. A
+        replica that was never seen before is reported with generation 0.
         """
         latest = self._latest.get(identity.replica)
         if latest is not None and latest.start_number == identity.start_number:

@@ -68,6 +68,7 @@ class MemberUpdateQueue:
             self._items[replica] = [_QueuedUpdate(update)]
             return
         items = self._items.setdefault(replica, [])
+        # Keep the member's queued record, and claims that differ from this claim only in their accuser.
         items[:] = [i for i in items if isinstance(i.update, Record) or i.update.claim == update.claim]
         items.append(_QueuedUpdate(update))
 

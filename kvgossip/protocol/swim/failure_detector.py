@@ -4,13 +4,15 @@
 
 There is one probe per interval. Its target alternates between this node's successor on the ring of replica
 IDs and the next member of a shuffled list (Das, Gupta, Motivala 2002, section 4.3). Each member is therefore
-probed every second interval by one node that knows its heartbeat history, and by every other node within two
-passes of that node's list. The load is spread evenly, so no node becomes a hub. With random probes alone, a
-dead member of a large cluster would go unprobed for four intervals in 2% of cases. Members of other zones
-have a separate list, which gets ``cross_zone_share`` of the probes.
+probed every second interval by its predecessor on the ring, which thus builds up a heartbeat history for it.
+Every other node probes the member within two passes through its own list. The load is spread evenly, so no
+node becomes a hub. With random probes alone, a dead member of a large cluster would go unprobed for four
+intervals in 2% of cases. Members of other zones have a separate list, which gets ``cross_zone_share`` of the
+probes.
 
-A member is probed out of turn if phi accrual considers it overdue, or if another node suspects it. In the
-second case each node decides at random, so that only a few nodes verify the suspicion.
+A member is probed out of turn if it has been silent for unusually long (a high *phi*, see
+``phi_accrual.py``), or if another node suspects it. In the second case each node decides at random, so that
+only a few nodes verify the suspicion.
 
 A probe succeeds on any frame from the target, or on a helper's ack. A helper that gets no response sends a
 nack, which lets the prober distinguish a dead target from a problem of its own (Lifeguard 2017, IV.A). A
@@ -22,8 +24,8 @@ before the probe fails. Those that succeed are remembered as *bridges* for later
 
 A node that joins a large cluster has to open dozens of connections at once, and responds slowly. A suspicion
 would be gossiped to all members and cause even more connections. In a large cluster, a member from which this
-node has never received a frame therefore gets several probes before it is suspected, unless another node
-already suspects it.
+node has never received a frame (a *newcomer*) therefore gets several probes before it is suspected, unless
+another node already suspects it.
 """
 
 from collections import deque
@@ -106,6 +108,7 @@ class FailureDetector:
     ) -> None:
         self._table = table
         self._health = health
+        """Lifeguard's local health. Its multiplier stretches the probe timing while this node is slow."""
         self._tuning = tuning
         self._rng = rng
         self._outbox = outbox
@@ -128,6 +131,7 @@ class FailureDetector:
         Any frame ends a probe, but only the ack measures the RTT.
         """
         self._relayed: dict[int, _RelayedPing] = {}
+        """The pings that this node has sent as a helper, by its own sequence number."""
         self._sequence = rng.getrandbits(31)
         self._next_probe_ms = now_ms + rng.randrange(tuning.probe_interval_ms)
         self.sent_count = 0
@@ -147,6 +151,7 @@ class FailureDetector:
             self._outbox.send(sender, Ack(ping.sequence, self._table.fingerprint))
 
     def handle_ping_req(self, sender: Address, request: PingReq, now_ms: int) -> None:
+        """Act as a helper: ping the target on behalf of ``sender``."""
         target = self._table.peers.get(request.target)
         if target is None or len(self._relayed) >= RELAYED_MAX:
             return
@@ -156,6 +161,7 @@ class FailureDetector:
         self._ping(target, sequence)
 
     def handle_ack(self, sender: Address, ack: Ack, now_ms: int) -> None:
+        """Pass the ack on if this node pinged as a helper. Otherwise complete this node's own probe."""
         relayed = self._relayed.pop(ack.sequence, None)
         if relayed is not None:
             self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint))
@@ -200,7 +206,12 @@ class FailureDetector:
         return suspect
 
     def ping_now(self, target: TrackedMember) -> None:
-        """Ping a member outside the probe schedule. Any frame from it counts as a response."""
+        """Ping a member outside the probe schedule. Any frame from it counts as a response.
+
+        A suspect is also pinged through a bridge, because it may be alive but out of this node's reach. If
+        the bridge knows that the suspect has refuted the suspicion, the table fingerprint in the bridge's ack
+        differs from the local fingerprint.
+        """
         sequence = self._next_sequence()
         self._ping(target, sequence)
         if target.suspicion is not None:  # a bridge's ack starts the table sync that brings the refutation
@@ -291,6 +302,7 @@ class FailureDetector:
         pool = table.same_zone.order or table.other_zone.order
         if not pool:
             return None
+        # The mask makes the difference wrap around, which gives the clockwise distance on the ring.
         return table.peers[min(pool, key=lambda replica: (replica - local_member.replica) & REPLICA_MASK)]
 
     def _next_round_robin(self, *, is_other_zone: bool) -> TrackedMember | None:
@@ -337,7 +349,7 @@ class FailureDetector:
         """Send ping requests to a second set of helpers.
 
         If every helper has sent a nack, the target is most likely dead. The round then does not extend the
-        probe's deadline, and a large cluster skips it.
+        probe's deadline, and a large cluster skips the round unless the target is in another zone.
         """
         probe.second_round_ms = None
         target = self._table.peers.get(probe.target)
@@ -358,6 +370,7 @@ class FailureDetector:
         """Return the member to suspect, or None if it is gone, gets another probe, or has a low phi."""
         self.failed_count += 1
         # Every helper must send an ack or a nack. If none did, this node itself may be unhealthy.
+        # ``(probe.address,)`` means that there was no helper to ask.
         if probe.helpers != (probe.address,) and not probe.nack_count:
             self._health.record_failure()
         target = self._table.peers.get(probe.target)

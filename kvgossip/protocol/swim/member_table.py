@@ -1,10 +1,14 @@
 """The member table: merges member records and claims from any sender, and reports the changes.
 
-A *record* is the metadata that a member publishes about itself. A *claim* is its SWIM state (alive, suspect,
-down, left or forgotten) with a generation, which increases at every start, and an incarnation number, which
-the member raises to refute a claim. *Forgotten* means removed from the cluster: the row remains for a while
-as a tombstone. A member is *present* if it is alive or suspect, and otherwise *absent*. A present member is
-*live* if it is also confirmed: this process has evidence of it, rather than just a row loaded from disk.
+Each node of the cluster has a row with two parts (``model/member.py``). The *record* is the metadata that the
+member publishes about itself, and its latest version wins. The *claim* is the member's SWIM state, which any
+node may assert. One claim *outranks* another by generation (which increases at every start of the member),
+then by incarnation, and then by state: alive < suspect < down < left < forgotten. So if A suspects B, B
+refutes the suspicion by announcing that it is alive in the next incarnation. *Forgotten* means removed from
+the cluster: the row remains for a while as a tombstone.
+
+A member is *present* if it is alive or suspect, and otherwise *absent*. A row loaded from disk may be long
+out of date, so a present member counts as *live* only once a frame or gossip has *confirmed* it.
 
 Invariants:
 
@@ -53,6 +57,7 @@ class TrackedMember:
     """Its record, in which ``peer`` is its address and ``troubles`` are its health problems."""
     claim: MemberClaim
     is_confirmed: bool
+    """False for a row loaded from disk, until this process gets evidence that the row is current."""
     change_sequence: int
     """The table's change count when this row last changed. Recently changed rows are synced first."""
     suspicion: Suspicion | None = None
@@ -69,6 +74,7 @@ class TrackedMember:
     round_trip_ms: int | None = None
     """The round-trip time of the last probe that the member acknowledged directly."""
     phi: PhiHistory = field(default_factory=PhiHistory)
+    """The member's heartbeat history, for phi accrual failure detection."""
 
     @property
     def is_live(self) -> bool:
@@ -119,6 +125,7 @@ class MemberTable:
         self.same_zone, self.other_zone = ReplicaPool(), ReplicaPool()
         """The live members of the local zone, and of all other zones."""
         self.to_reconnect: dict[ReplicaId, TrackedMember] = {}
+        """The members that are down or unconfirmed, which ``membership.py`` keeps trying to reach."""
         self.suspects: dict[ReplicaId, Suspicion] = {}
         self._evictable: dict[ReplicaId, TrackedMember] = {}
         self._departed: dict[ReplicaId, TrackedMember] = {}
@@ -169,7 +176,11 @@ class MemberTable:
         return 2 * self.present_count > 1 + len(self.peers) - len(self._departed)
 
     def expected_fingerprint(self) -> int:
-        """Return the fingerprint of the set of expected members, including this node."""
+        """Return the fingerprint of the set of expected members, including this node.
+
+        Unlike ``fingerprint``, it covers only replica IDs, so it shows whether two nodes wait for the same
+        members even if they disagree about who is down.
+        """
         replicas = [self.local_member.replica, *(peer.member.replica for peer in self.expected_members())]
         return xxh3_64_intdigest(b"".join(map(_ID.pack, sorted(replicas))))
 
@@ -286,6 +297,7 @@ class MemberTable:
         if claim.state is MemberState.DOWN and peer.claim.is_present:
             if claim.incarnation < peer.claim.incarnation:
                 return
+            # ``worsened`` only replaces the state, so here it softens "down" to "suspect".
             claim = claim.worsened(MemberState.SUSPECT)
             self._merge_suspicion(peer, claim, message.suspected_by, now_ms)
             if peer.suspicion is not None:
@@ -298,10 +310,12 @@ class MemberTable:
     def handle_report_about_self(
         self, version: int, claim: MemberClaim, member: Member | None = None
     ) -> None:
-        """Handle a peer's version of this node's record or claim, which only this node may change.
+        """Handle what a peer believes about this node, and correct it if it would win a merge.
 
-        If it outranks the local one, refute it with a higher version or incarnation. If it has a later
-        generation, this node's data directory is a clone.
+        ``version`` is the version of this node's record on the peer, or 0 if only a claim arrived. ``member``
+        is that record, if it was sent. A winning claim is refuted with a higher incarnation, and a winning
+        record with a higher version. A later generation means that another process has started from a copy of
+        this node's data directory (a *clone*).
         """
         if claim.generation != self.local_member.generation:
             self.clone_detected |= claim.generation > self.local_member.generation
@@ -317,7 +331,11 @@ class MemberTable:
             self._disseminate(Record(self.local_member, self.claim))
 
     def confirm(self, replica: ReplicaId) -> None:
-        """Confirm a member after a frame from it or a matching digest. If present, it becomes live."""
+        """Confirm a member's row, which makes the member live if it is present.
+
+        The evidence is a frame from the member, or a peer that lists the same generation of the member during
+        state sync, the anti-entropy of this table (``state_sync.py``).
+        """
         peer = self.peers.get(replica)
         if peer is not None and not peer.is_confirmed:
             peer.is_confirmed = True
@@ -405,6 +423,7 @@ class MemberTable:
         peer = TrackedMember(
             record.member, claim, is_confirmed=True, change_sequence=0, is_second_hand=True, joined_ms=now_ms
         )
+        # Insert a suspect as alive, so that ``_merge_suspicion`` below starts its suspicion timeout.
         if is_suspect:
             peer.claim = replace(claim, state=MemberState.ALIVE)
         self._insert(peer)
@@ -420,6 +439,7 @@ class MemberTable:
         """Apply a newer record of ``peer``."""
         old = peer.member
         is_restart = member.is_restart_of(old)
+        # Report and gossip only changes to persisted fields or health problems, not to load metrics.
         differs = member.differs_durably(old) or member.troubles != old.troubles
         was_live = peer.is_live
         if is_restart:
@@ -538,6 +558,7 @@ def _hash(member: Member, claim: MemberClaim) -> int:
 
 def claim_about(peer: TrackedMember) -> Claim:
     """Build a ``Claim`` message with this node's current view of ``peer``."""
+    # The message names only one accuser. Any will do, and ``min`` makes the choice deterministic.
     accuser = min(peer.suspicion.accusers) if peer.suspicion is not None else NO_REPLICA
     return Claim(peer.member.replica, peer.claim, accuser)
 

@@ -176,6 +176,12 @@ class Membership:
             self.state_sync.begin(peer.member.peer)
 
     def receive(self, sender: Address, message: MemberMessage, now_ms: int) -> None:
+        """Dispatch a message to the failure detector or to state sync, the member table's anti-entropy.
+
+        ``MemberSyn``, ``MemberAck`` and ``MemberAck2`` are the three steps of a sync (``state_sync.py``), and
+        ``MemberNews`` carries gossiped updates. A probe's ``Ack`` includes a hash of its sender's table, and
+        a mismatch starts a sync.
+        """
         match message:
             case messages.Ping():
                 self.failure_detector.handle_ping(sender, message)
@@ -204,7 +210,8 @@ class Membership:
         Call this before handling the frames that arrived meanwhile, or their heartbeat intervals would
         include the stall.
         """
-        # Use the reconnect timer, because a suspicion's deadline can move into the past without any stall.
+        # The reconnect timer is always set, so its delay measures the stall. ``next_deadline_ms`` would not
+        # do, because a suspicion's deadline can move into the past without any stall.
         overdue_ms = now_ms - self._next_reconnect_ms
         if overdue_ms > STALL_MS:
             self._next_reconnect_ms = now_ms
@@ -249,6 +256,7 @@ class Membership:
     # -- internals
 
     def _disseminate(self, update: messages.Record | messages.Claim) -> None:
+        """Queue a change of the table for gossip. If it is a suspicion, consider probing the suspect."""
         self.updates.add(update)
         if isinstance(update, messages.Claim) and update.claim.state is MemberState.SUSPECT:
             self.failure_detector.prioritize(update.replica)
@@ -275,8 +283,9 @@ class Membership:
         """Return when to ping the suspect next, or to declare it down once the last ping has timed out.
 
         The final pings are half a probe timeout apart, and placed so that the last
-        ``FINAL_PINGS_AFTER_DEADLINE`` start at the suspicion's deadline. Confirmations can move that deadline
-        into the past, so a minimum pause keeps the overdue pings from being sent all at once.
+        ``FINAL_PINGS_AFTER_DEADLINE`` start at the suspicion's deadline. Each node that confirms the
+        suspicion shortens the timeout, which can move that deadline into the past, so a minimum pause keeps
+        the overdue pings from being sent all at once.
         """
         timeout_ms = self._tuning.probe_timeout_ms
         offset_ms = (suspicion.final_ping_count - FINAL_PINGS + FINAL_PINGS_AFTER_DEADLINE) * timeout_ms // 2
@@ -286,8 +295,9 @@ class Membership:
     def _reconnect(self, now_ms: int) -> None:
         """Try to contact a seed or a member that is not live.
 
-        While this node has live peers to sync with, a member gets only a ping. In a large cluster, sending
-        digests to absent members would dominate the traffic.
+        The attempt is normally a state sync, which opens with a summary of the member table. While this node
+        has live peers to sync with, a known member gets only a ping instead. In a large cluster, sending
+        summaries to absent members would dominate the traffic.
         """
         is_seed_due = now_ms >= self._next_seed_ms
         if not self.table.to_reconnect and not is_seed_due and self.table.has_live:

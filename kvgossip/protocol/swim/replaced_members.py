@@ -24,7 +24,10 @@ from kvgossip.model.member import Member
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 
 FORGET_AFTER_PROBES = 30
-"""Half a minute by default, which is longer than an address points to the wrong node during restarts."""
+"""The wait before a predecessor is forgotten, in probe intervals: half a minute by default.
+
+While nodes restart, an address may briefly lead to the wrong node. The wait outlasts that.
+"""
 
 
 class _Replacement(NamedTuple):

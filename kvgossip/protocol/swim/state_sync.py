@@ -85,6 +85,7 @@ class MemberStateSync:
         )
 
     def handle_ack(self, sender: Address, ack: MemberAck, now_ms: int) -> None:
+        """Merge an ACK and send the rows that its sender lacks: in an ACK2, or an ACK to request more."""
         old_fingerprint = self._table.fingerprint
         self.merge(ack, now_ms)
         records, claims, requested = self._compare(ack.digests, now_ms)
@@ -115,6 +116,7 @@ class MemberStateSync:
     def _digests(self) -> tuple[tuple[MemberDigest, ...], bool]:
         """Return the digests that fit in a message, and whether they cover all members."""
         table = self._table
+        # The number of digests that fit in half a message, less one for this node's own.
         budget = self._tuning.member_message_bytes_max // 2 // DIGEST_BYTES - 1
         peers = list(table.known())
         is_complete = len(peers) <= budget
@@ -130,7 +132,9 @@ class MemberStateSync:
     ) -> tuple[list[Record], list[Claim], list[ReplicaId]]:
         """Return the locally newer records, the locally newer claims, and the records to request.
 
-        Newer claims in the digests are merged as a side effect.
+        Newer claims in the digests are merged as a side effect. A digest also confirms a row that was only
+        loaded from disk, so that its member can count as live. Below, ``peer`` is the local row of the member
+        that a digest describes, and "remote" refers to the sender of the digests.
         """
         table = self._table
         records: list[Record] = []

@@ -65,5 +65,6 @@ class Suspicion:
     def deadline_ms(self) -> int:
         if not self._expected_confirmations:
             return self.started_ms + self._min_ms
+        # ``accusers`` includes the first accuser, so its size is ``confirmations + 1``.
         fraction = min(log(len(self.accusers)) / log(self._expected_confirmations + 1), 1.0)
         return self.started_ms + round(self._max_ms - (self._max_ms - self._min_ms) * fraction)
