@@ -16,9 +16,10 @@ The horizon is agreed when every member has responded to both. Its safety depend
 on any timeout.
 
 Several members may start rounds concurrently. A member participates in the highest-numbered round that it was
-invited to, and ignores earlier ones from then on. An earlier round can therefore succeed only if the member
-had already confirmed that its clock covers that round's proposal. The clock that it reports in the first
-phase thus covers every earlier horizon, so each horizon includes all earlier ones.
+invited to, and ignores earlier ones from then on. This makes each horizon include all earlier ones. Suppose
+that member A joins round 8 while round 7 is still running. If A has not confirmed round 7's proposal, it
+never will, and round 7 fails. If A has confirmed it, the node clock that A reports to round 8 covers that
+proposal, and so will horizon 8.
 
 Round numbers advance with wall time, so a freshly started member that knows of no round can still start one
 that the others accept.
@@ -46,24 +47,32 @@ RETRY_MS = 3_000
 MS_PER_ROUND_NUMBER = 5_000
 """The wall time that one round number stands for.
 
-Members start rounds less often than this, so the numbers do not outrun the clock, and 32 bits last for
+Members start rounds less often than this, so the numbers do not outrun wall time, and 32 bits last for
 centuries.
 """
 CLOCK_BYTES_MAX = FRAME_BYTES_MAX * 3 // 4
-"""A GC horizon contains a clock and must fit in one frame."""
+"""A GC horizon contains a node clock and must fit in one network frame."""
 
 
 @dataclass(frozen=True, slots=True)
 class GcReport:
-    """A node's input to a round: its committed clock and the last HLC timestamp that it has used."""
+    """A node's input to a round: its committed node clock and the last HLC timestamp that it has used."""
 
     clock: NodeClock
     until: Stamp
-    """All future writes of the node will have a later timestamp than this."""
+    """All future writes of the node will have a later timestamp than this.
+
+    Only tombstones up to this timestamp may be removed. A later tombstone might still have to win over a
+    write that the node has yet to make.
+    """
     members: int
     """The fingerprint of the set of members whose agreement the node requires."""
     cleared_ms: int = 0
-    """The node has removed all set and map elements that had irrevocably expired by this time."""
+    """The node has removed all set and map elements that had irrevocably expired by this time.
+
+    The row that stores the TTL of a set or map is kept until every member has reported a time past its
+    expiry.
+    """
 
 
 class AgreedHorizon(NamedTuple):
@@ -92,6 +101,7 @@ class _Round:
     clock_hash: int
     awaited: set[Address]
     expires_ms: int
+    """The monotonic time at which the round is abandoned."""
     retry_at_ms: int
     seen: NodeClock
     until: Stamp
@@ -110,6 +120,11 @@ class GcAgreement:
         read_clock: Callable[[], NodeClock],
         read_clock_hash: Callable[[], int],
     ) -> None:
+        """All three callbacks read committed state, so a crash cannot undo what this node has reported.
+
+        ``read_clock`` returns the node clock alone. ``read_clock_hash`` returns its hash, by which two
+        members detect that their node clocks are equal without sending them.
+        """
         self._outbox = outbox
         self._read_report = read_report
         self._read_clock = read_clock
@@ -182,6 +197,7 @@ class GcAgreement:
         round_ = self._round
         if round_ is None or round_.draft or response.number != round_.number or sender not in round_.awaited:
             return
+        # The sender has a different member list, so this round might leave a member out. Abandon it.
         if response.members != round_.report.members:
             self._round = None
             return
@@ -192,6 +208,7 @@ class GcAgreement:
         round_.cleared_ms = min(round_.cleared_ms, response.cleared_ms)
         round_.awaited.discard(sender)
         self.unresponsive -= {sender}
+        # The leader must obtain all proposed writes too, and the other members will fetch them from it.
         if not round_.report.clock.includes(clock):
             self._peers_to_sync.append(sender)
         self._advance()
@@ -206,7 +223,11 @@ class GcAgreement:
     # -- participant
 
     def handle_clock_request(self, sender: Address, request: ClockAsk) -> None:
-        """Report to the leader of the latest round. Joining a later round abandons this node's own."""
+        """Send this node's report to the leader, unless this node has already joined a competing round.
+
+        A higher round number always wins, even over a round that this node leads. Between two leaders with
+        the same number, the first to ask wins. A retransmitted request is answered again.
+        """
         if request.number > self._latest_round[0]:
             self._latest_round, self._draft, self._round = (request.number, sender), None, None
         elif (request.number, sender) != self._latest_round:
@@ -219,7 +240,10 @@ class GcAgreement:
             )
 
     def handle_draft(self, sender: Address, draft: FrontierDraft) -> None:
-        """Store a proposal, and confirm it once covered. Raises ``EncodingError`` if it is malformed."""
+        """Store a proposal, and confirm it as soon as this node has committed all of its writes.
+
+        Raises ``EncodingError`` if the proposal is malformed.
+        """
         clock = decode_clock(draft.clock)
         if (draft.number, sender) != self._latest_round:
             return
@@ -239,6 +263,7 @@ class GcAgreement:
         self._advance()
 
     def handle_timer(self, now_ms: int) -> None:
+        """Abandon a round that has timed out, or retransmit its unanswered requests."""
         round_ = self._round
         if round_ is None:
             return
@@ -296,6 +321,8 @@ class GcAgreement:
             if round_.awaited:
                 return
         report = self._read_report()
+        # All other members have confirmed. The member list must not have changed during the round, and the
+        # leader must have the proposed writes itself. If it lacks some, ``handle_committed`` checks again.
         if report.members != round_.report.members:
             self._round = None
         elif report.clock.includes(round_.seen):

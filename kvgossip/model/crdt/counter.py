@@ -9,9 +9,9 @@ unchanged.
 
 An entry with neither shards nor an expiry is stored as a bare register, so each state has one representation.
 
-An *element* is a set member or map field. A *touch* is a change of the TTL without rewriting the value
-(``lww_register.py``). A *cutoff* is the HLC timestamp below which writes have expired. ``entry.py`` describes
-the methods that all entry types share.
+A map field can also expire with its whole map. Callers pass that in as a *cutoff*, the HLC timestamp below
+which writes have expired. A *touch* is a change of the TTL without rewriting the value (``lww_register.py``).
+``entry.py`` describes the methods that all entry types share.
 """
 
 import re
@@ -62,7 +62,7 @@ class CounterEntry:
     def is_empty_at(self, expired_ms: int) -> bool:
         """Return True if no value remains once expiry times up to ``expired_ms`` are final.
 
-        An expiry time is *final* once no member can still extend it (``model/gc/horizon.py``).
+        An expiry time is *final* once no node can still extend it (``model/gc/horizon.py``).
         """
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(expired_ms)
         return _is_empty(self.register) and all(
@@ -110,7 +110,10 @@ class CounterEntry:
         return CounterEntry(register, shards, expiry)
 
     def after_expiry(self, expired_ms: int) -> "CounterEntry":
-        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had."""
+        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
+
+        This affects only the register. Expired shards stay, because another node may have extended their TTL.
+        """
         register = None if self.register is None else self.register.after_expiry(expired_ms)
         return self if register is self.register else CounterEntry(register, self.shards, self.expiry)
 
@@ -134,10 +137,10 @@ class CounterEntry:
         )
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """Return the version that a read at ``wall_ms`` reports.
+        """Return the version string (the ETag) that a read at ``wall_ms`` reports.
 
-        ``stored_version`` identifies the encoded bytes. The bytes do not change when a shard expires, so the
-        number of expired shards is appended.
+        ``stored_version`` is the hash of the encoded entry. When a shard expires, the visible value changes
+        but the hash does not, so the number of expired shards is appended.
         """
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.cutoff(wall_ms)
         expired_count = sum(not shard.is_reset and shard.stamp < cutoff for shard in self.shards)
@@ -150,6 +153,7 @@ class CounterEntry:
         assert all(shard.reset <= shard.last for shard in self.shards)
 
     def _expiry_dots(self) -> tuple[Dot, ...]:
+        """Return the dots of the writes that set a TTL: the register's touch and the shared expiry."""
         touch = self.register.touch if isinstance(self.register, LwwRegister) else None
         dots = () if touch is None else (touch.dot,)
         return dots if self.expiry is None else (*dots, self.expiry.dot)
@@ -187,6 +191,7 @@ def visible_value(
     if isinstance(entry, MvRegister):
         latest = latest_sibling(entry, wall_ms, cutoff=cutoff)
         return None if latest is None else latest.value
+    # A counter: add the live increments to ``base``, the value of the last PUT.
     base, expiry = visible_value(entry.register, wall_ms, cutoff=cutoff), entry.expiry
     if expiry is not None:
         cutoff = max(cutoff, expiry.cutoff(wall_ms))
@@ -197,7 +202,8 @@ def visible_value(
     number = parse_integer(initial)
     if number is None:
         return base
-    # Once the expiry time has passed, the remaining shards were written after it and have no TTL.
+    # Report the earlier of the base value's and the shared expiry time, where 0 means never. If the shared
+    # time has already passed, the live shards were written after it and have no TTL.
     expires_ms = expiry.at_ms if expiry is not None and expiry.at_ms > wall_ms else 0
     times = [time_ms for time_ms in (initial.expires_ms, expires_ms) if time_ms]
     body = b"%d" % (number + sum_shards(live_shards))
@@ -205,10 +211,10 @@ def visible_value(
 
 
 def visible_element(entry: Register | CounterEntry, wall_ms: int, *, expiry: Expiry | None) -> Value | None:
-    """Return the visible value of an element whose collection has the given ``expiry``.
+    """Return the visible value of an element (a set member or map field).
 
-    The earlier of the element's and the collection's expiry times applies. An incremented field has a JSON
-    content type, so that clients decode it as a number.
+    ``expiry`` belongs to the whole set or map. If the element has its own expiry time, the earlier one
+    applies. An incremented field has a JSON content type, so that clients decode it as a number.
     """
     value = visible_value(entry, wall_ms, cutoff=STAMP_ZERO if expiry is None else expiry.cutoff(wall_ms))
     if value is None:

@@ -3,12 +3,14 @@
 A shard stores two snapshots of one writer's running total: the latest one, and the latest one that a PUT or
 DELETE has observed. It contributes their difference to the counter, so a PUT or DELETE removes exactly the
 increments that it has seen. For example, if a DELETE observed a total of 5 while the writer went on to 7, the
-shard contributes 2. Only the writer produces snapshots, and each belongs to a unique dot. A merge therefore
-keeps the later of two snapshots and **never adds totals together**.
+shard contributes 2. Only the writer produces snapshots, and each is identified by the dot (writer ID and
+sequence number) of an increment. A merge therefore keeps the later of two snapshots and **never adds totals
+together**.
 
 A shard is *reset* if it has no increments since that PUT or DELETE. A new shard declares everything before
-its first increment as reset. Otherwise it could be confused with an older shard of the same key that has been
-garbage collected.
+its first increment as reset. The same writer may have had an earlier shard for this key, which was
+garbage-collected here but survives on a peer. Without that declaration, a merge would subtract the old
+shard's deleted total from the new shard's total.
 
 Totals accumulate indefinitely and wrap around at 64 bits. Their differences and sums remain exact as long as
 the counter's value is in range.
@@ -63,8 +65,9 @@ class CounterShard(NamedTuple):
     def merge(self, other: "CounterShard") -> "CounterShard":
         """Keep the later increment snapshot and the later reset snapshot.
 
-        A new shard may start directly after the last increment of an older one. Both then have a reset
-        snapshot at the same dot, and the new shard's total of 0 must win.
+        Two reset snapshots can tie. Suppose that a shard was reset at dot 9 with a total of 5, and its writer
+        starts a new shard at dot 10. The new shard's reset snapshot is also at dot 9, but with a total of 0.
+        The 0 must win, because the new shard counts from 0.
         """
         last = max(self, other, key=lambda shard: (shard.last, shard.stamp, shard.total))
         reset = max(self, other, key=lambda shard: (shard.reset, shard.reset_total == 0, shard.reset_total))
@@ -103,10 +106,10 @@ def with_increment(
     If that writer's shard is older than ``cutoff``, it has expired. It is reset first, and its running total
     continues.
 
-    A shard that was already reset is instead replaced with a new shard that counts from 0. The old shard may
-    be a stale copy from a node that was away, while another node remembers a later reset with a different
-    total (``node/gc/counter_resets.py``). If the stale total were continued, that node would subtract
-    increments that the total never included.
+    A shard that was already reset is instead replaced with a new shard that counts from 0. Continuing would
+    be unsafe if the local shard is an outdated copy. Suppose that it was reset at a total of 3, while node B
+    remembers a later reset at 5 (``node/gc/counter_resets.py``). An increment by 1 would make the total 4,
+    from which B would subtract 5.
     """
     others = [shard for shard in shards if shard.writer != dot.writer]
     own = next((shard for shard in shards if shard.writer == dot.writer), None)

@@ -6,7 +6,7 @@ timestamp below ``before`` have already expired, whatever the time.
 
 A merge takes ``at_ms`` from the later write, and the maximum of ``before``. A *touch* (a change of the TTL
 without rewriting the value) on the other side of a partition therefore moves the expiry time, but cannot
-revive data that had already expired or been deleted with its collection.
+revive data that had already expired or been deleted with its whole set or map.
 
 A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
@@ -26,7 +26,7 @@ class Expiry(NamedTuple):
     at_ms: int
     """The wall time at which all earlier writes expire, or 0 for never."""
     before: Stamp
-    """Writes below this timestamp are gone for good, because of an earlier expiry or a collection delete."""
+    """Writes below this timestamp are gone for good: they expired, or their set or map was deleted."""
 
     def cutoff(self, wall_ms: int) -> Stamp:
         """Return the timestamp below which writes have expired at ``wall_ms``."""
@@ -40,10 +40,10 @@ class Expiry(NamedTuple):
     def revoked(self) -> "Expiry":
         """Return a "never expires" that wins over this expiry. Every node derives the same one.
 
-        This is needed when a stale peer sends an expiry that a later write has canceled, and the row of that
-        write has been garbage-collected (``model/gc/resurrection.py``). The result stands in for the
-        canceling write. Its timestamp is only one tick above this expiry's, so it cannot exceed the timestamp
-        of that write.
+        Suppose that a client removed a set's TTL, and GC has since dropped the row that stored the removal. A
+        stale peer then sends the old expiry (``model/gc/resurrection.py``). The result of this method stands
+        in for the lost removal. Its timestamp is only one tick above the old expiry's, so any TTL that was
+        set after the real removal still wins.
         """
         return self._replace(stamp=Stamp(min(self.stamp + 1, STAMP_MAX)), at_ms=0)
 

@@ -23,7 +23,10 @@ class Touch(NamedTuple):
     dot: Dot
     stamp: Stamp
     original_expires_ms: int
-    """The expiry time with which the value was written. It is 0 for never, and in a tombstone."""
+    """The expiry time with which the value was written. It is 0 for never, and in a tombstone.
+
+    ``without_touch`` restores it, so that callers can recognize two entries that differ only by a touch.
+    """
 
 
 class LwwRegister(NamedTuple):
@@ -102,7 +105,7 @@ class LwwRegister(NamedTuple):
         return LwwRegister(self.dot, self.stamp, value)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """Return the version that a read reports, which for this type does not depend on the time.
+        """Return the version string (the ETag) of a read. For this type, it does not depend on the time.
 
         ``stored_version`` is the hash of the encoded entry. Types whose parts expire separately add a suffix.
         """

@@ -33,7 +33,8 @@ from kvgossip.model.crdt.value import Value
 class WriteEvent(NamedTuple):
     """The dot, HLC timestamp and wall time of a local write.
 
-    For an element of a set or map, writes before ``cutoff`` have expired with the collection.
+    For an element of a set or map, writes before ``cutoff`` are gone, because the whole set or map expired or
+    was deleted.
     """
 
     dot: Dot
@@ -64,6 +65,8 @@ def increment_counter(
     # If the HLC has run ahead of the expiry time, move that time, or this increment would never expire.
     if expiry is not None and is_stamp_past_expiry(expiry, stamp, wall_ms):
         expiry = next_expiry(expiry, dot, stamp, expiry.at_ms, wall_ms=wall_ms)
+    # If this writer's earlier increments have expired, with the map or the counter, they must not count
+    # again.
     shard_cutoff = cutoff if old is None else max(cutoff, old.cutoff(wall_ms))
     return CounterEntry(register, with_increment(shards, dot, stamp, amount, cutoff=shard_cutoff), expiry)
 
@@ -71,7 +74,7 @@ def increment_counter(
 def write_lww(
     entry: Register | CounterEntry | None, value: Value | None, write: WriteEvent
 ) -> LwwRegister | CounterEntry:
-    """Apply a PUT to a ``kv`` key, or a DELETE if ``value`` is None. This resets all observed increments."""
+    """Apply a PUT to a ``kv`` key, or a DELETE if ``value`` is None. This cancels all observed increments."""
     written = LwwRegister(write.dot, write.stamp, value)
     return _overwrite_counter(entry, written, value, write) if isinstance(entry, CounterEntry) else written
 
@@ -96,7 +99,8 @@ def touch_entry(
 ) -> LwwRegister | CounterEntry:
     """Change the expiry time (0 for never) of a live ``kv`` key.
 
-    For a counter or an integer value this also sets the shared expiry, which covers concurrent increments.
+    For a counter or an integer value this also sets the shared expiry. Another node may be incrementing the
+    integer concurrently, and those increments must expire with it.
     """
     counter = _counter_or_empty(entry)
     register, shards, expiry = counter.register, counter.shards, counter.expiry
@@ -126,7 +130,12 @@ def _overwrite_counter(
 
 
 def _inherit_expiry(old: Expiry | None, value_expiry: Expiry | None, wall_ms: int) -> Expiry | None:
-    """Return the counter's expiry, adopting ``value_expiry`` if it was written later than ``old``."""
+    """Return the counter's expiry, adopting ``value_expiry`` if it was written later than ``old``.
+
+    ``old`` is the shared expiry so far, and ``value_expiry`` that of the value in the register. In an
+    ``Expiry``, ``at_ms`` is the expiry time (0 for never), and ``before`` is the timestamp below which
+    increments have already expired. ``before`` is carried over, so that a new TTL does not revive them.
+    """
     if value_expiry is None:
         return old
     if old is None:

@@ -5,17 +5,19 @@ version vector of all dots seen, and the siblings that have not been superseded.
 both sides have it, or if one side has it and the other's version vector does not cover its dot. A dot that is
 covered but absent has been superseded.
 
-The paper compacts the siblings' dots into the vector, which requires consecutive counters. Ours are
-node-wide, so every sibling keeps its dot. As in Riak and K2V, a delete is a sibling without a value. It has
-its own dot, can be concurrent with a write, and is hidden from reads.
+The paper compacts the siblings' dots into the vector, which requires consecutive counters. Here a writer uses
+one counter for all keys, so every sibling keeps its dot. As in Riak and K2V, a delete is a sibling without a
+value. It has its own dot, can be concurrent with a write, and is hidden from reads.
 
 Two rules keep a value from vanishing before any client has seen it. First, a write supersedes only what its
-client has read, and the context in the response covers that and the write itself, never a surviving sibling.
+client has read, which the client states in a *context* (a version vector). The response has the client's next
+context. It covers what the client had read and the new write, but never a concurrent sibling that survives.
 Second, equal values are treated as one: a client that writes the same value as another is considered to have
 seen it. A duplicated request therefore has the effect of a single write.
 
-Invariants: siblings are sorted by dot, and the gap-free part of the version vector covers each of them. The
-version vector keeps the dots of removed siblings, because a stale copy would otherwise resurrect them.
+Invariants: siblings are sorted by dot, and the version vector, which stores intervals of counters per writer,
+covers each sibling with an interval that starts at 1. The version vector keeps the dots of removed siblings,
+because a stale copy would otherwise resurrect them.
 """
 
 from collections.abc import Iterable
@@ -76,7 +78,8 @@ class MvRegister:
     def known_dots(self) -> tuple[Dot, ...]:
         """Return the dots that a node may add to its node clock when it stores this entry.
 
-        These are the siblings' dots, and the superseded dots that are certain to be writes to this key.
+        These are the siblings' dots, and the last dot of each interval in the version vector. The other dots
+        of an interval may be writes to other keys, which the node may not have received.
         """
         return (*self.dots(), *self.version_vector.last_dots())
 
@@ -86,9 +89,9 @@ class MvRegister:
         return tuple(live) if len(live) < 2 else _distinct(live)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
-        """Return the version that a read at ``wall_ms`` reports.
+        """Return the version string (the ETag) that a read at ``wall_ms`` reports.
 
-        ``stored_version`` identifies the encoded bytes. These do not change when one of several values
+        ``stored_version`` is the hash of the encoded entry. It does not change when one of several values
         expires, so the number of expired values is appended, unless all of them have expired.
         """
         are_expired = [s.value.is_expired(wall_ms) for s in self.siblings if s.value is not None]
@@ -136,8 +139,8 @@ class MvRegister:
     def delete_before(self, cutoff: Stamp) -> "MvRegister":
         """Replace values written before ``cutoff`` with tombstones. Return ``self`` if there are none.
 
-        Set members and map fields are also stored in this type. ``cutoff`` comes from the expiry of their
-        collection (``expiry.py``).
+        Set members and map fields are also stored in this type. ``cutoff`` comes from the expiry of the whole
+        set or map (``expiry.py``).
         """
         if not any(s.value is not None and s.stamp < cutoff for s in self.siblings):
             return self
@@ -172,8 +175,8 @@ def find_duplicate_write(
     """Detect a retried write that would change nothing. Proxies and clients retry on their own.
 
     Return the existing sibling and the client's next context, or None if the write must be applied. A value
-    with a TTL is always written, because its TTL restarts. So is a write whose context covers a current
-    sibling.
+    with a TTL is always written, because its TTL restarts. A write is also applied if it has something to
+    supersede: its context covers a current sibling, or a write that has not arrived here yet.
     """
     if entry is None or (value is not None and value.expires_ms):
         return None
@@ -185,6 +188,8 @@ def find_duplicate_write(
         return None
     for sibling in reversed(entry.siblings):
         if sibling.value == value:
+            # The next context may cover the whole entry only if there is no other value, which the client
+            # would then overwrite without having seen it.
             is_alone = all(other is sibling or other.value is None for other in entry.siblings)
             return sibling, entry.version_vector if is_alone else seen.with_dots((sibling.dot,))
     return None
@@ -213,13 +218,15 @@ def write_mv(
     replica, counter = written.dot
     first = old.version_vector.max_counter(replica) + 1
     assert first <= counter, "a dot that its own writer has covered already"
-    # The entry reflects all earlier writes by this writer, even if their dots were garbage collected.
+    # Cover this writer's counters from 1. This node has applied all of its own earlier writes, even if GC has
+    # since removed the key's row, and with it the version vector that listed them.
     version_vector = old.version_vector.join(context).with_interval(replica, 1, counter)
     entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
     if not concurrent:
         return entry, version_vector
-    # The client has not seen the surviving siblings, so its context must not cover them. It gains only the
-    # replaced dots, and this writer's counters since its previous write to the key.
+    # The client has not seen the surviving siblings, so its context must not cover them. The context gains
+    # only the replaced dots, and this writer's counters since its previous write to the key. No surviving
+    # sibling has one of those counters, and including them lets the intervals of successive writes merge.
     next_context = context.with_dots(sibling.dot for sibling in replaced).with_interval(
         replica, first, counter
     )
@@ -231,6 +238,7 @@ def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:
     kept: dict[tuple[bytes, str], Sibling] = {}
     for sibling in siblings:
         assert sibling.value is not None
+        # Compare the body and content type. Of two equal values, keep the one that expires last.
         content = sibling.value[:2]
         other = kept.get(content)
         if other is None or other.value is None or sibling.value.outlives(other.value):

@@ -10,8 +10,9 @@ class Value(NamedTuple):
 
     An empty ``content_type`` stands for ``application/octet-stream``, which is never spelled out, so that
     equal values have equal encodings. ``expires_ms`` is an absolute wall time by the writer's clock
-    (corrected for skew), or 0 for never. It is part of the value. Reads treat an expired value as absent, but
-    merges and the Merkle tree treat it like any other, so all replicas agree and no older value returns.
+    (corrected for skew), or 0 for never. Reads treat an expired value as absent. Merges and the Merkle tree
+    ignore whether it has expired, so replicas agree whatever their clocks say, and the expired value still
+    wins over older writes.
     """
 
     body: bytes

@@ -4,7 +4,8 @@ A deadline is a single integer, so that the store can index it. It is a wall tim
 never. Its two high bits divide the index into three ranges, in this order:
 
 * Neither bit: the time at which the entry's first value expires.
-* ``SHARED_EXPIRY_BIT``: the expiry time of a set, a map, or a counter without a register value.
+* ``SHARED_EXPIRY_BIT``: the expiry time of a set, a map, or a counter that has only increments and no value
+  from a PUT.
 * ``TOMBSTONE_BIT``: the time at which a tombstone was written.
 
 The ranges are scanned separately, because they become due at different times. A value expires by the clock. A
@@ -33,7 +34,8 @@ def gc_deadline_of(entry: Entry) -> int:
         sibling = entry.siblings[0]
         return tombstone_deadline(sibling.stamp) if sibling.value is None else sibling.value.expires_ms
     if isinstance(entry, CollectionExpiry):
-        # Without an expiry time, the row acts as a tombstone, and is due just after it was written.
+        # This row holds the TTL of a set or map. If no TTL is set (``at_ms`` is 0), the row acts as a
+        # tombstone, and is due just after it was written.
         return shared_expiry_deadline(entry.expiry.at_ms or stamp_ms(entry.stamp) + 1)
     if entry.is_tombstone:
         return tombstone_deadline(entry.last_stamp)
@@ -43,6 +45,7 @@ def gc_deadline_of(entry: Entry) -> int:
             if entry.register is None or entry.register.is_tombstone
             else gc_deadline_of(entry.register)
         )
+    # A multi-value register with several siblings is due when the first of them expires.
     return min((s.value.expires_ms for s in entry.siblings if s.value and s.value.expires_ms), default=NEVER)
 
 
@@ -53,8 +56,10 @@ def shared_expiry_deadline(at_ms: int) -> int:
 def _shards_deadline(entry: CounterEntry) -> int:
     """Return the deadline by which all increments of a counter have expired.
 
-    If all of them precede ``expiry.before``, they have already expired, and the counter is in effect a
-    tombstone. An increment made after ``expiry.at_ms`` has no TTL, so the counter then has no deadline.
+    Each shard holds one writer's increments, and ``is_reset`` if a PUT or DELETE has canceled them.
+    ``expiry.before`` is the cutoff left by an earlier expiry. If all remaining shards precede it, they have
+    already expired, and the counter is in effect a tombstone. An increment made after ``expiry.at_ms`` has no
+    TTL, so the counter then has no deadline.
     """
     expiry = entry.expiry
     live_stamps = [shard.stamp for shard in entry.shards if not shard.is_reset]

@@ -1,19 +1,27 @@
 """The GC horizon: the writes that every member has seen, whose tombstones can be removed.
 
-A tombstone is needed for as long as a write that it deleted may still arrive. ``seen`` is the union of the
-members' node clocks at some moment. A horizon is agreed once every member has applied all of those writes,
-and it takes effect only on nodes that have. Each tombstone within it has thus been applied everywhere, and no
-write that was in flight at that moment can be mistaken for a new one. No member will issue another write with
-a timestamp up to ``until``.
+A tombstone is needed for as long as a write that it deleted may still arrive. To find out when none can, the
+members (the nodes of the cluster) pool their *node clocks*, the dots of all writes that each has applied. The
+union is ``seen``. The horizon is agreed once every member has applied all writes in ``seen``
+(``protocol/gc_agreement.py``), and it takes effect only on nodes that have applied them. A tombstone within
+the horizon is then unnecessary:
 
-Horizons are numbered, and a later one replaces an earlier one entirely. If they were merged field by field,
-GC would stall forever after the loss of every disk that knew some dot in ``seen``.
+* Every member has applied the delete.
+* If a deleted write arrives in a delayed message, the receiver's node clock already covers it, so it is not
+  mistaken for a new write.
+* Every member has promised to give future writes a timestamp above ``until``, so they would win over the
+  tombstone anyway.
+
+Horizons are numbered, and a later one replaces an earlier one entirely. If horizons were merged, ``seen``
+could never shrink. Should all disks that knew one of its dots be lost, no node could cover ``seen`` again,
+and GC would stall forever.
 
 **Shared expiry times** (``model/crdt/expiry.py``). A counter, set or map has one expiry time for all its
 writes. A member that has not received that expiry can still extend the TTL, so expired data is kept until no
 member can. The expiry time is then *final* (``expired_ms``). An expired counter's row is then removed, and
-the elements of a set or map are deleted. The collection's expiry row must outlive its elements on every
-member, so it is removed only after all members have deleted them (``cleared_ms``).
+the elements of a set or map are deleted. A set or map stores its expiry in a separate row
+(``CollectionExpiry``), without which a leftover element would look live. That row is therefore removed only
+under a later horizon, which confirms that all members have deleted the elements (``cleared_ms``).
 """
 
 import struct
@@ -54,7 +62,7 @@ class GcHorizon:
     expired_ms: int = 0
     """Expiry times up to this wall time are final. It is 0 if none is."""
     cleared_ms: int = 0
-    """Every member has deleted the elements of the collections that had expired by this wall time."""
+    """Every member has deleted the elements of the sets and maps that had expired by this wall time."""
     id: int = field(init=False, compare=False)
     """``number`` in the high 32 bits, then a hash that distinguishes horizons with the same number."""
 
@@ -67,6 +75,8 @@ class GcHorizon:
             return False
         is_garbage = entry.is_tombstone or (bool(self.expired_ms) and self._is_expired_counter(entry))
         if isinstance(entry, CollectionExpiry):
+            # The row hides elements from before ``at_ms``. If it records a delete or an earlier expiry, it
+            # also hides elements from before it was written. Both kinds must be gone from all members.
             is_garbage = entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)
         return is_garbage and entry.last_stamp <= self.until and self.seen.covers_all(entry.known_dots())
 
@@ -82,7 +92,7 @@ class GcHorizon:
 
     @staticmethod
     def decode(data: bytes) -> "GcHorizon":
-        """Raises ``EncodingError``."""
+        """Decode a horizon in either format. Raises ``EncodingError``."""
         try:
             format_, number, until = _HEADER.unpack_from(data)
             has_expiry_times = format_ == HORIZON_WITH_EXPIRY_FORMAT

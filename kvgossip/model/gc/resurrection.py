@@ -7,13 +7,14 @@ detects these values with its node clock, which covers every write that it has a
 incoming dot, and the local entry neither contains nor supersedes it, that write was deleted.
 
 The rule applies only to senders that are behind the horizon. Nodes at the same horizon have collected the
-same tombstones, so from them such a write repairs a row that the receiver has lost.
+same tombstones, so neither holds a value whose tombstone the other has collected. If such a peer sends a
+covered write that is missing here, the receiver has lost the row, and accepts the write as a repair.
 
-The same test finds *outdated* expiry times of counters and collections: times that a later write canceled, or
+The same test finds *outdated* expiry times of counters, sets and maps: times that a later write canceled, or
 that passed and were collected with their data. Suppose that a set was due to expire at noon, its TTL was
-removed, and the record of that change was collected. A stale peer that still sends "expires at noon" must not
-empty the set, so its expiry is *revoked*: replaced with a "never expires" that wins the merge. If the set
-really did expire at noon, the expiry still applies to what that peer wrote before noon.
+removed, and the row that stored this change was collected. A stale peer that still sends "expires at noon"
+must not empty the set, so its expiry is *revoked*: replaced with a "never expires" that wins the merge. If
+the set really did expire at noon, the expiry still applies to what that peer wrote before noon.
 
 A counter has one *shard* of increments per writer, which a delete *resets*
 (``model/crdt/counter_shards.py``). ``node/replication/stale_filter.py`` applies these rules to incoming
@@ -49,16 +50,22 @@ def find_deleted_dots(
     """Return the writes in ``remote`` that this node has already deleted and garbage collected.
 
     ``has_seen`` tests a dot against the node clock. A value is checked by the dot of its write, not of a
-    later touch (a change of the TTL without rewriting the value). A counter's tombstone and reset shards are
-    never reported, and its expiry is left to ``revoke_outdated_expiry``. With ``is_rumor``, the entry arrived
-    by gossip, without any comparison of state. A shard whose first increments were collected here is then
-    reported too, and anti-entropy delivers its remainder later.
+    later touch (a change of the TTL without rewriting the value). The parts of a counter that are already
+    deleted (a tombstone in its register, and reset shards) are never reported, and its expiry is left to
+    ``revoke_outdated_expiry``.
+
+    ``is_rumor`` means that the entry arrived by gossip, without any comparison of state. A partly deleted
+    shard is then reported too. Suppose that a shard sums increments 1 to 6, of which this node has deleted
+    and collected 1 to 5. Merging the shard as it is would restore all six, so it is reported, and
+    anti-entropy delivers the sixth increment later.
     """
     if isinstance(remote, CollectionExpiry):
         expiry = local.expiry if isinstance(local, CollectionExpiry) else None
         return frozenset(remote.dots() if _is_outdated(expiry, remote.expiry, has_seen) else ())
     if isinstance(remote, LwwRegister) and (local is None or isinstance(local, LwwRegister)):
         return _deleted_lww_dots(local, remote, has_seen)
+    # Treat every other entry as a counter: an optional register plus any number of shards. A shard was
+    # collected here if this node has seen its increments but no longer has a shard of that writer.
     local_counter, remote_counter = _counter_or_empty(local), as_counter(remote)
     local_writers = {shard.writer for shard in local_counter.shards}
     deleted = {
@@ -73,6 +80,7 @@ def find_deleted_dots(
         if not received.is_tombstone:
             deleted |= _deleted_lww_dots(stored, received, has_seen)
     elif received is not None:
+        # A multi-value register. If the local version vector covers a sibling, a normal merge handles it.
         version_vector = stored.version_vector if isinstance(stored, MvRegister) else None
         seen = (dot for dot in received.dots() if has_seen(dot))
         deleted |= {dot for dot in seen if version_vector is None or not version_vector.covers(dot)}
@@ -114,9 +122,14 @@ def with_tombstones(entry: Entry, deleted: Collection[Dot]) -> Entry:
 def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon: GcHorizon) -> CounterEntry:
     """Revoke a remote counter's expiry if it is outdated and the counter was recreated here without one.
 
-    Otherwise return ``remote`` itself. This applies to every peer, because even one at the current horizon
-    may not have removed its old row yet. Shards that only the peer has, and whose expiry is final (no member
-    can still extend it), are reset so that they stay deleted.
+    For example, a counter with a TTL is deleted and collected here, and a client creates it again without a
+    TTL. A peer then sends the old row, whose TTL a plain merge would apply to the new counter. Any peer can
+    do this, because even one at the current horizon may not have removed its old row yet.
+
+    Revoking the expiry must not revive the old increments. Shards that only the peer has are therefore reset
+    if they expired by ``gc_horizon.expired_ms``, the time up to which no node can still extend a TTL.
+
+    Return ``remote`` itself if there is nothing to revoke.
     """
     local_counter, expiry = _counter_or_empty(local), remote.expiry
     if expiry is None or not _is_outdated(local_counter.expiry, expiry, gc_horizon.seen.covers):
@@ -140,7 +153,9 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
 def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool:
     """Return True if the element has a live write in ``seen`` that ``expiry`` would have removed.
 
-    If such a set member or map field still exists, the expiry was canceled rather than reached.
+    ``element`` is a local set member or map field, and ``expiry`` is an outdated expiry of its set or map.
+    Had that expiry been reached, GC would have deleted the write. Its survival shows that the expiry was
+    canceled.
     """
     counter, cutoff = _counter_or_empty(element), stamp_at(expiry.at_ms)
     writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
@@ -157,7 +172,11 @@ def _is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot],
 def _deleted_lww_dots(
     local: Register | None, remote: LwwRegister, has_seen: Callable[[Dot], bool]
 ) -> frozenset[Dot]:
-    """Return the dot of ``remote`` if it was applied here, but ``local`` neither is nor beats that write."""
+    """Return the dot of ``remote`` if it was applied here, but ``local`` neither is nor beats that write.
+
+    A register only ever moves to a later write. If it is now absent or older than ``remote``, its row must
+    have been collected in between.
+    """
     is_known = isinstance(local, LwwRegister) and (local.dot == remote.dot or local.merge(remote) is local)
     return frozenset() if is_known or not has_seen(remote.dot) else frozenset((remote.dot,))
 

@@ -7,8 +7,9 @@ of parents, here C and A.
 
 A history can have *gaps*: a parent without a record, or a record whose parents are unknown. A write before a
 gap may have been replaced normally by the missing write. A write is therefore reported only if it is not the
-newest, no record lists it as a parent, and no gap follows it. Every write is later than its parent, so if a
-write after the last gap had been overwritten, its successor would be among the records.
+newest, no record lists it as a parent, and no gap follows it. This is sound because every write is later than
+its parent. If a write after the last gap had been overwritten, the overwriting write would also be after that
+gap, and its record would name the parent.
 
 *Snapshot* records, which capture a value after increments or changes of its TTL, do not count as writes.
 """
@@ -54,9 +55,13 @@ def _parent_of(record: Record) -> VersionId | None:
 def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
     """Return the timestamp at which the gap before ``record`` ends, or 0 if there is no gap.
 
-    A backfilled record (``Source.LATE``) has unknown parents, so it may have replaced any earlier write. A
-    write to a key without a row may have replaced garbage-collected versions up to the timestamp
-    ``record.floor``. A parent without a record may have replaced any write before that parent.
+    There are three kinds of gap:
+
+    * The record was reconstructed after the write (``Source.LATE``), so its parents are unknown. It may have
+      replaced any earlier write.
+    * The key had no row when it was written, possibly because GC had removed a tombstone. The write may have
+      replaced any version up to the timestamp ``record.floor``.
+    * The parent has no record, so the parent may have replaced any write before it.
     """
     parent = _parent_of(record)
     if record.source is Source.LATE:

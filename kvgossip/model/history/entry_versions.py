@@ -1,9 +1,9 @@
 """Derives history records from a CRDT entry, and determines whether a version is still current.
 
 A record (``record.py``) is normally committed together with its write. Two kinds are instead reconstructed
-from the stored entry. A *late* record backfills a write that has no record, for example because history was
-enabled afterwards. A *snapshot* captures the result of increments and *touches* (changes of the TTL without
-rewriting the value), which are not recorded individually.
+from the stored entry. A *late* record (``Source.LATE``) backfills a write that has no record, for example
+because history was enabled afterwards. A *snapshot* captures the result of increments and *touches* (changes
+of the TTL without rewriting the value), which are not recorded individually.
 """
 
 from kvgossip.model.causality.hlc import stamp_ms
@@ -45,7 +45,9 @@ def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Reco
     touch = None if register is None else register.touch
     changes = [] if touch is None else [VersionId(touch.stamp, touch.dot)]
     if isinstance(entry, CounterEntry):
+        # A shard holds one writer's increments. It is reset if a PUT or DELETE has canceled them.
         changes += [VersionId(shard.stamp, shard.dot) for shard in entry.shards if not shard.is_reset]
+        # The counter's expiry is a separate change only if the PUT itself did not set it.
         if entry.expiry is not None and (register is None or entry.expiry.dot != register.dot):
             changes.append(VersionId(entry.expiry.stamp, entry.expiry.dot))
     value = visible_value(entry, wall_ms) if changes else None
@@ -62,7 +64,9 @@ def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Reco
 def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> bool:
     """True if a write has stopped being current on a node that holds ``entry``.
 
-    ``is_seen`` means that the node clock covers the write. Otherwise the write may still be in transit.
+    ``is_seen`` means that this node has applied the write, so if ``entry`` lacks the write, it was replaced.
+    Otherwise the write may still be in transit, and is superseded only if it would lose a merge with
+    ``entry``.
     """
     register = entry.register if isinstance(entry, CounterEntry) else entry
     if isinstance(register, LwwRegister):

@@ -36,8 +36,9 @@ def versions_at(
 ) -> list[Record] | UnknownReason:
     """Return the versions that were current at ``until``, including deletes. An empty list means absent.
 
-    ``is_complete`` means that the time is within the retention period, so none of its records has expired.
-    ``is_trimmed`` means that the limit on versions per key may have removed older records.
+    ``is_complete`` means that the time is within the retention period, so no record of a version that was
+    current then has expired. ``is_trimmed`` means that the limit on versions per key may have removed older
+    records.
     """
     earlier = {version: record for version, record in records.items() if version.stamp <= until}
     later = [records[version] for version in sorted(records) if version.stamp > until]
@@ -53,6 +54,8 @@ def versions_at(
         missing = [parent for parent in replaced_later if not current or parent.id > current[0].id]
         if missing:  # the latest of them was current, and only that one matters
             current, missing = [], [max(missing)]
+    # Trimming may have removed the answer if even the oldest record is later than ``until``, or if a sibling
+    # of a multi-value key has no record.
     is_truncated = is_trimmed and (min(records).stamp > until or (is_multi_value and bool(missing)))
     if is_truncated or any(parent.had_value for parent in missing):
         return UnknownReason.NOT_REACHED
@@ -73,8 +76,9 @@ def versions_at(
 def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | UnknownReason:
     """Adjust ``current`` if the next record is a snapshot.
 
-    A snapshot with an unchanged body stems from a touch, and supplies the expiry time. A different body stems
-    from increments. Any of them may have preceded the requested time, so the value is unknown.
+    If the snapshot has the same body as the current version, only the TTL was changed, and the result takes
+    the snapshot's expiry time. If the body differs, the key was incremented. The snapshot has only the time
+    of the last change, so it is unknown how many of the increments preceded the requested time.
     """
     if not later or later[0].source is not Source.SNAPSHOT:
         return current

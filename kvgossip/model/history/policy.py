@@ -44,7 +44,11 @@ class Policy(NamedTuple):
     extended_ms: int = 0
     """When the retention period was last extended; 0 if it never was."""
     previous_keep_ms: int = 0
-    """The shortest retention period before the extension. It still applies to versions replaced back then."""
+    """The shortest retention period that was in force before ``extended_ms``.
+
+    A record's TTL is fixed when its version is replaced. If retention grows from a day to a week, the
+    versions that were already replaced still expire after a day.
+    """
 
     def is_complete(self, at_ms: int, wall_ms: int) -> bool:
         """True if no version that was current at ``at_ms`` can have expired from the history."""

@@ -64,7 +64,11 @@ class Parent(NamedTuple):
 
 
 class Retention(NamedTuple):
-    """The retention limits that applied to a record, and the dot of the write that set their policy."""
+    """The retention limits that applied to a record, and the dot of the write that set their policy.
+
+    A replaced version is kept for ``keep_ms``, and a key keeps at most ``versions_max`` versions. From
+    ``policy_dot``, a node can tell that a record has arrived before its policy.
+    """
 
     keep_ms: int
     versions_max: int
@@ -85,8 +89,9 @@ class Record(NamedTuple):
     floor: Stamp = STAMP_ZERO
     """The write may also have replaced versions up to this timestamp that its node no longer knew about.
 
-    It is set when a ``kv`` key had no row, since a tombstone may have been garbage-collected, and is
-    otherwise 0. ``conflicts.py`` does not report such versions as lost to a concurrent write.
+    A write to a ``kv`` key without a row cannot tell whether the key is new, or was deleted and its tombstone
+    garbage-collected. Only such a write sets this field. ``conflicts.py`` does not report such versions as
+    lost to a concurrent write.
     """
     depth: int = 1
     """The approximate number of records that the key has had, including this one.
@@ -100,8 +105,9 @@ class Record(NamedTuple):
     def value_stamp(self) -> Stamp:
         """The timestamp at which the value's bytes were written.
 
-        Purges compare against this timestamp, so that a later touch cannot keep a leaked secret in the
-        history.
+        A purge erases the values written before it. A snapshot has the timestamp of its last touch or
+        increment, but its bytes stem from its parent, the PUT. Using the parent's timestamp ensures that a
+        touch after the purge cannot keep a leaked secret in the history.
         """
         return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
 

@@ -5,15 +5,16 @@ the value is irreversible on every node, so removal relies on the clocks of a ma
 remove a value that other nodes still serve.
 
 * While a majority is reachable, cluster time is the median of its clocks. With an even number of clocks,
-  either half could be wrong, so the lower median is used. The correction of the local clock
-  (``protocol/clock_skew.py``) counts only if it moves the clock back. Otherwise a fast peer that caused the
-  correction would get two votes.
+  either half could be wrong, so the lower median is used. This node contributes the earlier of its system
+  time and its *corrected* time, which follows the peers if the system clock seems wrong
+  (``protocol/clock_skew.py``). Otherwise a fast peer that had pulled the corrected time forward would get two
+  votes.
 * Without a majority, the last cluster time advances with the monotonic clock. A partitioned node therefore
   keeps removing expired values, and changing its wall clock does no harm. After a restart it continues from
   the persisted time, which lags by the node's downtime.
 
-A forward jump of more than ``clock_drift_ms_max`` is accepted only if the next reading confirms it. By then a
-wrong clock has been corrected.
+A forward jump of more than ``clock_drift_ms_max`` is accepted only if the next reading confirms it. The delay
+gives skew correction time to deal with a wrong clock.
 """
 
 from collections.abc import Callable
@@ -43,6 +44,7 @@ class ClusterTime:
         self._has_found_cluster = has_found_cluster
         self._jump_ms_max = jump_ms_max
         self._last = Now(now.monotonic_ms, initial_ms)
+        """The last accepted cluster time (``wall_ms``), and the monotonic time at which it was read."""
         self._unconfirmed_jump: Now | None = None
         """A forward jump that awaits confirmation, and the monotonic time at which it was observed."""
 
@@ -63,7 +65,11 @@ class ClusterTime:
         return self._clock.wall_ms(now)
 
     def _is_jump_confirmed(self, median_ms: int, now: Now) -> bool:
-        """Return True if ``median_ms`` continues the earlier jump, allowing for drift of either clock."""
+        """Return True if ``median_ms`` continues the earlier jump, allowing for drift of either clock.
+
+        Since that jump, the median may have advanced by 1.5 times the elapsed time, plus ``jump_ms_max``.
+        Anything more counts as a new jump.
+        """
         if self._unconfirmed_jump is None:
             return False
         elapsed_ms = now.monotonic_ms - self._unconfirmed_jump.monotonic_ms
@@ -77,6 +83,7 @@ class ClusterTime:
             offsets_ms = [self._clock.offsets.offset_ms(replica) for replica in live]
             peer_times_ms = [now.wall_ms + offset_ms for offset_ms in offsets_ms if offset_ms is not None]
             local_ms = min(self._clock.wall_ms(now), now.wall_ms)
+            # The local clock may decide alone only in a single-node cluster. The index is the lower median.
             if peer_times_ms or not live:
                 return sorted((local_ms, *peer_times_ms))[len(peer_times_ms) // 2]
         return None

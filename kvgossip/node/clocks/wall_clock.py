@@ -1,10 +1,14 @@
 """The node's wall clock, corrected if it disagrees with the clocks of most peers.
 
 HLC timestamps, TTLs and preconditions all use this time, and the node's status reports the same correction.
-The correction is persisted as a hint for the next start. It is written only when it begins, ends or changes
-by more than the drift limit, not after every *vote*, the comparison of the local clock with the times that
-live peers have reported (``protocol/clock_skew.py``). The drift limit, ``drift_ms_max``, is the skew that the
-cluster tolerates.
+
+The correction comes from a *vote*, which compares the system clock with the median of all live nodes' clocks
+(``protocol/clock_skew.py``). A difference within ``drift_ms_max``, the skew that the cluster tolerates, is
+not corrected.
+
+The correction is persisted, but after a restart it is only a *hint*: the system clock may have been fixed, so
+a peer must confirm the correction before it applies. To avoid a disk write per vote, it is saved only when it
+begins, ends or changes by more than ``drift_ms_max``.
 """
 
 from collections.abc import Collection
@@ -40,6 +44,7 @@ class WallClock:
         return self.offsets.correction_ms
 
     def wall_ms(self, now: Now) -> int:
+        """Return the corrected time. ``steady_ms`` is monotonic time that includes host suspensions."""
         return self.offsets.corrected_ms(wall_ms=now.wall_ms, monotonic_ms=now.steady_ms)
 
     def corrected(self, now: Now) -> Now:
@@ -70,7 +75,7 @@ class WallClock:
             self._effects.log("clock-right", heard=peer_count)
 
     def stage(self) -> None:
-        """Stage the correction as a hint for the next start."""
+        """Add the correction to the next commit, as a hint for the next start."""
         data = self._persisted_ms.to_bytes(8, "big", signed=True) if self._persisted_ms else None
         self._group_commit.stage_meta(META_CORRECTION, data)
 

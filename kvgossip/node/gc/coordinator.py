@@ -2,22 +2,24 @@
 
 The GC horizon (``frontier`` in message and setting names) is the set of writes that every member has seen,
 whose tombstones may be removed (``model/gc/horizon.py``). If there are tombstones, the live member with the
-lowest replica ID leads. If it makes no progress because it cannot reach some member, the member with the next
-higher ID starts a round too. Every member that has not left must respond (``protocol/gc_agreement.py``), so a
-member that is down blocks tombstone GC until it returns or an operator removes it with ``kvgossip forget``.
-Expired values are still replaced by tombstones in the meantime.
+lowest replica ID leads. If that leader makes no progress because it cannot reach some member, the member with
+the next higher ID starts a round too. Every member that has not left must respond
+(``protocol/gc_agreement.py``), so a member that is down blocks tombstone GC until it returns or an operator
+removes it with ``kvgossip forget``. Expired values are still replaced by tombstones in the meantime.
 
-There are two reasons to start a round without tombstones:
+An expired counter, set or map also needs a new horizon before it can be removed. There are two more reasons
+to start a round without tombstones:
 
-* This node is *behind*: it knows of a horizon that includes writes that it lacks. It usually catches up
-  before its turn to lead, but it needs a new horizon if all nodes that had those writes are permanently
-  gone.
-* Many new writers have appeared. Watch and session tokens list every writer that the horizon lacks, so a new
-  horizon makes them shorter.
+* This node is *behind*: it lacks some writes of the latest horizon, so an older horizon is still *effective*
+  here. Usually anti-entropy delivers those writes before this node's turn to lead. If all nodes that had them
+  are permanently gone, only a new horizon without those writes lets this node catch up.
+* Many new writers (the IDs under which nodes issue dots) have appeared. The tokens with which clients resume
+  watches and sessions list every writer that the horizon lacks, so a new horizon makes them shorter.
 
-A bootstrapping node does not lead until it has learned of a horizon. It may know only other new nodes, and
-their horizon would have a higher number than the cluster's without including it. Session guarantees rely on
-that number (``model/tokens/session_token.py``).
+A node that is still copying its initial data (*bootstrapping*) does not lead until it has learned of a
+horizon. It may know only other new nodes. Together they would agree on a horizon that has a higher number
+than the cluster's, but lacks the cluster's writes. That would break session guarantees, which assume that a
+horizon includes all horizons with lower numbers (``model/tokens/session_token.py``).
 """
 
 from collections.abc import Callable
@@ -77,8 +79,9 @@ class GcStatus:
     gc_horizon: int
     """The number of the GC horizon in effect."""
     until_ms: int
-    """Tombstones up to this time are collected. It is 0 before the first collection."""
+    """Tombstones up to this time are collected. It is 0 until an agreed horizon takes effect."""
     is_behind: bool
+    """True if this node knows of a later horizon, but still lacks some of its writes."""
     blocked_by: tuple[TrackedMember, ...]
     """The members that are down, do not respond to this node, or cannot write to their disk."""
 
@@ -104,6 +107,7 @@ class GcCoordinator:
         """``read_cleared_ms`` returns ``TombstoneCollector.cleared_ms``.
 
         That is the expiry time up to which this node has removed the elements of expired sets and maps.
+        ``has_found_cluster`` returns False while this node is still trying to reach its seeds.
         """
         self._table = table
         self._horizon_state = horizon_state
@@ -127,9 +131,11 @@ class GcCoordinator:
         self._last_progress_ms = now_ms
         """When the GC horizon last advanced, or a round was last unnecessary or impossible."""
         self._horizon_number = horizon_state.number
+        """The number of the latest known horizon at the previous poll."""
         self._peers_ahead: list[Address] = []
         """Peers that announced a GC horizon which includes writes that this node is missing."""
         self._now = Now(now_ms, 0)
+        """The time of the latest message or timer."""
 
     # -- inputs
 
@@ -179,7 +185,10 @@ class GcCoordinator:
         return self.agreement.has_results or bool(self._peers_ahead)
 
     def react(self, now: Now) -> None:
-        """Adopt and broadcast a newly agreed horizon, and sync with peers that have more writes."""
+        """Adopt and broadcast a newly agreed horizon, and sync with peers that have more writes.
+
+        The node calls this after any input that has left ``has_work`` True.
+        """
         agreed = self.agreement.take_agreed()
         if agreed is not None:
             gc_horizon = self._build_horizon(agreed)
@@ -224,7 +233,11 @@ class GcCoordinator:
         return self._interval_ms * (LARGE_FACTOR if self._table.present_count > LARGE_CLUSTER else 1)
 
     def _track_progress(self, now_ms: int) -> None:
-        """Restart the takeover timer, unless a round is needed and possible but has not succeeded."""
+        """Restart the takeover timer, unless GC is stalled.
+
+        GC is stalled if a new horizon is needed and all members are live, yet the horizon has not advanced.
+        Only such time counts toward this node's turn to lead (``_should_start_round``).
+        """
         if self._horizon_number != self._horizon_state.number:
             self._horizon_number = self._horizon_state.number
             self.agreement.handle_new_horizon()
@@ -242,16 +255,20 @@ class GcCoordinator:
         )
 
     def _new_dot_interval_count(self) -> int:
-        """Count the dot intervals added since the GC horizon. Each node start that writes adds one."""
+        """Return how many more intervals the node clock has than the GC horizon.
+
+        Both store each writer's dots as intervals of consecutive counters. A node adds one interval when it
+        first writes after a start, so the result approximates the number of new writers and restarts.
+        """
         clocks = self._group_commit.committed_clock, self._horizon_state.effective.seen
         local, agreed = (sum(map(len, clock.ranges.values())) for clock in clocks)
         return local - agreed
 
     def _has_collectable_expiry(self, after_ms: int, wall_ms: int) -> bool:
-        """Return True if an expired counter or collection left its grace period between the two times.
+        """Return True if the grace period of an expired counter, set or map ended between the two times.
 
-        Expired data stays on disk for that period. ``has_extended_types`` is False only if this node has
-        never stored a counter, set or map.
+        Expired data stays on disk for that period, which allows for clock skew. ``has_extended_types`` is
+        False only if this node has never stored a counter, set or map.
         """
         if not self._group_commit.has_extended_types:
             return False
@@ -263,7 +280,13 @@ class GcCoordinator:
         )
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
-        """Build the GC horizon, including the time up to which expired TTLs can no longer be extended."""
+        """Build the GC horizon from the result of a round, adding ``expired_ms``.
+
+        Every member has promised that its future writes will have timestamps above ``until``. A counter, set
+        or map that expired a grace period before ``until`` can therefore no longer have its TTL extended.
+        ``expired_ms`` is that bound, and allows the members to delete the expired data. ``cleared_ms`` says
+        how far all of them have already done so.
+        """
         number, seen, until, cleared_ms = agreed
         expired_ms = self._horizon_state.effective.expired_ms
         if self._group_commit.has_extended_types:
@@ -294,14 +317,16 @@ class GcCoordinator:
     def _advance_hlc_past_tombstones(self, now: Now) -> None:
         """Guarantee that future local writes get later timestamps than all local tombstones.
 
-        A tombstone can be collected only after every member has given this guarantee. It already holds if the
-        committed HLC timestamp is later than the tombstones. Otherwise the HLC advances to the present.
+        A tombstone can be collected only after every member has given this guarantee, by reporting a
+        committed HLC timestamp that has reached the tombstone's. An idle member's HLC might never get there,
+        so this method advances it to the present.
         """
         hlc = self._group_commit.hlc
         hlc.reset_if_ahead(now)
         last, current = hlc.committed, stamp_at(now.wall_ms)
-        # Persist a new timestamp if the committed one came from a fast clock and will not be honored, or if a
-        # tombstone or a collectable expiry lies between it and the present.
+        # Advancing the HLC costs a commit, so do it in only two cases. Either the committed timestamp came
+        # from a fast clock and cannot be reported (see ``_build_report``), or a tombstone or a collectable
+        # expiry lies between that timestamp and the present.
         if hlc.is_ahead(last, now) or (
             last < current
             and (
@@ -318,7 +343,12 @@ class GcCoordinator:
             self._outbox.send(peer.member.peer, messages.FrontierShare(gc_horizon.encode()))
 
     def _build_report(self) -> GcReport:
-        """Return this node's contribution to an agreement round, based on committed state."""
+        """Return this node's contribution to an agreement round, based on committed state.
+
+        The reported timestamp is a promise that all future local writes will be later. An HLC that is ahead
+        of the wall clock by more than the drift limit will be set back, which would break the promise. The
+        node then reports ``STAMP_ZERO``, which promises nothing.
+        """
         group_commit = self._group_commit
         last = group_commit.hlc.committed
         return GcReport(

@@ -2,21 +2,22 @@
 
 Each writer's shard holds a running total (``model/crdt/counter_shards.py``). A writer that missed a DELETE
 continues from its old total, and only the tombstone records how much of that total the DELETE observed. A
-node that was removed from the cluster, has left it, or was restored from a backup can do this after the
-tombstone is gone. A node that collects the row therefore keeps the *reset point* of each shard: the last
+node that was removed from the cluster, has left it, or was restored from a backup can send such a total after
+the tombstone is gone. A node that collects the row therefore keeps the *reset point* of each shard: the last
 deleted increment and the total at that time. It applies the reset to any incoming shard that continues past
 that point, and the corrected shard then replicates normally. For example, a writer counts to 5, misses the
 DELETE, and adds 1. Its shard says 6, and the reset point subtracts 5, so the counter reads 1.
 
-A shard that ends before the reset point is advanced to it, as the tombstone would have done. This is needed
-because ``apply`` skips writers that already have a shard in the local row. If the old shard were stored
-without the reset, that writer's later shards would never get it.
+An incoming shard can also be older than the reset point, say a copy from when the total was 3. That shard is
+advanced to "5, of which 5 are deleted", as a merge with the tombstone would have done. This is the only
+chance to do so, because ``apply`` skips writers that already have a shard in the local row. If the 3 were
+stored unchanged, the 6 would later be merged without the reset.
 
 Reset points are local. They are not in the Merkle tree, need no agreement, and never block the GC horizon.
 
 Their size is bounded: ``BUCKETS`` metadata records of ``RESETS_PER_BUCKET`` points each, 640 KiB in total. A
-full bucket evicts the oldest point of the writer with the most points in it. Busy members thus evict their
-own points before those of an absent node.
+full bucket evicts the oldest point of the writer with the most points in it. The points of busy writers thus
+displace each other, and spare those of an absent node, which are the ones needed when it returns.
 """
 
 import struct
@@ -50,7 +51,8 @@ class CounterResets:
     def record(self, key: Key, collected: Entry) -> None:
         """Stage the reset points of a counter in the batch that removes its row.
 
-        If that batch is discarded, the points in memory remain valid, and the next removal stages them again.
+        If that batch fails to commit, the points in memory remain valid, and the next removal stages them
+        again.
         """
         if not isinstance(collected, CounterEntry):
             return
@@ -66,6 +68,7 @@ class CounterResets:
             )
             if len(bucket) > RESETS_PER_BUCKET:
                 counts = Counter(writer for _, writer in bucket)
+                # Among ties, ``max`` returns the first, which is the busiest writer's oldest point.
                 del bucket[max(bucket, key=lambda shard_id: counts[shard_id[1]])]
             record = b"".join(_RESET_POINT.pack(*shard_id, *point) for shard_id, point in bucket.items())
             self._group_commit.stage_meta(f"{META_RESETS}{index}", record)
@@ -95,10 +98,12 @@ class CounterResets:
             (key_hash, shard.writer), (0, 0)
         )
         if shard.reset < reset and shard.last <= reset:
+            # All increments in this copy were deleted. In the other case, below, only the earlier ones were.
             return shard._replace(last=reset, total=total, reset=reset, reset_total=total)
         return shard._replace(reset=reset, reset_total=total) if shard.reset < reset < shard.last else shard
 
     def _bucket(self, index: int) -> _Bucket:
+        """Return a bucket, loading it if necessary. A stored bucket of invalid length counts as empty."""
         bucket = self._buckets.get(index)
         if bucket is None:
             record = self._group_commit.find_meta(f"{META_RESETS}{index}") or b""
@@ -109,7 +114,7 @@ class CounterResets:
 
 
 def _hash_key(key: Key) -> bytes:
-    """Hash a key independently of the digest seed, which changes when two clusters merge."""
+    """Hash a key without the Merkle tree's hash seed, which changes when two clusters merge."""
     return blake2b(key, digest_size=_KEY_HASH_BYTES).digest()
 
 

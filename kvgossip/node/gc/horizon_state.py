@@ -1,20 +1,23 @@
 """Tracks the GC horizon in effect on this node, and the latest one that the node knows of.
 
 A GC horizon (``frontier`` on disk) is an agreed set of writes that every member has seen, whose tombstones
-may be removed (``model/gc/horizon.py``). A node adopts a horizon once its committed node clock covers all
-writes in it. Until then the node is *behind*: it may hold values that all other nodes have deleted and
-garbage-collected. Such a node initiates its own anti-entropy exchanges and declares that it is behind, so
-that the peer checks its entries for such values, called *stale rows* (``model/gc/resurrection.py``).
+may be removed (``model/gc/horizon.py``). A horizon becomes *effective* on a node once that node has committed
+all writes in it, as shown by its node clock (the dots of all writes that it has applied). Until then the node
+is *behind*: it may hold values that all other nodes have deleted and garbage-collected. Such a node initiates
+its own anti-entropy exchanges and declares that it is behind, so that the peer checks its entries for such
+values, called *stale rows* (``model/gc/resurrection.py``).
 
-While the node is dropping these stale rows, some are gone and others remain. A client that has read this
-state can continue its session only on a node that has the later horizon, and a watch cannot resume here until
-the node has caught up.
+While the node is dropping these stale rows, some are gone and others remain. Reads then reflect deletes that
+the node clock does not cover. A client that has read here can therefore continue its session only on a node
+that has the later horizon, and a watch cannot resume here until this node has caught up.
 
-The initial horizon collects nothing and applies from the first start. Rows written before that by an earlier
-release are then added to the GC index (``model/gc/deadline.py``).
+Every node starts with the initial horizon, which collects nothing. If the store has rows but no horizon, they
+come from a release without GC, and must be added to the index by which the collector finds its work
+(``model/gc/deadline.py``).
 
 A node that may have lost rows falls back to the initial horizon and rebuilds its node clock from the
-surviving rows. The old clock would cover the lost rows, and the node would treat them as deleted.
+surviving rows. The old node clock would still cover the lost writes. A write that is covered but has no row
+looks deleted, so the node could refuse the copies that its peers send.
 """
 
 from kvgossip.errors import EncodingError
@@ -27,7 +30,7 @@ from kvgossip.store.interface import Store
 META_GC_HORIZON = "frontier"
 META_LATEST_GC_HORIZON = "frontier-heard"
 META_DROPPING_STALE_ROWS = "judged"
-"""This record exists while the node is dropping stale rows."""
+"""The metadata key of a flag that is set while the node is dropping stale rows."""
 
 
 class GcHorizonState:
@@ -36,7 +39,7 @@ class GcHorizonState:
     def __init__(self, store: Store, group_commit: GroupCommit, *, lost_rows: bool) -> None:
         """Load the horizons from ``store``. ``lost_rows`` is True if the store may have lost rows.
 
-        Raises ``EncodingError`` if a record is corrupt.
+        Raises ``EncodingError`` if a stored horizon is corrupt.
         """
         self._group_commit = group_commit
         stored = _read_horizon(store, META_GC_HORIZON)
@@ -51,6 +54,8 @@ class GcHorizonState:
             # ``is_behind`` compares by identity, so equal horizons must be the same object.
             self.effective = self.latest if self.latest == INITIAL_HORIZON else INITIAL_HORIZON
             group_commit.reset_node_clock()
+        # Peers collect tombstones with timestamps up to ``until``. If the HLC is ever set back, it should
+        # stay above them, or a new write could lose to such a tombstone on a node that still has it.
         group_commit.hlc.set_gc_floor(self.latest.until)
         if stored is None and store.tree.root.row_count:
             group_commit.gc_index.start_rebuild()  # release 0.1.0 wrote rows without GC deadlines
@@ -81,6 +86,7 @@ class GcHorizonState:
 
     @property
     def latest_id(self) -> int:
+        """The ID of the latest known horizon. IDs sort by ``number``, with a hash to break ties."""
         return self.latest.id
 
     @property
@@ -128,10 +134,11 @@ class GcHorizonState:
             self._stage_stale_rows_flag()
 
     def stage(self) -> None:
-        """Stage all horizon records, at startup or after a failed commit."""
+        """Add both horizons and related metadata to the next commit, at startup or after a failed commit."""
         self._group_commit.stage_meta(META_GC_HORIZON, self.effective.encode())
         self._group_commit.stage_meta(META_LATEST_GC_HORIZON, self.latest.encode())
         self._stage_stale_rows_flag()
+        # The scan that rebuilds the GC index also adds the dots of all surviving rows to the node clock.
         if self._is_reset_pending:
             self._group_commit.gc_index.start_rebuild()
         else:

@@ -1,27 +1,25 @@
 """Removes expired values and collectable tombstones in the background.
 
-The *GC horizon* is the agreed set of writes that every member has seen. The store indexes rows by GC
-deadline, the time at which they need attention (``model/gc/deadline.py``), so no full scan is needed. That
-index has three consecutive ranges: expiring values (from 1), expiring counters, sets and maps (from
-``SHARED_EXPIRY_BIT``), and tombstones (from ``TOMBSTONE_BIT``). Due rows are processed in small steps,
-between which the node does its other work.
+Data leaves the disk in two stages:
 
-* A periodic sweep replaces each expired value by a tombstone with the same dot and timestamp. That tombstone
-  wins a merge with the value, so each node can sweep independently, even during a partition, and no peer
-  brings the value back.
-* Tombstones and fully expired counters are removed once the effective GC horizon covers them
-  (``node/gc/horizon_state.py``). The deleted totals of a counter are kept (``node/gc/counter_resets.py``).
-* When the expiry of a set or map becomes *final* (no node can extend the TTL any more), its elements become
-  tombstones and are collected too. Its expiry row is removed one horizon later, when no member has such
-  elements left (``model/gc/horizon.py``).
-* A merge can store a *late* row: one that is already collectable. Nodes that have collected it reject it, so
-  Merkle roots differ while it exists. It is removed after ``LATE_ROW_DELAY_MS``.
-* Sweeps use *cluster time*, the median of the members' clocks (``node/clocks/cluster_time.py``). A node that
-  has no cluster time, for example after a restart, misses its peers' sweeps. It detects this with its own
-  clock, and fetches their tombstones through anti-entropy.
+* A periodic *sweep* replaces each expired value by a tombstone with the same dot and timestamp. That
+  tombstone wins a merge with the value, so each node can sweep independently, even during a partition, and no
+  peer brings the value back.
+* A *GC pass* removes the tombstones within the *GC horizon*, the agreed set of writes that every node has
+  seen (``model/gc/horizon.py``). A pass starts when a new horizon becomes *effective* here, which means that
+  this node has committed all writes in that horizon (``node/gc/horizon_state.py``).
 
-Data directories of release 0.1.0 have no GC index. Their first start scans all rows to build it, and sweeps
-expired values on the way. Nothing else is removed until that scan finishes.
+A counter or a *collection* (a set or map) cannot be swept by the clock alone, because another node may have
+extended its TTL. The GC pass handles these types, using two times in the horizon. Take a set that expires at
+noon. Once the horizon's ``expired_ms`` reaches noon, no node can extend the TTL any more, so the pass deletes
+the set's elements. (An expired counter is removed at this point.) Once a later horizon's ``cleared_ms``
+reaches noon, every node has deleted the elements, so the pass removes the set's *expiry row*, which held its
+TTL.
+
+Neither stage scans all data. The store's *GC index* sorts rows by the time at which they need attention
+(``model/gc/deadline.py``). It has three consecutive ranges: expiring values (from 1, since 0 means never),
+expiring counters and collections (from ``SHARED_EXPIRY_BIT``), and tombstones (from ``TOMBSTONE_BIT``). Due
+rows are processed in small steps, between which the node does its other work.
 """
 
 from collections import deque
@@ -56,21 +54,27 @@ from kvgossip.node.write_path.group_commit import GroupCommit, PendingBatch, Pre
 from kvgossip.store.interface import RowSummary, Store
 
 META_EXPIRED = "expired"
-"""The wall time up to which expired values are swept."""
+"""The metadata key for the expiry time up to which this node sweeps values."""
 STEP_ROWS = 64
 STEP_MS = 10
 """The pause between two steps. A step takes about 2 ms, so it never delays other work for long."""
 CORRUPT_ROW_PAUSE_MS = 60_000
 """The pause after a step has failed on an unreadable row."""
 LATE_ROW_DELAY_MS = 2_000
-"""How long a late row stays, so that the exchange that delivered it can return it to its sender."""
+"""The delay before an extra GC pass removes a *late row*: one that was already collectable when stored.
+
+For example, node B missed a delete, and sends the old value to node A, which has collected the tombstone. A
+recreates the tombstone, and must keep it long enough for the same anti-entropy exchange to send it to B. It
+must not stay much longer: the other nodes refuse to store it, so their Merkle roots differ from A's until it
+is gone.
+"""
 MISSED_SWEEP_CHECK_MS = 1_000
 """How long after the time of a sweep a node checks whether it has missed it."""
 STEP_BYTES = 256 << 10
 CHECKED_ROWS = 16
 """How many rows ``check_invariants`` samples. It is called often."""
 EXCHANGE_PAUSE_MS_MAX = 30_000
-"""How long a collection that makes no progress may keep anti-entropy paused."""
+"""How long a GC pass or sweep that makes no progress may keep anti-entropy paused."""
 
 
 class _IndexScan:
@@ -90,6 +94,7 @@ class _CollectionSweep:
     collection: Key
     cutoff: Stamp
     start: Key
+    """The row key at which the next step resumes."""
 
 
 def expiry_grace_ms(tuning: Tuning) -> int:
@@ -119,8 +124,9 @@ class TombstoneCollector:
         """Create the collector. Values that expired up to ``expired_ms`` have already been swept.
 
         ``request_exchange`` takes the monotonic time and schedules anti-entropy with any peer.
-        ``on_collected`` is called with a row that is being removed and the time without clock-skew
-        correction.
+        ``on_collected`` is called for a row that is being removed, so that the key's history can record it.
+        Its ``Now`` has the system time, not corrected for clock skew. ``resets`` remembers the deleted totals
+        of removed counters. ``admission`` says whether the node can accept changes at present.
         """
         self._on_collected = on_collected
         self._request_exchange = request_exchange
@@ -135,22 +141,25 @@ class TombstoneCollector:
         self._expiry_grace_ms = expiry_grace_ms(tuning)
         self._drift_ms_max = tuning.clock_drift_ms_max
         self._expired_ms = expired_ms
+        """The cutoff of the local sweep. Unlike the horizon's ``expired_ms``, it needs no agreement."""
         self._scans: list[_IndexScan] = []
         self._collection_sweeps: deque[_CollectionSweep] = deque()
         self._scanned_horizon_id = INITIAL_HORIZON.id
-        """The horizon for which the last tombstone scan was started.
+        """The horizon for which the last GC pass was started. The pass may still be running.
 
-        The scan may still be running. Setting this back to the initial horizon's ID forces another scan.
+        ``INITIAL_HORIZON.id`` means "none", since that horizon collects nothing. Assigning it makes the
+        effective horizon look new, which forces another pass.
         """
         self._pause_horizon_id = INITIAL_HORIZON.id
         """The horizon for which ``_pauses_exchanges`` was last computed."""
         self._pause_until_ms = 0
+        """When anti-entropy resumes even if scans remain. Each step that runs postpones this time."""
         self._pauses_exchanges = False
         self._was_discarded = False
         """True from a failed commit until the metadata is restaged.
 
-        Collection stops meanwhile, because a restarted node must know under which horizon its tombstones were
-        removed.
+        GC stops meanwhile. The failed commit may have contained the horizon, and a restarted node must know
+        under which horizon its tombstones were removed.
         """
         self._next_sweep_ms = now_ms + self._expiry_grace_ms
         self._next_step_ms = now_ms
@@ -164,10 +173,13 @@ class TombstoneCollector:
     def is_collecting(self) -> bool:
         """True while anti-entropy should wait, because all nodes are removing the same rows.
 
-        An exchange would report all those rows as differences. The pause starts as soon as a horizon with
-        expired collections takes effect: a node that an operator has removed from the cluster (``kvgossip
-        forget``) may hold elements whose expiry row all other nodes have removed, and they would accept these
-        elements as repairs.
+        An exchange would report all those rows as differences.
+
+        If the horizon allows expiry rows to be removed (its ``cleared_ms`` is set), the pause starts even
+        before ``handle_timer`` has queued the pass. Suppose that a set expired while this node was excluded
+        from the cluster (``kvgossip forget``). The peers have removed both its elements and its expiry row.
+        If this node synchronized before deleting its own copy, they would mistake the elements for rows that
+        they had lost, and store them again.
         """
         is_about_to_collect = self._pause_horizon_id != self._horizon_state.effective_id and bool(
             self._horizon_state.effective.cleared_ms
@@ -179,21 +191,27 @@ class TombstoneCollector:
     def swept_until_ms(self, wall_ms: int) -> int:
         """Return the latest expiry time of a value that may already have been swept.
 
-        The sweep may have run here, or on a peer with a fast clock that then replicated its tombstone.
+        The sweep may have run here, or on a peer with a fast clock that then replicated its tombstone. Merges
+        use this bound to recognize a peer's value that may have been collected here. Watches use it to detect
+        that a client may have missed an expiry.
         """
         last_ms = self._sweep_cutoff_ms(wall_ms + self._drift_ms_max)
         return max(self._expired_ms, last_ms, self._horizon_state.effective.expired_ms)
 
     @property
     def cleared_ms(self) -> int:
-        """This node has removed the elements of all collections whose expiry was final by this time."""
+        """The expiry time up to which this node has deleted the elements of expired sets and maps.
+
+        The minimum over all nodes becomes the next horizon's ``cleared_ms``. Until its GC pass has finished,
+        this node can only repeat the current horizon's value.
+        """
         gc_horizon = self._horizon_state.effective
         is_done = not self._has_work and not self.has_new_horizon and not self._was_discarded
         return gc_horizon.expired_ms if is_done else gc_horizon.cleared_ms
 
     @property
     def has_new_horizon(self) -> bool:
-        """True if the tombstone scan for the effective GC horizon has not started yet."""
+        """True if the GC pass for the effective GC horizon has not started yet."""
         return self._horizon_state.effective_id != self._scanned_horizon_id
 
     # -- inputs
@@ -204,9 +222,11 @@ class TombstoneCollector:
             return
         now_ms = now.monotonic_ms
         if self._late_scan_ms is not None and now_ms >= self._late_scan_ms:
+            # Force another GC pass, which removes the late rows.
             self._late_scan_ms, self._scanned_horizon_id = None, INITIAL_HORIZON.id
         if self.has_new_horizon and not self._group_commit.is_meta_staged(META_GC_HORIZON):
-            # Rows staged before the horizon are committed by now, so the scan will find them.
+            # Start a GC pass. The horizon is on disk, and so are all rows that were staged before it. This
+            # matters because index scans see only committed rows.
             self._scanned_horizon_id = self._horizon_state.effective_id
             if self._horizon_state.effective.expired_ms:
                 self._scans.append(
@@ -236,6 +256,7 @@ class TombstoneCollector:
                 self._next_step_ms = now_ms + CORRUPT_ROW_PAUSE_MS
         has_scan = bool(self._scans or self._collection_sweeps) or self.has_new_horizon
         self._pause_horizon_id = self._horizon_state.effective_id
+        # Pause anti-entropy while scans are pending, unless they are stalled or must wait for the index.
         if not has_scan or not self._gc_index.is_complete:
             self._pause_until_ms = now_ms + EXCHANGE_PAUSE_MS_MAX
             self._pauses_exchanges = False
@@ -243,7 +264,7 @@ class TombstoneCollector:
             self._pauses_exchanges = now_ms < self._pause_until_ms
 
     def handle_committed(self, committed: PendingBatch) -> None:
-        """Note whether the commit has stored a late row."""
+        """Note whether the commit has stored a row that is already collectable (``LATE_ROW_DELAY_MS``)."""
         can_collect = self._horizon_state.can_collect
         self.has_late_rows = self.has_late_rows or any(
             row.gc_deadline >= SHARED_EXPIRY_BIT and row.entry is not None and can_collect(row.entry)
@@ -251,7 +272,10 @@ class TombstoneCollector:
         )
 
     def react(self, now: Now) -> None:
-        """Schedule the removal of late rows. If more keep coming, the periodic sweep removes them."""
+        """Schedule the removal of late rows. The node calls this after an input has set ``has_late_rows``.
+
+        Each call postpones the removal. If late rows keep coming, the next sweep forces a GC pass instead.
+        """
         if self.has_late_rows:
             self.has_late_rows, self._late_scan_ms = False, now.monotonic_ms + LATE_ROW_DELAY_MS
 
@@ -263,7 +287,7 @@ class TombstoneCollector:
         self._scanned_horizon_id = INITIAL_HORIZON.id
 
     def stage(self) -> None:
-        """Resume after a failed commit, now that the horizon record has been restaged."""
+        """Resume GC. The node calls this hook when it restages the metadata that a failed commit lost."""
         self._was_discarded = False
         self._stage_expired()
 
@@ -319,7 +343,11 @@ class TombstoneCollector:
         return bool(self._scans or self._collection_sweeps) or not self._gc_index.is_complete
 
     def _start_expiry_sweep(self, now: Now) -> None:
-        """Queue a scan for the values that have expired by cluster time, and schedule the next sweep."""
+        """Queue a scan for the values that have expired by cluster time, and schedule the next sweep.
+
+        *Cluster time* is the median of the nodes' wall clocks (``node/clocks/cluster_time.py``), so one fast
+        clock cannot destroy live values. It is None while a forward jump awaits confirmation.
+        """
         cluster_ms, interval_ms = self._cluster_time.read(now), 2 * self._expiry_grace_ms
         if cluster_ms is None:
             self._next_sweep_ms = now.monotonic_ms + self._expiry_grace_ms
@@ -334,6 +362,7 @@ class TombstoneCollector:
         if until_ms <= self._expired_ms and not was_ahead:
             return
         has_expired_rows = bool(self._store.scan_gc_deadlines(1, until_ms, rows_max=1))
+        # Persist the cutoff only if it will be used or must move back, so that an idle node writes nothing.
         if has_expired_rows or was_ahead or not self._gc_index.is_complete:
             self._expired_ms = until_ms
             self._stage_expired()
@@ -341,7 +370,12 @@ class TombstoneCollector:
             self._scans.append(_IndexScan(1, until_ms))
 
     def _check_for_missed_sweep(self, now: Now) -> None:
-        """Request anti-entropy if a sweep seems overdue. A wrong local clock costs one extra exchange."""
+        """Request anti-entropy if the local clock says that some stored value should have been swept.
+
+        Cluster time can lag or be unavailable, for example after a restart. This node then misses a sweep
+        that its peers have run, and fetches their tombstones instead. A wrong local clock costs only one
+        extra exchange.
+        """
         wall_ms = self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS
         interval_ms = 2 * self._expiry_grace_ms
         self._next_check_ms = now.monotonic_ms + interval_ms - wall_ms % interval_ms
@@ -353,6 +387,7 @@ class TombstoneCollector:
         self._group_commit.stage_meta(META_EXPIRED, self._expired_ms.to_bytes(8, "big"))
 
     def _step_scan(self, scan: _IndexScan, now: Now) -> None:
+        """Process the next rows of ``scan``, rereading each one in case it has an uncommitted change."""
         group_commit = self._group_commit
         rows = self._store.scan_gc_deadlines(scan.first, scan.last, rows_max=STEP_ROWS, after=scan.after)
         keys = [key for _, key in rows]
@@ -370,7 +405,11 @@ class TombstoneCollector:
             scan.first, scan.after = rows[-1]
 
     def _collect_row(self, key: Key, data: bytes, summary: RowSummary, now: Now) -> None:
-        """Replace the expired values of a row by tombstones, and remove the row if it is collectable."""
+        """Replace the expired values of a row by tombstones, and remove the row if it is collectable.
+
+        New tombstones are not gossiped, because every node derives the same ones. ``summary`` is the stored
+        row's digest and index metadata, which the commit needs in order to replace or remove the row.
+        """
         group_commit, entry = self._group_commit, decode_entry(key, data)
         if isinstance(entry, CollectionExpiry):  # remove its elements first
             cutoff = entry.expiry.cutoff(self._horizon_state.effective.expired_ms)
@@ -429,7 +468,12 @@ class TombstoneCollector:
         self._effects.count("rows_forgotten")
 
     def _step_index(self) -> None:
-        """Add the next rows to the GC index, and their dots to the node clock in case it was reset."""
+        """Add the next rows to the GC index, and their dots to the node clock in case it was reset.
+
+        The index is rebuilt by a full scan in two cases: the data directory comes from release 0.1.0, which
+        had no GC index, or the node has lost rows and must rebuild its node clock. The scan sweeps expired
+        values on the way. Nothing else is removed until it finishes.
+        """
         start = self._gc_index.next_key
         if start is None:
             return  # wait for the pending commit, so that the scan sees its rows

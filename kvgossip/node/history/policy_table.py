@@ -57,6 +57,7 @@ class PolicyTable:
         """Stage a policy change or a purge marker. Raises ``CorruptRowError``."""
         if isinstance(change, Purge):
             row = self._rows.find(purge_key(change.key))
+            # The marker has no content. It purges by its timestamp, which must exceed that of every version.
             entry = self._rows.put(row, Value(b""), now, above=self._newest_stamp(change.key))
         else:
             row, body = self._rows.find(policy_key(change.key)), self._encode_change(change, now)
@@ -81,13 +82,15 @@ class PolicyTable:
         an explicit row, because those keys would otherwise inherit the policy of ``app/``.
         """
         if not change.keep_ms:
+            # ``change.key`` is the prefix. Without its last byte, only shorter prefixes can match.
             is_covered = self.policies.find(Key(change.key[:-1])) is not None
             return encode_policy(0, change.versions_max, now.wall_ms) if is_covered else None
         old = self.policies.find(change.key)
         if old is None:
             return encode_policy(change.keep_ms, change.versions_max, now.wall_ms)
-        # Versions that were replaced before an extension still expire after the shorter period. The policy
-        # keeps that period and the time of the extension, so that readers know how far back it is complete.
+        # If retention grows from a day to a week, versions that were already replaced still expire after a
+        # day. The policy stores the shorter period and the time of the change, so that readers can tell how
+        # far back the history is complete.
         extended_ms, shorter_ms, keep_ms = old.extended_ms, old.previous_keep_ms, old.retention.keep_ms
         if change.keep_ms > keep_ms:
             extended_ms, shorter_ms = now.wall_ms, min(shorter_ms or keep_ms, keep_ms)
@@ -101,6 +104,7 @@ class PolicyTable:
         return max([stored, *(version_of(row.key)[0].stamp for row in rows)])
 
     def _update(self, rows: Mapping[Key, Entry | None]) -> None:
+        """Apply changed policy rows to the table. A tombstone or None (a removed row) drops its policy."""
         if not rows:
             return
         policies = [

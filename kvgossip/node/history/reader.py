@@ -1,7 +1,8 @@
 """Reads the history of one key in bounded steps, and classifies each version.
 
 The cost depends only on the number of records of that key. The reader returns the newest versions up to the
-policy's limit and blanks purged values, even if the background cleaner has not yet removed them from disk.
+limit of the key's history policy, and omits purged values. It does not rely on the background cleaner
+(``node/history/retention.py``) having enforced either on disk.
 
 A *record* is the row that stores one version (``model/history/record.py``), and its *parents* are the
 versions that it replaced. It is either the original, committed with the write (``Source.WRITE``), or
@@ -46,6 +47,7 @@ _NO_RETENTION = Retention(0, VERSIONS_MAX, Dot(ReplicaId(0), 0))
 class VersionState(Enum):
     CURRENT = "current"
     REPLACED = "replaced"
+    """A later write overwrote or deleted the version, or a concurrent write stored the same value."""
     LOST = "lost"
     """The version lost a last-write-wins conflict with a concurrent write."""
     UNKNOWN = "unknown"
@@ -76,23 +78,26 @@ class HistoryReader:
         self._rows = rows
         self._wall_ms = wall_ms
         self._versions_max = 0 if policy is None else policy.retention.versions_max
+        """How many versions to return. Without a policy, it is 0 until the newest record supplies a limit."""
         self._purged_before = purged_before(rows, key)
         self._siblings = {
             write.id for write in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV
         }
-        """The siblings of an ``mv`` key, which are current regardless of their age."""
+        """The siblings of a multi-value key. They are current, so they are listed even beyond the limit."""
         self._start, self._end = record_bounds(key)
         self._records: dict[VersionId, Record] = {}
         self._sizes: dict[VersionId, int] = {}
 
     def step(self) -> None:
-        """Read the next records, newest first. The loop variable ``_end`` is also the scan's cursor."""
+        """Read the next page of records, newest first."""
         rows = self._rows.scan(self._start, self._end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=True)
         self.is_done = not rows
+        # The loop assigns each row key to ``self._end``, so the next step resumes below the last row read.
         for self._end, entry, _ in rows:
             version, value = version_of(self._end)[0], as_register(entry).live(self._wall_ms)
             if self.is_full and version not in self._records and version not in self._siblings:
-                # Beyond the version limit, continue only while an older current sibling may still follow.
+                # Beyond the version limit, continue only until the scan has passed the oldest sibling. If
+                # there are no siblings, the default is above every version, which ends the scan at once.
                 self.is_done = version < min(self._siblings, default=VersionId(STAMP_MAX, version.dot))
                 if self.is_done:
                     return
@@ -112,6 +117,7 @@ class HistoryReader:
         snapshot = snapshot_of(entry, self._wall_ms, _NO_RETENTION)
         current = writes_in(entry, _NO_RETENTION) + ([] if snapshot is None else [snapshot])
         for record in current:
+            # A tombstone alone is not listed: a deleted key without records has an empty history.
             if record.id not in self._records and (record.value is not None or self.has_records):
                 self._add(record)
         records = [self._records[version] for version in sorted(self._records, reverse=True)]
@@ -136,6 +142,7 @@ class HistoryReader:
         return versions
 
     def _add(self, record: Record) -> None:
+        """Keep a record, without its value if that was purged, or with only a digest if it is large."""
         if record.value_stamp < self._purged_before:
             record = record.purged()
         value = record.value
@@ -152,7 +159,10 @@ def purged_before(rows: RowSource, key: Key) -> Stamp:
 
 
 def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
-    """Return the full value of a version from a reader, or None if it has none or it is gone."""
+    """Return the full value of a version that ``HistoryReader.finish`` listed, rereading a large one.
+
+    Return None for a delete, and for a value that was purged or is no longer stored.
+    """
     record = version.record
     if record.value is None or record.is_purged or record.value_stamp < purged_before(rows, key):
         return None
@@ -179,7 +189,10 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
 
 
 def _is_newer_than_entry(newest: Record, entry: Entry | None) -> bool:
-    """Return True if the recorded write has not arrived yet, or has been deleted and collected."""
+    """Return True if the newest record, rather than the key's own entry, shows the latest version.
+
+    Either the record has replicated here ahead of its write, or GC has removed the key's tombstone.
+    """
     return entry is None or newest.id.stamp > entry.last_stamp
 
 

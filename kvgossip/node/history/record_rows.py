@@ -63,6 +63,7 @@ class RecordRows:
         return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
 
     def put_record(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
+        """Store ``record`` in ``row``, which then expires at ``expires_ms`` (0 for never)."""
         self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
     def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
@@ -81,6 +82,7 @@ class RecordRows:
         )
 
     def _stage(self, row: HistoryRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
+        """Add ``entry`` to the next commit as a local write. Return None if its timestamp is out of range."""
         group_commit, stamp, summary = self._group_commit, entry.last_stamp, None
         if stamp > STAMP_MAX:
             return None
@@ -97,6 +99,7 @@ class RecordRows:
             should_gossip=True,
             old_size=len(row.data),
         )
+        # Advance the HLC, flag the store as containing history, and count this dot as not a client's write.
         group_commit.hlc.use(stamp, now)
         group_commit.mark_history()
         group_commit.writer.history_count += 1

@@ -1,13 +1,15 @@
 """Stages the history record of a PUT or DELETE in the same commit as the write.
 
 A *record* is the row that stores one version of a key, and its *parents* are the versions that it replaced
-(``model/history/record.py``). The write also starts the retention period of the versions that it replaces,
-and backfills a record (``Source.LATE``) for each version that has none. Even the first overwrite after
-history was enabled can therefore be undone.
+(``model/history/record.py``). The write also starts the *retention period* of each parent, by giving its
+record a TTL of ``keep_ms``. A parent without a record gets a *backfilled* one (``Source.LATE``),
+reconstructed from the entry that is being overwritten. Even the first overwrite after history was enabled can
+therefore be undone.
 
 If a key's tombstone was garbage-collected, no row identifies the parent of the next write. The parent is then
-the newest record whose write this node has seen. To make that reliable, a version that is collected without a
-record gets a backfilled one, because its original record may still be in transit.
+the newest record whose write this node has seen. However, a write and its record replicate separately, so
+this node may collect a tombstone before the record of that delete arrives. ``on_collected`` then backfills
+the record, so that the next write can find its parent.
 
 Deletes are not recorded while the disk is full, since a record would use the space that they should free.
 """
@@ -63,6 +65,7 @@ class HistoryRecorder:
         node: str,
         request_cleanup: Callable[[Key], None],
     ) -> None:
+        """``node`` names this node in its records. ``request_cleanup`` has a key's oldest records trimmed."""
         self._store = store
         self._group_commit = group_commit
         self._rows = RecordRows(group_commit)
@@ -126,16 +129,18 @@ class HistoryRecorder:
         *,
         is_being_collected: bool,
     ) -> None:
-        """Stage ``record``, linked to its parents: the versions in ``replaced`` that it supersedes.
+        """Stage ``record``, linked to its parents. ``replaced`` is the key's encoded entry before the write.
 
         If increments or TTL changes have altered the old value since its PUT, the result is recorded too, as
         a *snapshot*. ``depth`` estimates how many records the key has had, so that trimming needs no count.
-        ``is_being_collected`` means that the removal of the key's old row is not committed yet.
+        ``is_being_collected`` means that GC has just removed the key's old row, and that removal is not
+        committed yet.
         """
         retention = record.retention
         old = None if replaced is None else decode_entry(key, replaced)
         versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)
         if isinstance(old, MvRegister):
+            # Siblings that have survived the write are concurrent with it, so they are not its parents.
             remaining_dots = decode_entry(key, self._group_commit.find(key) or b"").dots()
             versions = [version for version in versions if version.id.dot not in remaining_dots]
         parents: list[Parent] = []
@@ -146,8 +151,8 @@ class HistoryRecorder:
             )
             parents += found
         for version in versions if snapshot is None else (*versions, snapshot):
-            # Retention counts from when the value stopped being visible: now, unless it was deleted or
-            # expired.
+            # Retention counts from when the version stopped being visible. For a delete or an expired value
+            # (``was_inactive``), that time has already passed. Otherwise it is the time of this write.
             was_inactive = snapshot is None and (
                 version.value is None or version.value.is_expired(now.wall_ms)
             )
@@ -169,11 +174,13 @@ class HistoryRecorder:
     def _supersede(self, key: Key, version: Record, expires_ms: int, latest_ms: int, now: Now) -> int:
         """Set the expiry of a replaced version's record, backfilling it if needed. Return its depth.
 
-        GC replaces an expired value by a tombstone with the timestamp of the original write. An
-        ``expires_ms`` derived from that tombstone is too early, and only the record has the real expiry. A
-        record therefore keeps a later expiry, up to ``latest_ms``, a full retention period after the new
-        write.
+        ``version`` was reconstructed from the replaced entry, which can make ``expires_ms`` too early.
+        Suppose that a value was written at 1:00 and expired at 5:00. GC turns it into a tombstone that still
+        has the timestamp 1:00, so the caller counts retention from 1:00. The stored record correctly counts
+        from 5:00. A stored record therefore keeps a later expiry, up to ``latest_ms``, which is a full
+        retention period after the new write.
         """
+        # A reconstructed PUT or DELETE is always marked ``LATE``, but its original record may exist.
         sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
         for source in sources:
             row = self._rows.find(record_key(key, version.id, source))
@@ -184,6 +191,8 @@ class HistoryRecorder:
                     self._rows.expire_at(row, expires_ms, now)
                 return depth_of(value.body)
         if expires_ms > now.wall_ms:
+            # There is no live record, so backfill one. Omit the value if an operator has erased (purged) the
+            # key's history since that value was written.
             is_purged = version.value_stamp < self._rows.purged_before(key)
             self._rows.put_record(row, version.purged() if is_purged else version, expires_ms, now)
         return 1
@@ -199,6 +208,8 @@ class HistoryRecorder:
         """
         start, end = record_bounds(key)[0], record_key(key, record.id, Source.WRITE)
         complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
+        # A version can have vanished only if it is old enough for both: tombstones are collected up to the GC
+        # horizon's ``until``, and records may be missing before ``complete_since``.
         floor = min(self._horizon_state.latest.until, complete_since)
         if is_being_collected:  # its backfilled record is not committed yet
             staged = sorted(
@@ -206,6 +217,7 @@ class HistoryRecorder:
             )
         else:
             staged = []
+        # Row keys sort by version, so the greatest is the newest. The empty key stands for "none found".
         best = self._newest_seen(reversed(staged))
         for rows_max in PARENT_SCAN_ROWS:
             rows = self._store.scan(start, end, rows_max=rows_max, bytes_max=SCAN_BYTES, reverse=True)

@@ -1,17 +1,24 @@
 """Enforces history retention in small background steps, for the cases that the recorder misses.
 
-A *record* is the row that stores one version of a key. The recorder (``node/history/recorder.py``) handles
-only the versions that a local write replaces. Cleaning a key scans its records from newest to oldest. It
-removes records beyond the version limit, blanks purged ones, and starts the retention period of those that
-are no longer current, such as the loser of a conflict. Once history is disabled, the retention period of the
-current version starts too. The period is started with a *touch*: a change of the record's TTL without
-rewriting its value.
+A *record* is the row that stores one version of a key. When the version stops being current, its *retention
+period* starts: the record gets the TTL that the key's history policy specifies (``keep_ms``), and then
+expires like any other value. The TTL is set with a *touch*, a change of the TTL without rewriting the value.
+The recorder (``node/history/recorder.py``) does this only for the versions that a local write replaces. It
+misses, for example, a write that loses to a concurrent write on another node.
 
-A key is cleaned when the recorder requests it, when a purge marker (a row that orders the values of the key's
-older versions to be erased) is committed, and when a record from a peer needs it. Records from peers are
-checked after a few seconds, with a different delay on each node, so usually only one node writes anything.
-The queues are in memory, and a periodic scan of all records catches work that was lost to a restart or a full
-queue.
+*Cleaning* a key scans its records from newest to oldest, and does three things:
+
+* Trim: delete the records beyond the policy's limit on versions per key.
+* Purge: erase the values from records that are older than the key's *purge marker*. An operator writes this
+  replicated row to remove, say, a leaked secret from the history.
+* Expire: start the retention period of versions that are no longer current. Once history is disabled for the
+  key, this includes the current version.
+
+A key is cleaned when the recorder finds it over the limit, when its purge marker is committed, and when a
+peer sends a record that should have been purged or given a TTL. Records from peers are checked after a few
+seconds, with a different delay on each node. Usually the first node's correction reaches the others before
+they check, so only one node writes anything. The queues are in memory, and a periodic scan of all records
+catches work that was lost to a restart or a full queue.
 """
 
 from collections import deque
@@ -71,16 +78,25 @@ _ALL_RECORDS = Key(bytes([_RECORD])), Key(bytes([_RECORD + 1]))
 
 @dataclass(slots=True)
 class _KeyCursor:
+    """The progress of cleaning one key, which can take several steps."""
+
     key: Key
     end: Key
     """The records below this row key have not been examined yet."""
     is_thorough: bool
-    """If False, stop at the first record that was trimmed earlier. A hot key has very many of them."""
+    """If False, stop at the first tombstone beyond the version limit.
+
+    An earlier cleaning has trimmed the records from there on, and a hot key has very many such tombstones.
+    """
     kept_count: int = 0
     last_kept: bytes = b""
-    """The version that was counted last. A version can have two records, which count as one."""
+    """The version that was last counted in ``kept_count``.
+
+    A version can have two adjacent records, which count as one: the original, and a substitute written by a
+    node that had not received the original.
+    """
     versions_max: int = 0
-    """0 until the newest record has been read."""
+    """How many versions to keep, or 0 until ``_read_limits`` has seen the newest record."""
     is_history_disabled: bool = False
 
 
@@ -115,10 +131,13 @@ class HistoryCleaner:
         """Records from peers, each with the time at which to check it."""
         self._cursor: _KeyCursor | None = None
         self._scan_position: Key | None = None
+        """The row key at which the periodic scan continues, or None between scans."""
         self._next_scan_ms = now_ms + min(FIRST_SCAN_MS, self._interval_ms) + self._delay_ms
         self._next_step_ms = now_ms
         self._cost = 0
+        """How much of ``STEP_COST`` the current step has used."""
         self._is_enabled = group_commit.has_history
+        """False until this node stores its first history row, whose commit also sets ``META_HISTORY``."""
         self.has_work = False
         """True if there is work that ``react`` has not scheduled yet."""
 
@@ -131,20 +150,27 @@ class HistoryCleaner:
         self.has_work = True
 
     def handle_committed(self, staged: PendingBatch) -> None:
+        """Queue the work that the committed rows cause. The first byte of a row key is its ``Kind``."""
         if not self._is_enabled:
             self._is_enabled = self.has_work = META_HISTORY in staged.meta
         for key, row in staged.rows.items() if self._is_enabled else ():
             if key[0] == _RECORD:
+                # ``source`` is the peer that sent the row. Records written locally need no check.
                 if row.source is not None and row.entry is not None and not row.entry.is_tombstone:
                     self._committed.append(key)
                     self.has_work = True
             elif key[0] == _PURGE:
                 self.request(Key(key[1:]), is_thorough=True)
             elif key[0] == _POLICY and row.should_gossip:
-                # A policy change can affect any key under its prefix, so start the full scan now.
+                # A policy change can affect any key under its prefix, so start the full scan now. Only the
+                # node that accepted the change does so: ``should_gossip`` is False for rows from peers.
                 self._next_scan_ms, self.has_work = 0, True
 
     def react(self, now: Now) -> None:
+        """Schedule the checks of new records from peers, and an early full scan if a queue has overflowed.
+
+        The node calls this after an input has set ``has_work``.
+        """
         committed, self._committed, self.has_work = self._committed, [], False
         capacity = QUEUE_MAX - len(self._arrived)
         self._arrived += [(now.monotonic_ms + self._delay_ms, key) for key in committed[:capacity]]
@@ -152,7 +178,7 @@ class HistoryCleaner:
             self._next_scan_ms = min(self._next_scan_ms, now.monotonic_ms + FIRST_SCAN_MS)
 
     def handle_timer(self, now: Now) -> None:
-        """Run one step if it is due. ``now`` must have the corrected wall time."""
+        """Run one step if it is due. ``now.wall_ms`` must already be corrected for clock skew."""
         due_ms, now_ms = self.next_deadline_ms(), now.monotonic_ms
         if due_ms is None or now_ms < due_ms:
             return
@@ -194,6 +220,7 @@ class HistoryCleaner:
         elif self._arrived and self._arrived[0][0] <= now.monotonic_ms:
             self._check_arrival(self._arrived.popleft()[1], now)
         elif self._scan_position is not None:
+            # Find the next key that has records, move the scan past all of them, and clean that key.
             rows = self._store.scan(self._scan_position, _ALL_RECORDS[1], rows_max=1, bytes_max=SCAN_BYTES)
             self._scan_position = record_bounds(key_of(rows[0].key))[1] if rows else None
             if self._scan_position is not None:
@@ -221,8 +248,10 @@ class HistoryCleaner:
     def _clean(self, cursor: _KeyCursor, now: Now) -> None:
         """Process the next records of a key. Most need no change and are not even decoded.
 
-        Byte 1 of an encoded record has its flags. A tombstone was trimmed earlier. A touched record's
-        retention period has already begun, so unless it is trimmed, only a purge can still change it.
+        The flags in byte 1 of the encoded row are enough to skip a record. ``TOMBSTONE_FLAG`` means that it
+        was already trimmed or has expired. ``TOUCH_FLAG`` means that its retention period has begun. If such
+        a record is within the version limit, it is decoded only if the key has a purge marker
+        (``purged_before``, the marker's timestamp, is not 0).
         """
         key, start = cursor.key, record_bounds(cursor.key)[0]
         rows = self._store.scan(start, cursor.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True)
@@ -231,6 +260,8 @@ class HistoryCleaner:
             self._cursor = None
             return
         prefetched, current, purged_before = dict(rows), self._current(key), self._rows.purged_before(key)
+        # The loop assigns each row key to ``cursor.end``. ``_trim`` reads it there, and the next call resumes
+        # below it.
         for cursor.end in prefetched:
             data = self._group_commit.find(cursor.end, prefetched)
             if data is None or data[1] & TOMBSTONE_FLAG:
@@ -248,10 +279,12 @@ class HistoryCleaner:
                 )
 
     def _read_limits(self, cursor: _KeyCursor, newest: HistoryRow) -> None:
-        """Use the local policy's limits, or the newest record's if this node has not seen its policy.
+        """Set the cursor's version limit and ``is_history_disabled``.
 
-        Each record carries the limits and the dot of the policy under which it was written. If this node has
-        not applied that dot, its own policy is outdated or missing.
+        Normally the local policy decides. However, a record can arrive before the policy under which it was
+        written, so each record carries that policy's limits and dot. If this node has not applied the dot in
+        the ``newest`` record, the local policy is outdated or missing, and the record's limits are used. They
+        are also used once history is disabled.
         """
         assert newest.value is not None
         retention = decode_record(newest.key, newest.value.body).retention
@@ -262,7 +295,10 @@ class HistoryCleaner:
         cursor.versions_max = max(retention.versions_max, 1)
 
     def _trim(self, cursor: _KeyCursor, prefetched: PrefetchedRows, current: Entry | None, now: Now) -> bool:
-        """Remove the record at ``cursor.end`` and return True if it exceeds the limit. Otherwise count it."""
+        """Remove the record at ``cursor.end`` and return True if it exceeds the limit. Otherwise count it.
+
+        A version that is still current, such as an old sibling of a multi-value key, is never removed.
+        """
         version = cursor.end[:-1]  # without the ``Source`` byte, in which the records of one version differ
         if version == cursor.last_kept:
             return False
@@ -295,6 +331,7 @@ class HistoryCleaner:
         self._cost += WRITE_COST
 
     def _current(self, key: Key) -> Entry | None:
+        """Read the entry of the client's key itself, as opposed to its history records."""
         data = self._group_commit.find(key)
         self._cost += len(data or b"") // BYTES_PER_COST
         return None if data is None else decode_entry(key, data)
@@ -307,7 +344,10 @@ class HistoryCleaner:
         return is_superseded(version, current, is_seen=self._group_commit.has_applied((version.dot,)))
 
     def _retained_until_ms(self, record: Record, current: Entry | None, now: Now) -> int:
-        """Return the end of retention. It is based on the HLC, so a slow clock expires nothing early."""
+        """Return when the record's retention period would end if it started now.
+
+        "Now" is an HLC timestamp above the key's latest write, so a slow wall clock expires nothing early.
+        """
         latest = record.id.stamp if current is None else max(record.id.stamp, current.last_stamp)
         return stamp_ms(self._group_commit.hlc.next(now, above=latest)) + record.retention.keep_ms
 
@@ -315,7 +355,8 @@ class HistoryCleaner:
 def _needs_expiry(stored: Value, record: Record, until_ms: int) -> bool:
     """Return True if a record still has its original expiry and would outlast ``until_ms``.
 
-    The original expiry is ``keep_ms`` after the version's own end (its expiry, or the time of a delete), or 0
+    ``stored`` is the row value that contains the encoded ``record``, so its expiry is that of the record. The
+    original expiry is ``keep_ms`` after the version's own end (its expiry, or the time of a delete), or 0
     (never) for a value without a TTL.
     """
     end_ms = value_ends_ms(record)
