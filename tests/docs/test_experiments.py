@@ -2,8 +2,8 @@
 
 import json
 
+from kvgossip.sim import swim_report
 from kvgossip.sim.experiments import report
-from kvgossip.sim.swim import report as swim_report
 from tests.docs.markdown import ROOT, read
 
 DIRECTORY = ROOT / "docs" / "experiments"

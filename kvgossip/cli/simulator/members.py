@@ -39,7 +39,7 @@ def run_members(arguments: argparse.Namespace) -> ExitCode:
     from pathlib import Path
 
     from kvgossip.sim.experiment_runner import MEMBER_EXPERIMENTS
-    from kvgossip.sim.swim.report import format_line, run_plan, write
+    from kvgossip.sim.swim_report import format_line, run_plan, write
 
     if arguments.report and arguments.mutant is None:
         with jobs.open_executor(arguments) as pool:

@@ -1,6 +1,7 @@
 """A simulator for the SWIM membership protocol alone: up to a thousand nodes, without data.
 
 ``node`` and ``cluster`` run the production protocol in simulated time. ``experiments`` checks failure
-detection and recovery, and ``bounds`` checks that overhead stays bounded. ``report`` runs the full-size
-experiments, and ``mutants`` lists the bugs that they must detect.
+detection and recovery, and ``bounds`` checks that overhead stays bounded.
+
+``sim/swim_report.py`` runs the full-size experiments, and ``mutants`` lists the bugs that they must detect.
 """

@@ -5,7 +5,7 @@ last third of the run with the middle third.
 
 A node raises its *incarnation* number whenever it refutes a suspicion, so a flapping link must not make that
 number run away. The first paragraph of each experiment's docstring appears in the report
-(``sim/swim/report.py``).
+(``sim/swim_report.py``).
 """
 
 from collections.abc import Callable

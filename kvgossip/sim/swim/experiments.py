@@ -2,7 +2,7 @@
 
 Each experiment builds a cluster, injects a fault, checks its invariants and returns metrics. It raises
 ``Violation`` if an invariant fails. The default sizes are small, for the test suite and the mutants;
-``sim/swim/report.py`` runs the full sizes. Function names are arguments of ``kvgossip sim members``, and the
+``sim/swim_report.py`` runs the full sizes. Function names are arguments of ``kvgossip sim members``, and the
 first paragraph of each docstring appears in the report.
 """
 
