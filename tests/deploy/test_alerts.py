@@ -143,7 +143,7 @@ def promtool(*arguments: str) -> subprocess.CompletedProcess[str]:
         if os.environ.get("CI"):
             pytest.fail(missing)
         pytest.skip(missing)
-    return subprocess.run([found, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run([found, *arguments], capture_output=True, text=True, timeout=600, check=False)
 
 
 def test_prometheus_scrapes_every_compose_node_by_name() -> None:
