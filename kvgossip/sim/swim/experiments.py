@@ -111,7 +111,23 @@ def freeze(seed: int, nodes: int = 10, seconds: int = 60, percent: int = 30) -> 
     alive_ms = wait_all_alive(cluster, RETURN_MS_MAX, "awake, alive everywhere")
     cluster.run(RETURN_MS_MAX)
     check_no_false_down(cluster, woke_ms)
+    if nodes > 1:
+        _freeze_during_suspicion(cluster)
     return {"nodes that marked it down": down_count, "alive everywhere after, s": alive_ms / 1000}
+
+
+def _freeze_during_suspicion(cluster: MemberCluster) -> None:
+    """Check that a suspicion's timeout is paused while the suspecting node is frozen."""
+    observer, suspect = cluster.rng.sample(cluster.nodes, 2)
+    cluster.crash(suspect)
+    cluster.run_until(lambda: observer.state_of(suspect.replica) is MemberState.SUSPECT, TIMEOUT_MS)
+    suspicion = observer.membership.table.suspects[suspect.replica]
+    stall_ms = 10_000
+    cluster.freeze(observer)
+    cluster.run(stall_ms)
+    cluster.thaw(observer, timer_first=True)
+    if cluster.now_ms - suspicion.started_ms > stall_ms // 2:
+        raise Violation("StallBlamesNobody", "the stall counted toward a suspicion timeout")
 
 
 def partition(seed: int, nodes: int = 24, seconds: int = 60) -> Metrics:
