@@ -34,7 +34,7 @@ demo: $(VENV)/.installed ## run five real nodes through a network partition, and
 	@$(BIN)/kvgossip demo
 
 # Three workers keep two cores busy, since many tests wait for a node.
-test: setup ## the tests to run after each change, about four minutes on two cores
+test: setup ## the tests to run after each change, two to three minutes on two cores
 	$(PYTEST) -n 3 --dist worksteal
 
 test-core: setup ## the tests of model, wire, protocol and node, about a minute on two cores
