@@ -174,7 +174,7 @@ def do_nothing(*_):
     [
         (GroupCommit, "lock", do_nothing, "not atomic"),
         (savepoint.Savepoint, "undo_rows", lambda *_: True, "not undone"),
-        (WriteLock, "fail_holder", do_nothing, "not atomic|not isolated|the response was wrong"),
+        (WriteLock, "fail_holder", do_nothing, "not isolated"),
         (inbound, "_WRITING_MESSAGES", (), "not isolated"),
         (ComponentRegistry, "pause_writers", do_nothing, "not isolated"),
         (WatchRegistry, "announce", do_nothing, "a token skips changes"),
