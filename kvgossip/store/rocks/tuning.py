@@ -69,8 +69,12 @@ def evict_blocks_of_deleted_files(family: Rdict) -> None:
     By default they stay until the cache is full, so steady writes would fill it even if the store is tiny.
     rocksdict 0.3.29 can set this option only on an open database.
     """
-    with suppress(Exception):  # it could not save its OPTIONS file; the next write reports the disk's error
+    try:
         family.set_options({"uncache_aggressiveness": str(UNCACHE_AGGRESSIVENESS)})
+    except Exception as error:  # rocksdict has no exception classes, only RocksDB's status text
+        # A full disk cannot take the new OPTIONS file. The store must still open and serve reads.
+        if not str(error).startswith("IO error"):
+            raise
 
 
 # Background thread priority. A flush takes tens of milliseconds of CPU time, and a compaction up to seconds.
