@@ -24,8 +24,8 @@ RECORD = Record(
     "n",
     "ada",
     (Parent(VersionId(4, Dot(3, 1)), True),),
-    floor=2,
-    depth=3,
+    unknown_parents_until=2,
+    record_count=3,
 )
 ROW_KEY = record_key(b"\1k", RECORD.id, RECORD.source)
 

@@ -72,13 +72,13 @@ def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
     * The record was reconstructed after the write (``Source.LATE``), so its parents are unknown. It may have
       replaced any earlier write.
     * The key had no row when it was written, possibly because GC had removed a tombstone. The write may have
-      replaced any version up to the timestamp ``record.floor``, inclusive. For all other writes, that is 0.
+      replaced any version up to the timestamp ``record.unknown_parents_until``, inclusive.
       Without a row, the parent is taken from the history, and only a floor above that parent is a gap.
     * The parent has no record, so the parent may have replaced any write before it.
     """
     parent = _parent_of(record)
     if record.source is Source.LATE:
         return record.id.stamp
-    if record.floor > (STAMP_ZERO if parent is None else parent.stamp):
-        return Stamp(record.floor + 1)
+    if record.unknown_parents_until > (STAMP_ZERO if parent is None else parent.stamp):
+        return Stamp(record.unknown_parents_until + 1)
     return STAMP_ZERO if parent is None or parent in writes else parent.stamp

@@ -72,7 +72,9 @@ def snapshot_of(entry: Entry | None, wall_ms: int, retention: Retention) -> Reco
     if register is not None:
         parents = (Parent(VersionId(register.stamp, register.dot), had_value=register.value is not None),)
     last_increment = max(increments).stamp if increments else STAMP_ZERO
-    return Record(version, Source.SNAPSHOT, value, retention, parents=parents, incremented=last_increment)
+    return Record(
+        version, Source.SNAPSHOT, value, retention, parents=parents, last_increment_stamp=last_increment
+    )
 
 
 def ttl_stamp(entry: LwwRegister | CounterEntry) -> Stamp:

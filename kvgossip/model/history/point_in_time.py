@@ -82,8 +82,8 @@ def versions_at(
         return UnknownReason.NOT_REACHED
 
     snapshot = _next_snapshot(timeline)
-    # ``incremented`` is the timestamp of the snapshot's last increment, or zero if it has none.
-    if snapshot is not None and snapshot.incremented > until:
+    # ``last_increment_stamp`` is the timestamp of the snapshot's last increment, or zero if it has none.
+    if snapshot is not None and snapshot.last_increment_stamp > until:
         return UnknownReason.INCREMENTED
     # The missing record of a delete is harmless, because there was no value to return.
     if any(version.had_value for version in timeline.missing):
@@ -162,7 +162,7 @@ def _lacks_increments(current: list[Record], later: list[Record], until: Stamp) 
     B saves no snapshot, so the next record after 11:00 hides the increment, and only a later one shows it.
     """
     current_stamp = max((record.id.stamp for record in current), default=STAMP_ZERO)
-    return any(current_stamp < record.incremented <= until for record in later)
+    return any(current_stamp < record.last_increment_stamp <= until for record in later)
 
 
 def _without_losing_snapshots(records: Mapping[VersionId, Record]) -> dict[VersionId, Record]:
@@ -173,7 +173,9 @@ def _without_losing_snapshots(records: Mapping[VersionId, Record]) -> dict[Versi
         is_snapshot = record.source is Source.SNAPSHOT
         # A snapshot's first parent is the PUT or DELETE that it builds on.
         is_outdated = last_write is not None and record.parents and record.parents[0].id < last_write
-        if is_snapshot and is_outdated and not record.incremented:  # increments survive a concurrent write
+        if (
+            is_snapshot and is_outdated and not record.last_increment_stamp
+        ):  # increments survive a concurrent write
             continue
         kept[version] = record
         if not is_snapshot:
@@ -215,11 +217,11 @@ def _versions_from_cumulative(
     """
     value = current[0].value if current else None
     # Two cases skip the comparison of bodies below. A purge (an explicit erasure of old values) leaves no
-    # body. And if ``incremented`` is set, the caller has checked that it is not after the requested time.
-    if snapshot.is_purged or snapshot.incremented:
+    # body. And if it has increments, the caller has checked that it is not after the requested time.
+    if snapshot.is_purged or snapshot.last_increment_stamp:
         return UnknownReason.NOT_REACHED if _expires_sooner(snapshot.value, value) else [snapshot]
     if snapshot.value is None or value is None or snapshot.value.body != value.body:
-        return UnknownReason.INCREMENTED  # by release 0.4.0, which does not set ``incremented``
+        return UnknownReason.INCREMENTED  # by release 0.4.0, which does not record their time
     is_ttl_removed = value.expires_ms and not snapshot.value.expires_ms
     if snapshot.value.outlives(value) and not is_ttl_removed:
         return [snapshot]

@@ -4,7 +4,7 @@ A *policy* turns on version history for a key prefix, and limits how long (``kee
 (``versions_max``) old versions are kept. A *purge marker* erases the old values of one key from its history,
 for example after a secret has leaked. Their row keys and values are:
 
-policy        POLICY  kind  prefix  ->  keep_ms  versions_max  since_ms  extended_ms  previous_keep_ms
+policy        POLICY  kind  prefix  ->  keep_ms  versions_max  since_ms  extended_at_ms  previous_keep_ms
 purge marker  PURGE   key           ->  empty; it purges the versions older than its own timestamp
 """
 
@@ -41,10 +41,10 @@ class Policy(NamedTuple):
     retention: Retention
     since_ms: int
     """When history was switched on."""
-    extended_ms: int = 0
+    extended_at_ms: int = 0
     """When the retention period was last extended; 0 if it never was."""
     previous_keep_ms: int = 0
-    """The shortest retention period that was in force before ``extended_ms``.
+    """The shortest retention period that was in force before ``extended_at_ms``.
 
     An old version's TTL is fixed when it is replaced. If retention grows from a day to a week, the
     versions that were already replaced still expire after a day.
@@ -58,7 +58,7 @@ class Policy(NamedTuple):
         """Return the time since which the history is complete. Before it, history was off or has expired."""
         # Versions that were replaced before the extension still expire after the old, shorter period.
         # The old cutoff therefore keeps advancing, until it reaches the time of the extension.
-        old_cutoff_ms = min(self.extended_ms, wall_ms - self.previous_keep_ms)
+        old_cutoff_ms = min(self.extended_at_ms, wall_ms - self.previous_keep_ms)
         cutoff_ms = wall_ms - self.retention.keep_ms
         return max(self.since_ms, cutoff_ms, old_cutoff_ms)
 
@@ -107,9 +107,9 @@ def purge_key(key: Key) -> Key:
 
 
 def encode_policy(
-    keep_ms: int, versions_max: int, since_ms: int, extended_ms: int = 0, previous_keep_ms: int = 0
+    keep_ms: int, versions_max: int, since_ms: int, extended_at_ms: int = 0, previous_keep_ms: int = 0
 ) -> bytes:
-    return _BODY.pack(keep_ms, versions_max, since_ms, extended_ms, previous_keep_ms)
+    return _BODY.pack(keep_ms, versions_max, since_ms, extended_at_ms, previous_keep_ms)
 
 
 def decode_policy(row_key: Key, entry: LwwRegister) -> Policy | None:

@@ -85,14 +85,14 @@ class Record(NamedTuple):
     account: str = ""
     """With ``node``, the author: the client's account and the node that accepted the write."""
     parents: tuple[Parent, ...] = ()
-    floor: Stamp = STAMP_ZERO
+    unknown_parents_until: Stamp = STAMP_ZERO
     """The write may also have replaced versions up to this timestamp that its node no longer knew about.
 
     A write to a ``kv`` key without a row cannot tell whether the key is new, or was deleted and its tombstone
     garbage-collected. Only such a write sets this field. ``conflicts.py`` does not report such versions as
     lost to a concurrent write.
     """
-    depth: int = 1
+    record_count: int = 1
     """The approximate number of records that the key has had, including this one.
 
     It tells the writer when to trim old versions, without counting their rows.
@@ -105,7 +105,7 @@ class Record(NamedTuple):
     If v1, v2 and v3 all store the same value, v2 and v3 are repeats of v1. Repeats do not count toward
     ``versions_max``, so a job that keeps rewriting a key cannot evict its earlier values.
     """
-    incremented: Stamp = STAMP_ZERO
+    last_increment_stamp: Stamp = STAMP_ZERO
     """For a snapshot of a counter, the timestamp of the last increment. Release 0.4.0 does not set it.
 
     Most increments have no record. If a counter was last incremented at 12:05, this field tells a read as of
@@ -126,7 +126,7 @@ class Record(NamedTuple):
     def creates_counter(self) -> bool:
         """True for the snapshot of an increment whose node found the key missing or deleted."""
         # Of all increments, only the one that creates a counter is recorded with its node.
-        return bool(self.node) and self.incremented == self.id.stamp
+        return bool(self.node) and self.last_increment_stamp == self.id.stamp
 
     def purged(self) -> "Record":
         """This record without the bytes of its value."""

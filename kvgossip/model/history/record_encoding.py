@@ -34,9 +34,9 @@ class _Header(NamedTuple):
     is_purged: bool
     parents: list[tuple[Stamp, ReplicaId, int, bool]]
     """For each replaced version: its timestamp, writer and counter, and whether it had a value."""
-    floor: Stamp
+    unknown_parents_until: Stamp
     """The write may also have replaced garbage-collected versions up to this timestamp."""
-    depth: int
+    record_count: int
     """The approximate number of records that the key has had."""
     # The limits of the history policy that applied, and the ID of the write that set that policy.
     keep_ms: int
@@ -47,8 +47,8 @@ class _Header(NamedTuple):
 
 _FIELD_COUNT = len(_Header._fields)
 _OPTIONAL_FIELD_COUNT = 4
-"""``incremented``, and then the timestamp, writer and counter of ``repeat_of``."""
-_DEPTH_FIELD = _Header._fields.index("depth")
+"""``last_increment_stamp``, and then the timestamp, writer and counter of ``repeat_of``."""
+_RECORD_COUNT_FIELD = _Header._fields.index("record_count")
 
 
 def encode_record(record: Record) -> bytes:
@@ -60,8 +60,8 @@ def encode_record(record: Record) -> bytes:
         expires_ms=0 if value is None else value.expires_ms,
         is_purged=record.is_purged,
         parents=[(parent.id.stamp, *parent.id.dot, parent.had_value) for parent in record.parents],
-        floor=record.floor,
-        depth=record.depth,
+        unknown_parents_until=record.unknown_parents_until,
+        record_count=record.record_count,
         keep_ms=retention.keep_ms,
         versions_max=retention.versions_max,
         policy_writer=retention.policy_dot.writer,
@@ -79,7 +79,7 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         fields = msgpack.unpackb(body[_PREFIX.size : value_offset], use_list=False)
         header = _Header._make(fields[:_FIELD_COUNT])
         optional = fields[_FIELD_COUNT : _FIELD_COUNT + _OPTIONAL_FIELD_COUNT]
-        incremented, repeat_of = _parse_optional_fields(optional)
+        last_increment_stamp, repeat_of = _parse_optional_fields(optional)
         is_valid = format_ == FORMAT and _is_valid(header, optional)
     except (struct.error, ValueError, TypeError, KeyError, AttributeError) as error:
         raise EncodingError(f"a history record is corrupt: {error}") from None
@@ -103,50 +103,56 @@ def decode_record(row_key: Key, body: bytes) -> Record:
         header.node,
         header.account,
         tuple(parents),
-        header.floor,
-        header.depth,
+        header.unknown_parents_until,
+        header.record_count,
         bool(header.is_purged),
         repeat_of,
-        incremented,
+        last_increment_stamp,
     )
 
 
-def depth_of(body: bytes) -> int:
-    """The ``depth`` of a record, at a fraction of the cost of decoding it; 1 if the record is garbled."""
+def record_count_of(body: bytes) -> int:
+    """Read only ``record_count``, which is much cheaper than decoding. Return 1 if the record is garbled."""
     try:
         _, header_size = _PREFIX.unpack_from(body)
         fields = msgpack.unpackb(body[_PREFIX.size : _PREFIX.size + header_size])
-        depth = fields[_DEPTH_FIELD]
+        record_count = fields[_RECORD_COUNT_FIELD]
     except (struct.error, ValueError, TypeError, LookupError):
         return 1
-    return depth if type(depth) is int and 0 < depth < 1 << 62 else 1
+    return record_count if type(record_count) is int and 0 < record_count < 1 << 62 else 1
 
 
 def _optional_fields(record: Record) -> tuple[int, ...]:
-    """Return ``incremented`` and ``repeat_of`` as trailing header fields, which release 0.4.0 ignores.
+    """Return ``last_increment_stamp`` and ``repeat_of`` as trailing fields, which release 0.4.0 ignores.
 
     The first is the timestamp of a counter's last increment. The second is set if the write repeated the
     key's value, and names the version that first stored it.
     """
     if record.repeat_of is not None:
-        return (record.incremented, record.repeat_of.stamp, *record.repeat_of.dot)
-    return (record.incremented,) if record.incremented else ()
+        return (record.last_increment_stamp, record.repeat_of.stamp, *record.repeat_of.dot)
+    return (record.last_increment_stamp,) if record.last_increment_stamp else ()
 
 
 def _parse_optional_fields(fields: tuple[int, ...]) -> tuple[Stamp, VersionId | None]:
     """The inverse of ``_optional_fields``."""
     if not fields:
         return STAMP_ZERO, None
-    incremented, *repeat_of = fields
+    last_increment_stamp, *repeat_of = fields
     if not repeat_of:
-        return Stamp(incremented), None
+        return Stamp(last_increment_stamp), None
     stamp, writer, counter = repeat_of
-    return Stamp(incremented), VersionId(Stamp(stamp), Dot(ReplicaId(writer), counter))
+    return Stamp(last_increment_stamp), VersionId(Stamp(stamp), Dot(ReplicaId(writer), counter))
 
 
 def _is_valid(header: _Header, optional: tuple[int, ...]) -> bool:
     """Check the types and ranges of decoded fields, which MessagePack does not guarantee."""
-    numbers = [header.expires_ms, header.floor, header.depth, header.keep_ms, header.versions_max]
+    numbers = [
+        header.expires_ms,
+        header.unknown_parents_until,
+        header.record_count,
+        header.keep_ms,
+        header.versions_max,
+    ]
     numbers += (header.policy_writer, header.policy_counter, *optional)
     for stamp, writer, counter, _ in header.parents:
         numbers += (stamp, writer, counter)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Parent, Source, VersionId, record_bounds, record_key, version_of
-from kvgossip.model.history.record_encoding import depth_of
+from kvgossip.model.history.record_encoding import record_count_of
 from kvgossip.model.ids import Key
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.history.record_rows import RecordRows
@@ -32,12 +32,12 @@ class Ancestry(NamedTuple):
     """What a write has replaced."""
 
     parents: tuple[Parent, ...] = ()
-    floor: Stamp = STAMP_ZERO
+    unknown_parents_until: Stamp = STAMP_ZERO
     """The write may have further, unknown parents up to this timestamp.
 
     Either their tombstones and records are both gone, or the search gave up before it reached them.
     """
-    depth: int = 0
+    record_count: int = 0
     """The approximate number of records that the key had before the write."""
 
 
@@ -62,10 +62,10 @@ class CollectedParentFinder:
         unknown_until = self._vanished_until(written, policy) if gave_up_at is None else gave_up_at
         candidates = [row_key for row_key in (staged, stored) if row_key is not None]
         if not candidates:
-            return Ancestry(floor=unknown_until)
+            return Ancestry(unknown_parents_until=unknown_until)
         newest = max(candidates)  # row keys sort by version
         record = self._rows.find(newest).value  # None if the record itself has become a tombstone
-        depth = 1 if record is None else depth_of(record.body)
+        depth = 1 if record is None else record_count_of(record.body)
         version, _ = version_of(newest)
         parent = Parent(version, had_value=False)  # it was deleted or expired, or GC would have kept it
         return Ancestry((parent,), unknown_until, depth)

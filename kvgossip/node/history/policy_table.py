@@ -98,12 +98,14 @@ class PolicyTable:
         # If retention grows from a day to a week, versions that were already replaced still expire after a
         # day. The policy stores the shorter period and the time of the change, so that readers can tell how
         # far back the history is complete. Both are 0 if retention has never grown.
-        extended_ms, previous_keep_ms = old.extended_ms, old.previous_keep_ms
+        extended_at_ms, previous_keep_ms = old.extended_at_ms, old.previous_keep_ms
         old_keep_ms = old.retention.keep_ms
         if change.keep_ms > old_keep_ms:
-            extended_ms = now.wall_ms
+            extended_at_ms = now.wall_ms
             previous_keep_ms = min(previous_keep_ms, old_keep_ms) if previous_keep_ms else old_keep_ms
-        return encode_policy(change.keep_ms, change.versions_max, old.since_ms, extended_ms, previous_keep_ms)
+        return encode_policy(
+            change.keep_ms, change.versions_max, old.since_ms, extended_at_ms, previous_keep_ms
+        )
 
     def _newest_stamp(self, key: Key) -> Stamp:
         """The latest timestamp of a key and its records, which a fast clock may have put in the future."""

@@ -26,7 +26,7 @@ from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.registers import encode_kv
 from kvgossip.model.history.policy import purge_key
 from kvgossip.model.history.record import Record, Source, VersionId, record_key
-from kvgossip.model.history.record_encoding import decode_record, depth_of, encode_record
+from kvgossip.model.history.record_encoding import decode_record, encode_record, record_count_of
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -116,7 +116,7 @@ class RecordRows:
                 expires_ms = max(expires_ms, stored_expires_ms)
                 if value.expires_ms != expires_ms:
                     self.expire_at(row, expires_ms, now)
-                return depth_of(value.body)
+                return record_count_of(value.body)
         self.backfill(key, version, expires_ms, now)
         return 1  # without a stored depth, this version counts as the first
 

@@ -187,7 +187,7 @@ class HistoryRecorder:
             replaced.append(snapshot)
 
         # The *depth* estimates how many records the key has had, which saves counting their rows.
-        parents, old_depth = list(ancestry.parents), ancestry.depth
+        parents, old_depth = list(ancestry.parents), ancestry.record_count
         for version in replaced:
             parent, depth = self._retire(key, version, now, final=snapshot or version, successor=record)
             parents.append(parent)
@@ -196,7 +196,11 @@ class HistoryRecorder:
         new_depth = old_depth + max(len(parents), 1)
 
         # ``floor`` is the timestamp up to which the write may have replaced versions that GC has removed.
-        record = record._replace(parents=tuple(parents), floor=ancestry.floor, depth=new_depth)
+        record = record._replace(
+            parents=tuple(parents),
+            unknown_parents_until=ancestry.unknown_parents_until,
+            record_count=new_depth,
+        )
         record = record._replace(repeat_of=self._find_repeated(key, record, replaced))
         row = HistoryRow(record_key(key, record.id, Source.WRITE))
         self._rows.put_record(row, record, initial_expiry_ms(record), now)

@@ -91,7 +91,9 @@ class SnapshotRecorder:
             retention,
             self._node,
             parents=parents,
-            incremented=earlier[-1].incremented,  # the time of the last increment carries over
+            last_increment_stamp=earlier[
+                -1
+            ].last_increment_stamp,  # the time of the last increment carries over
         )
         self._save(touch.key, record, expires_ms, now)
 
@@ -115,7 +117,7 @@ class SnapshotRecorder:
         A snapshot has the ID of its latest change, so a delayed increment alters its value but not its ID.
         """
         is_live = snapshot.value is not None and not snapshot.value.is_expired(now.wall_ms)
-        if not snapshot.incremented or not is_live:
+        if not snapshot.last_increment_stamp or not is_live:
             return
         stored = self._rows.find_record(key, snapshot.id, Source.SNAPSHOT)
         if stored is not None and not stored.is_purged and stored.value != snapshot.value:

@@ -107,12 +107,13 @@ def _may_have_gap(earlier: Record, later: Record) -> bool:
     """Return True if records between these two may be missing, through expiry or a policy change.
 
     ``keep_ms`` is the retention period, and ``policy_dot`` identifies the history policy that applied to a
-    record. A write that finds no row sets ``floor``: versions up to that timestamp may have been deleted and
-    garbage-collected before the write.
+    record. A write that finds no row sets ``unknown_parents_until``: versions up to that timestamp may have
+    been deleted and garbage-collected before the write.
     """
     is_expired = stamp_ms(later.id.stamp) - later.retention.keep_ms >= stamp_ms(earlier.id.stamp)
     is_changed = (
-        earlier.retention.policy_dot != later.retention.policy_dot and earlier.id.stamp <= later.floor
+        earlier.retention.policy_dot != later.retention.policy_dot
+        and earlier.id.stamp <= later.unknown_parents_until
     )
     return is_expired or is_changed
 
