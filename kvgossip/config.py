@@ -62,8 +62,8 @@ HISTORY_SINCE = 6
 """A node with at least this feature level stores history records, policies and purge markers."""
 RELAYS_SINCE = 7
 """A node with at least this feature level relays writes between zones that cannot reach each other."""
-LIFETIMES_SINCE = 8
-"""A node with at least this feature level reads the lifetimes in the TTL of a counter, set or map."""
+TTL_HISTORY_SINCE = 8
+"""A node with at least this feature level reads the TTL periods in the TTL of a counter, set or map."""
 PUBSUB_SINCE = 8
 """A node with at least this feature level receives and relays subscriptions and published messages."""
 REPAIR_BYTES_PER_S_MIN = 1_000

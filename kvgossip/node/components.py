@@ -126,9 +126,9 @@ class Components:
             effects=effects,
             now=now,
         )
-        # *Lifetimes* are the TTL format of counters, sets and maps (``model/crdt/lifetimes.py``). Releases up
-        # to 0.4.0 cannot read them, so the write path asks whether any member may still run one.
-        group_commit.can_use_lifetimes = peers.ttl_format.can_use_lifetimes
+        # *TTL periods* are the TTL format of counters, sets and maps (``model/crdt/ttl_history.py``).
+        # Releases up to 0.4.0 cannot read them, so the write path asks whether any member may still run one.
+        group_commit.can_use_ttl_history = peers.ttl_format.can_use_ttl_history
         membership, table = peers.membership, peers.membership.table
         # Limits the bandwidth of anti-entropy.
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)

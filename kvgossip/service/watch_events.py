@@ -58,11 +58,11 @@ def _collection_event(
     """Return the event for a whole set or map: it expired, was deleted, or got a new TTL."""
     is_past_deadline = 0 < expiry.at_ms <= wall_ms
     if is_past_deadline:
-        return WatchEvent("expire", token, view, expiry.hidden_before(wall_ms))
+        return WatchEvent("expire", token, view, expiry.read_cutoff(wall_ms))
     if has_expired:
         # It has a new TTL by now, but the elements from before an earlier expiry are gone.
-        cutoff = expiry.previous_end
+        cutoff = expiry.previously_emptied_at
         return WatchEvent("expire", token, view, cutoff) if cutoff else None
     if expiry.is_delete:
-        return WatchEvent("delete", token, view, expiry.hidden_before(wall_ms))
+        return WatchEvent("delete", token, view, expiry.read_cutoff(wall_ms))
     return WatchEvent("renew", token, view) if target.includes_renewals else None

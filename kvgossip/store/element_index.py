@@ -260,7 +260,7 @@ class ElementIndexes:
             return STAMP_ZERO
         row = decode_entry(collection, data)
         assert isinstance(row, CollectionExpiry)
-        return row.expiry.hidden_before(wall_ms)
+        return row.expiry.read_cutoff(wall_ms)
 
     def _take(self, collection: Key) -> ElementIndex | None:
         index = self._indexes.pop(collection, None)

@@ -78,9 +78,15 @@ def mv_entries(draw: st.DrawFn) -> MvRegister:
 
 
 expiries = st.builds(
-    Expiry, dots, stamps, st.sampled_from([0, 1, 7]), stamps, lifetimes=st.just(()), pruned_before=st.just(0)
+    Expiry,
+    dots,
+    stamps,
+    st.sampled_from([0, 1, 7]),
+    stamps,
+    ttl_history=st.just(()),
+    history_start=st.just(0),
 )
-"""Expiries in the format of release 0.4.0, which has no lifetimes."""
+"""Expiries in the format of release 0.4.0, which has no TTL periods."""
 
 
 @st.composite

@@ -31,7 +31,7 @@ MUTANTS = (
     Mutant(
         "an-observed-expiry-is-final",
         "model/crdt/expiry_writes.py",
-        "if not use_lifetimes and not old.lifetimes:",
+        "if not use_ttl_history and not old.ttl_history:",
         "if True:",
         rules.RENEWALS_PROTECT_WRITES,
     ),
@@ -45,7 +45,7 @@ MUTANTS = (
     Mutant(
         "an-expired-total-is-discarded",
         "model/crdt/increment.py",
-        "keep_expired=write.use_lifetimes",
+        "keep_expired=write.use_ttl_history",
         "keep_expired=False",
         rules.REPORTED_TTL_IS_TRUE,
     ),

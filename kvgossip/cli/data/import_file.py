@@ -150,12 +150,12 @@ class _Importer:
     def _find_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
         """Return the writes that a key needs, or None if it needs none or is skipped.
 
-        ``a.outlives(b)`` means that ``a`` has the same content as ``b`` and expires no earlier, so that ``b``
+        ``a.subsumes(b)`` means that ``a`` has the same content as ``b`` and expires no earlier, so that ``b``
         adds nothing. An *extra* sibling is a stored value that no value in the file outlives.
         """
         is_mv = kind_of(key) is Kind.MV
         has_extra_siblings = is_mv and not all(
-            any(v.outlives(stored) for v in values) for stored in current.values
+            any(v.subsumes(stored) for v in values) for stored in current.values
         )
         siblings = "keep" if key in self.imported_mv_keys else self.siblings
         if has_extra_siblings and siblings is None:
@@ -175,7 +175,7 @@ class _Importer:
                 self.lost_ttl_count += 1
             return plan_replace(key, values, current)
         # This is an ``mv`` key whose stored siblings stay, so add only the values that they lack.
-        missing = [v for v in values if not any(stored.outlives(v) for stored in current.values)]
+        missing = [v for v in values if not any(stored.subsumes(v) for stored in current.values)]
         if not missing:
             self.unchanged_count += 1
             return None

@@ -4,7 +4,7 @@
 * ``lww_register``: the last-write-wins register (``kv`` keys).
 * ``mv_register``: the multi-value register (``mv`` keys), after Almeida et al. (2014).
 * ``counter_shards``, ``counter``, ``counter_ttl``: a counter with per-writer shards and observed resets.
-* ``expiry``, ``lifetimes``: the expiry time shared by all writes to a counter, set or map.
+* ``expiry``, ``ttl_history``: the expiry time shared by all writes to a counter, set or map.
 * ``entry``: the union of these types, and the generic merge.
 * ``reads``: the value that a client reads from an entry.
 * ``mutations``, ``mv_writes``, ``expiry_writes``: the effect of a PUT, DELETE or TTL change on an entry.

@@ -22,8 +22,8 @@ TTLs work as follows:
   key can thus have two TTLs, and the more recently written TTL applies to the whole counter. If "10 until
   12:00" is merged with a later "+3 until 13:00", reads return 13 until 13:00. The ``effective_*`` methods
   return the components with this rule applied (``counter_ttl.py``).
-* A shared expiry lists its *lifetimes*, the periods that its recent TTLs have covered. An expiry without
-  lifetimes is in the format of release 0.4.0, and does not override the register's TTL.
+* A shared expiry lists its *periods*, the periods that its recent TTLs have covered. An expiry without
+  periods is in the format of release 0.4.0, and does not override the register's TTL.
 """
 
 from dataclasses import dataclass
@@ -90,13 +90,13 @@ class CounterEntry:
         """Return the register with the expiry time that applies to its value: that of the whole counter.
 
         Return ``self.register`` itself if the value keeps its own TTL: in a map field, without increments, or
-        without lifetimes. Otherwise return a copy.
+        without periods. Otherwise return a copy.
         """
         register = self.register
         if not isinstance(register, LwwRegister) or register.value is None or not self.has_increments:
             return register
         expiry = self.effective_expiry()
-        if expiry is None or not expiry.lifetimes:
+        if expiry is None or not expiry.ttl_history:
             return register
         return with_counter_ttl(register, expiry)
 
@@ -106,7 +106,7 @@ class CounterEntry:
         expiry = self.effective_expiry()
         if expiry is not None:
             # An increment is hidden if it has expired with either the map or the counter.
-            cutoff = max(cutoff, expiry.hidden_before(wall_ms))
+            cutoff = max(cutoff, expiry.read_cutoff(wall_ms))
         increments = sum_live_increments(self.shards, cutoff)
         if increments is None:
             return base
@@ -132,9 +132,10 @@ class CounterEntry:
         has_shared_ttl = register is not self.register
         expiry = self.effective_expiry() if has_shared_ttl else None
         if expiry is not None:
-            # A node with a faster clock may already have seen the counter expire (at ``previous_end``) and
-            # restarted it. Read as of that time, or the old value would be added to the new increments.
-            wall_ms = max(wall_ms, stamp_ms(expiry.previous_end))
+            # A node with a faster clock may already have seen the counter expire (at
+            # ``previously_emptied_at``) and restarted it. Read as of that time, or the old value would be
+            # added to the new increments.
+            wall_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
         return register.live(wall_ms)
 
     def is_empty_at(self, expired_ms: int) -> bool:
@@ -142,7 +143,7 @@ class CounterEntry:
 
         ``expired_ms`` is the time up to which no late renewal can undo an expiry (``model/gc/horizon.py``).
         """
-        cutoff = STAMP_ZERO if self.expiry is None else self.expiry.collectable_before(expired_ms)
+        cutoff = STAMP_ZERO if self.expiry is None else self.expiry.gc_cutoff(expired_ms)
         return _is_empty(self.register) and all(
             shard.is_reset or shard.stamp < cutoff for shard in self.shards
         )
@@ -226,7 +227,7 @@ class CounterEntry:
         but the hash does not, so the number of expired shards is appended.
         """
         expiry = self.effective_expiry()
-        cutoff = STAMP_ZERO if expiry is None else expiry.hidden_before(wall_ms)
+        cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(wall_ms)
         expired_count = 0
         for shard in self.shards:
             if not shard.is_reset and shard.stamp < cutoff:
@@ -241,7 +242,7 @@ class CounterEntry:
         writers = [shard.writer for shard in self.shards]
         assert writers == sorted(set(writers)), "the shards are not sorted by writer"
         # Both are dot counters: that of the last canceled increment, and that of the last increment.
-        assert all(shard.reset <= shard.last for shard in self.shards)
+        assert all(shard.baseline_seq <= shard.latest_seq for shard in self.shards)
 
     def _expiry_dots(self) -> tuple[Dot, ...]:
         """Return the dots of the writes that set a TTL: the register's touch and the shared expiry."""
@@ -269,13 +270,13 @@ def merge_counters(
 
 
 def with_shared_ttl(register: LwwRegister) -> CounterEntry:
-    """Copy the TTL of a value into a shared expiry with a lifetime, where it outlasts the value.
+    """Copy the TTL of a value into a shared expiry with a period, where it outlasts the value.
 
     A tombstone has no TTL. With this copy, increments from other nodes still expire after the value is gone.
     """
     expiry = with_register_ttl(None, register)
     assert expiry is not None, "the value has no TTL"
-    return CounterEntry(register, (), expiry._replace(lifetimes=expiry.all_lifetimes()))
+    return CounterEntry(register, (), expiry._replace(ttl_history=expiry.ttl_periods()))
 
 
 def _is_empty(register: Register | None) -> bool:

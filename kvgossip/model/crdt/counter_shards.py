@@ -16,7 +16,7 @@ stores its two snapshots in these fields:
 
                 dot counter   running total
     latest      last          total
-    baseline    reset         reset_total
+    baseline    reset         baseline_total
 
 Totals accumulate indefinitely and wrap around at 64 bits. Their differences and sums remain exact as long as
 the counter's value is in range.
@@ -37,7 +37,7 @@ EXPIRED_SNAPSHOTS_MAX = 4
 class Snapshot(NamedTuple):
     """The dot counter and timestamp of an increment, and the writer's running total after it."""
 
-    last: int
+    seq: int
     total: int
     stamp: Stamp
 
@@ -46,14 +46,14 @@ class CounterShard(NamedTuple):
     """One writer's contribution to a counter."""
 
     writer: ReplicaId
-    last: int
+    latest_seq: int
     """The dot counter of the writer's latest increment, after which its running total was ``total``."""
     total: int
     stamp: Stamp
     """The HLC timestamp of the writer's latest increment."""
-    reset: int
+    baseline_seq: int
     """The baseline's dot counter: that of the latest increment that a PUT or DELETE has observed."""
-    reset_total: int
+    baseline_total: int
     """The running total at the baseline."""
     expired: tuple[Snapshot, ...] = ()
     """The last increment before each expiry that the writer has seen since the baseline, newest first.
@@ -68,29 +68,31 @@ class CounterShard(NamedTuple):
 
     @property
     def dot(self) -> Dot:
-        return Dot(self.writer, self.last)
+        return Dot(self.writer, self.latest_seq)
 
     @property
     def first_dot(self) -> Dot:
         """The earliest write that can contribute to ``net_total``."""
-        return Dot(self.writer, self.reset + 1)
+        return Dot(self.writer, self.baseline_seq + 1)
 
     @property
     def is_reset(self) -> bool:
-        return self.last <= self.reset
+        return self.latest_seq <= self.baseline_seq
 
     @property
     def net_total(self) -> int:
         """The sum of the increments since the baseline, which this shard contributes to the counter."""
-        return self.total - self.reset_total
+        return self.total - self.baseline_total
 
     def after_reset(self) -> "CounterShard":
         """Return this shard as a PUT or DELETE leaves it, or ``self`` if it is already reset."""
-        return self if self.is_reset else self.with_baseline(self.last, self.total)
+        return self if self.is_reset else self.with_baseline(self.latest_seq, self.total)
 
-    def with_baseline(self, reset: int, reset_total: int) -> "CounterShard":
-        expired = tuple(snapshot for snapshot in self.expired if snapshot.last > reset)
-        return CounterShard(self.writer, self.last, self.total, self.stamp, reset, reset_total, expired)
+    def with_baseline(self, reset: int, baseline_total: int) -> "CounterShard":
+        expired = tuple(snapshot for snapshot in self.expired if snapshot.seq > reset)
+        return CounterShard(
+            self.writer, self.latest_seq, self.total, self.stamp, reset, baseline_total, expired
+        )
 
     def reset_before(self, cutoff: Stamp) -> "CounterShard":
         """Cancel the increments that are known to precede ``cutoff``. Return ``self`` if there are none.
@@ -102,7 +104,7 @@ class CounterShard(NamedTuple):
             return self.after_reset()
         for snapshot in self.expired:
             if snapshot.stamp < cutoff:
-                return self.with_baseline(snapshot.last, snapshot.total)
+                return self.with_baseline(snapshot.seq, snapshot.total)
         return self
 
     def merge(self, other: "CounterShard") -> "CounterShard":
@@ -113,9 +115,9 @@ class CounterShard(NamedTuple):
         The 0 must win, because the new shard counts from 0.
         """
         # Take the shard with the last increment. The other fields only break ties, alike on every node.
-        last = max(self, other, key=lambda shard: (shard.last, shard.stamp, shard.total, shard.expired))
+        last = max(self, other, key=lambda shard: (shard.latest_seq, shard.stamp, shard.total, shard.expired))
         baseline = max(self, other, key=_baseline_rank)
-        return last.with_baseline(baseline.reset, baseline.reset_total)
+        return last.with_baseline(baseline.baseline_seq, baseline.baseline_total)
 
 
 CounterShards = tuple[CounterShard, ...]
@@ -160,12 +162,16 @@ def with_increment(
     if own is None or own.is_reset:
         # The baseline lies just before this increment, so that it wins a merge with any earlier baseline
         # that a peer still has, such as B's above.
-        own = CounterShard(dot.writer, dot.counter, amount, stamp, reset=dot.counter - 1, reset_total=0)
+        own = CounterShard(
+            dot.writer, dot.counter, amount, stamp, baseline_seq=dot.counter - 1, baseline_total=0
+        )
     else:
         if own.stamp < cutoff:
             own = _set_aside(own) if keep_expired else own.after_reset()
         total = _wrap_int64(own.total + amount)
-        own = CounterShard(dot.writer, dot.counter, total, stamp, own.reset, own.reset_total, own.expired)
+        own = CounterShard(
+            dot.writer, dot.counter, total, stamp, own.baseline_seq, own.baseline_total, own.expired
+        )
     by_writer[dot.writer] = own
     return tuple(sorted(by_writer.values()))
 
@@ -181,13 +187,13 @@ def sum_live_increments(shards: CounterShards, cutoff: Stamp) -> int | None:
 
 def _set_aside(shard: CounterShard) -> CounterShard:
     """Mark all increments so far as expired."""
-    expired = (Snapshot(shard.last, shard.total, shard.stamp), *shard.expired)
+    expired = (Snapshot(shard.latest_seq, shard.total, shard.stamp), *shard.expired)
     return shard._replace(expired=expired[:EXPIRED_SNAPSHOTS_MAX])
 
 
 def _baseline_rank(shard: CounterShard) -> tuple[int, bool, int]:
-    counts_from_zero = shard.reset_total == 0
-    return shard.reset, counts_from_zero, shard.reset_total
+    counts_from_zero = shard.baseline_total == 0
+    return shard.baseline_seq, counts_from_zero, shard.baseline_total
 
 
 def _wrap_int64(number: int) -> int:

@@ -8,15 +8,15 @@ For example, node A puts 10 until 12:00. A moment later, node B creates the same
 3, until 13:00. After the merge, ``with_register_ttl`` finds that 13:00 wins, and ``with_counter_ttl`` applies
 that time to the 10. Reads return 13 until 13:00.
 
-A ``Lifetime`` is a series of TTL writes, each made before the previous TTL ran out (``lifetimes.py``). A PUT
-and its touches form one. A shared expiry lists its lifetimes, so that a late renewal can undo an expiry,
-unless it is in the *old format* of release 0.4.0, where ``lifetimes`` is empty.
+A ``TtlPeriod`` is a series of TTL writes, each made before the previous TTL ran out (``ttl_history.py``). A
+PUT and its touches form one. A shared expiry lists its periods, so that a late renewal can undo an expiry,
+unless it is in the *old format* of release 0.4.0, where ``ttl_history`` is empty.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, stamp_at, stamp_ms
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry
-from kvgossip.model.crdt.lifetimes import Lifetime, lifetime_start
 from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.ttl_history import TtlPeriod, period_start
 from kvgossip.model.crdt.value import parse_integer
 
 
@@ -32,28 +32,28 @@ def with_register_ttl(shared: Expiry | None, register: LwwRegister) -> Expiry | 
         return shared
     set_by = register.touch or register
     expires_ms = register.value.expires_ms
-    first = lifetime_start(register.stamp, expires_ms)
-    return with_value_ttl(shared, Lifetime(first, register.last_stamp, set_by.dot, expires_ms))
+    first = period_start(register.stamp, expires_ms)
+    return with_value_ttl(shared, TtlPeriod(first, register.last_stamp, set_by.dot, expires_ms))
 
 
-def with_value_ttl(shared: Expiry | None, value: Lifetime) -> Expiry | None:
-    """Merge ``value``, the lifetime of the register's value, into ``shared``. None means no TTL.
+def with_value_ttl(shared: Expiry | None, value: TtlPeriod) -> Expiry | None:
+    """Merge ``value``, the period of the register's value, into ``shared``. None means no TTL.
 
-    The result lists lifetimes only if ``shared`` does, because a member may still need the old format.
+    The result lists periods only if ``shared`` does, because a member may still need the old format.
     """
-    from_register = Expiry(value.dot, value.last, value.at_ms, deleted_before=STAMP_ZERO)
+    from_register = Expiry(value.dot, value.last, value.at_ms, permanent_cutoff=STAMP_ZERO)
     if shared is None:
         return None if value.at_ms == NO_TTL else from_register
     if shared.dot == value.dot:
         return shared  # one write set both
-    if shared.lifetimes:
-        return shared.merge(from_register._replace(lifetimes=(value,)))
+    if shared.ttl_history:
+        return shared.merge(from_register._replace(ttl_history=(value,)))
     if not shared.loses_to(from_register):
         return shared
     # In the old format, the register's TTL replaces the shared one. That must not revive the increments that
     # had already expired when it was set, so they are marked as deleted.
-    expired_before = shared.hidden_before(stamp_ms(value.last))
-    return from_register._replace(deleted_before=expired_before)
+    expired_before = shared.read_cutoff(stamp_ms(value.last))
+    return from_register._replace(permanent_cutoff=expired_before)
 
 
 def with_counter_ttl(register: LwwRegister, expiry: Expiry) -> LwwRegister:
@@ -61,10 +61,10 @@ def with_counter_ttl(register: LwwRegister, expiry: Expiry) -> LwwRegister:
 
     If the counter has expired and was recreated since the value was written, the value ended at that expiry.
     """
-    value, previous_end = register.value, expiry.previous_end
+    value, previously_emptied_at = register.value, expiry.previously_emptied_at
     assert value is not None, "a tombstone has no TTL"
     # With clock skew, the timestamp of a value can lie after its own expiry time.
-    ended_by_own_ttl = value.expires_ms != NO_TTL and stamp_at(value.expires_ms) == previous_end
-    has_ended = register.last_stamp < previous_end or ended_by_own_ttl
-    expires_ms = stamp_ms(previous_end) if has_ended else expiry.at_ms
+    ended_by_own_ttl = value.expires_ms != NO_TTL and stamp_at(value.expires_ms) == previously_emptied_at
+    has_ended = register.last_stamp < previously_emptied_at or ended_by_own_ttl
+    expires_ms = stamp_ms(previously_emptied_at) if has_ended else expiry.at_ms
     return register._replace(value=value._replace(expires_ms=expires_ms))

@@ -67,18 +67,18 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
     return tuple(sibling.value for sibling in live if sibling.value is not None)
 
 
-def has_lifetimes(entry: Entry) -> bool:
+def has_ttl_history(entry: Entry) -> bool:
     """Return True if ``entry`` uses the newer TTL format, which release 0.4.0 cannot read.
 
     That format lets a late TTL renewal undo an expiry. It adds two things, and either one counts:
 
-    * *Lifetimes*, the periods that a key's successive TTLs covered (``lifetimes.py``).
+    * *TtlHistory*, the periods that a key's successive TTLs covered (``ttl_history.py``).
     * *Expired totals*, each writer's running total when a counter expired (``counter_shards.py``).
     """
     if isinstance(entry, CounterEntry) and any(shard.expired for shard in entry.shards):
         return True
     expiry = entry.expiry if isinstance(entry, CounterEntry | CollectionExpiry) else None
-    return expiry is not None and bool(expiry.lifetimes)
+    return expiry is not None and bool(expiry.ttl_history)
 
 
 def is_ttl_change(local: Entry | None, merged: Entry, wall_ms: int) -> bool:

@@ -7,17 +7,17 @@ For example, a set is due to expire at 12:00:
 
 1. At 11:59 the cutoff is zero, and all members are visible.
 2. From 12:00 the cutoff is 12:00. The old members are gone, but a member added at 12:01 is visible.
-3. At 12:02 a client sets the expiry time to 13:00. This starts a new *lifetime* (``lifetimes.py``). The
+3. At 12:02 a client sets the expiry time to 13:00. This starts a new *period* (``ttl_history.py``). The
    cutoff stays at 12:00, where the previous one ended, so the old members stay gone.
 4. A *renewal* arrives late: at 11:30, another node had extended the TTL to 12:30. The set thus never expired,
    and the cutoff moves back to zero.
 
-A lifetime is a series of TTL writes, each made before the previous TTL ran out. Data has expired wherever
-there is a *gap* between two lifetimes: here from 12:00 to 12:02, until the renewal bridges it. A ``Lifetime``
+A period is a series of TTL writes, each made before the previous TTL ran out. Data has expired wherever
+there is a *gap* between two periods: here from 12:00 to 12:02, until the renewal bridges it. A ``TtlPeriod``
 stores the timestamps of its ``first`` and ``last`` write, and the dot (write ID) and expiry time of the last.
 
-The expiry time is last-write-wins. Releases up to 0.4.0 cannot read lifetimes. While any node runs one of
-them, step 3 makes the cutoff of 12:00 permanent (``Expiry.deleted_before``), so step 4 has no effect.
+The expiry time is last-write-wins. Releases up to 0.4.0 cannot read periods. While any node runs one of
+them, step 3 makes the cutoff of 12:00 permanent (``Expiry.permanent_cutoff``), so step 4 has no effect.
 
 A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
@@ -27,12 +27,12 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
-from kvgossip.model.crdt.lifetimes import (
-    Lifetime,
-    Lifetimes,
+from kvgossip.model.crdt.ttl_history import (
+    TtlHistory,
+    TtlPeriod,
     last_gap_start,
-    lifetime_start,
-    maximal_lifetimes,
+    maximal_periods,
+    period_start,
 )
 from kvgossip.model.crdt.value import Value
 
@@ -47,43 +47,43 @@ class Expiry(NamedTuple):
     stamp: Stamp
     at_ms: int
     """The wall time at which all earlier writes expire, or ``NO_TTL``."""
-    deleted_before: Stamp
+    permanent_cutoff: Stamp
     """Writes below this timestamp are gone for good, usually because their set or map was deleted."""
-    lifetimes: Lifetimes = ()
-    """Normally the current lifetime and the one before it. Empty in the format of release 0.4.0."""
-    pruned_before: Stamp = STAMP_ZERO
-    """Lifetimes last written before this timestamp are dropped, which keeps their number constant."""
+    ttl_history: TtlHistory = ()
+    """Normally the current period and the one before it. Empty in the format of release 0.4.0."""
+    history_start: Stamp = STAMP_ZERO
+    """periods last written before this timestamp are dropped, which keeps their number constant."""
 
     @property
     def is_delete(self) -> bool:
         """True if the latest write deleted the whole set or map."""
-        return self.deleted_before == self.stamp
+        return self.permanent_cutoff == self.stamp
 
     @property
-    def previous_end(self) -> Stamp:
+    def previously_emptied_at(self) -> Stamp:
         """When the data was last deleted, or expired under an earlier TTL. Zero if that never happened."""
-        if not self.lifetimes:
-            return self.deleted_before
-        return max(self.deleted_before, last_gap_start(self.all_lifetimes()))
+        if not self.ttl_history:
+            return self.permanent_cutoff
+        return max(self.permanent_cutoff, last_gap_start(self.ttl_periods()))
 
     def has_passed(self, wall_ms: int) -> bool:
         return self.at_ms != NO_TTL and self.at_ms <= wall_ms
 
-    def hidden_before(self, wall_ms: int) -> Stamp:
+    def read_cutoff(self, wall_ms: int) -> Stamp:
         """Return the cutoff for a read at ``wall_ms``. A renewal that arrives late can lower it."""
         if self.has_passed(wall_ms):
-            return max(self.previous_end, stamp_at(self.at_ms))
-        return self.previous_end
+            return max(self.previously_emptied_at, stamp_at(self.at_ms))
+        return self.previously_emptied_at
 
-    def collectable_before(self, expired_ms: int) -> Stamp:
+    def gc_cutoff(self, expired_ms: int) -> Stamp:
         """Return the cutoff for GC, given that no renewal from before ``expired_ms`` can still arrive.
 
         A gap that began after ``expired_ms`` may still be bridged by a late renewal, so GC then relies only
-        on ``deleted_before``.
+        on ``permanent_cutoff``.
         """
-        cutoff = self.hidden_before(expired_ms)
+        cutoff = self.read_cutoff(expired_ms)
         is_final = cutoff <= stamp_at(expired_ms)
-        return cutoff if is_final else self.deleted_before
+        return cutoff if is_final else self.permanent_cutoff
 
     def limit_ttl(self, value: Value, wall_ms: int) -> Value:
         """Return a live value with the earlier of its own expiry time and this one."""
@@ -93,24 +93,22 @@ class Expiry(NamedTuple):
             return value
         return Value(value.body, value.content_type, self.at_ms)
 
-    def all_lifetimes(self) -> Lifetimes:
-        """Return ``lifetimes``, plus one for the latest write if it was made in the format of 0.4.0."""
-        includes_latest_write = self.lifetimes and self.lifetimes[-1].last_write == self._lww_order()
+    def ttl_periods(self) -> TtlHistory:
+        """Return ``ttl_history``, plus one for the latest write if it was made in the format of 0.4.0."""
+        includes_latest_write = self.ttl_history and self.ttl_history[-1].last_write == self._lww_order()
         if includes_latest_write:
-            return self.lifetimes
-        first = lifetime_start(self.stamp, self.at_ms)
-        return (*self.lifetimes, Lifetime(first=first, last=self.stamp, dot=self.dot, at_ms=self.at_ms))
+            return self.ttl_history
+        first = period_start(self.stamp, self.at_ms)
+        return (*self.ttl_history, TtlPeriod(first=first, last=self.stamp, dot=self.dot, at_ms=self.at_ms))
 
-    def parts(self) -> list["Expiry"]:
-        """Return a separate expiry for each earlier lifetime, and then ``self`` for the current one.
+    def split_by_period(self) -> list["Expiry"]:
+        """Return a separate expiry for each earlier period, and then ``self`` for the current one.
 
-        This lets the TTL of each lifetime be checked and ``revoked`` separately.
+        This lets the TTL of each period be checked and ``revoked`` separately.
         """
         earlier = [
-            Expiry(
-                lifetime.dot, lifetime.last, lifetime.at_ms, deleted_before=STAMP_ZERO, lifetimes=(lifetime,)
-            )
-            for lifetime in self.all_lifetimes()[:-1]
+            Expiry(period.dot, period.last, period.at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(period,))
+            for period in self.ttl_periods()[:-1]
         ]
         return [*earlier, self]
 
@@ -119,11 +117,11 @@ class Expiry(NamedTuple):
         if other == self:
             return self
         winner = other if self.loses_to(other) else self
-        deleted_before = max(self.deleted_before, other.deleted_before)
-        pruned_before = max(self.pruned_before, other.pruned_before)
-        # Take the lifetimes of both sides, except those that another one contains, as after a renewal.
-        lifetimes = maximal_lifetimes(self.lifetimes + other.lifetimes, pruned_before=pruned_before)
-        merged = Expiry(winner.dot, winner.stamp, winner.at_ms, deleted_before, lifetimes, pruned_before)
+        permanent_cutoff = max(self.permanent_cutoff, other.permanent_cutoff)
+        history_start = max(self.history_start, other.history_start)
+        # Take the periods of both sides, except those that another one contains, as after a renewal.
+        periods = maximal_periods(self.ttl_history + other.ttl_history, history_start=history_start)
+        merged = Expiry(winner.dot, winner.stamp, winner.at_ms, permanent_cutoff, periods, history_start)
         return self if merged == self else merged
 
     def loses_to(self, other: "Expiry") -> bool:
@@ -140,11 +138,11 @@ class Expiry(NamedTuple):
         """
         stamp = Stamp(min(self.stamp + 1, STAMP_MAX))
         revoked = self._replace(stamp=stamp, at_ms=NO_TTL)
-        if not self.lifetimes:
+        if not self.ttl_history:
             return revoked
-        # The current lifetime must lose its end too, or a later TTL would leave a gap after it.
-        unending = self.all_lifetimes()[-1]._replace(last=stamp, at_ms=NO_TTL)
-        return self.merge(revoked._replace(lifetimes=(unending,)))
+        # The current period must lose its end too, or a later TTL would leave a gap after it.
+        unending = self.ttl_periods()[-1]._replace(last=stamp, at_ms=NO_TTL)
+        return self.merge(revoked._replace(ttl_history=(unending,)))
 
     def _lww_order(self) -> tuple[Stamp, Dot, int]:
         return (self.stamp, self.dot, self.at_ms)
@@ -179,7 +177,7 @@ class CollectionExpiry:
 
     @property
     def is_tombstone(self) -> bool:
-        """True if no expiry time is set, so that the row only records ``previous_end``."""
+        """True if no expiry time is set, so that the row only records ``previously_emptied_at``."""
         return self.expiry.at_ms == NO_TTL
 
     def dots(self) -> tuple[Dot, ...]:

@@ -9,7 +9,7 @@ writer, and a *shared expiry*, the TTL of all shards. An increment takes three s
    *cutoff*, so the timestamp decides whether the increment expires.
 3. Add the amount to this writer's shard, leaving out its earlier increments if they have expired.
 
-``write.use_lifetimes`` is True once all members can read the current counter format. In that format, step 3
+``write.use_ttl_history`` is True once all members can read the current counter format. In that format, step 3
 sets the expired total aside instead of discarding it, so that a TTL renewal that arrives late can restore it.
 """
 
@@ -31,12 +31,12 @@ def increment_counter(
     expiries = [expiry for expiry in (counter.expiry, write.collection_expiry) if expiry is not None]
     cutoff = _cutoff_at(expiries, write.wall_ms)
     stamp = _choose_stamp(counter, expiries, cutoff, write)
-    if write.use_lifetimes:
+    if write.use_ttl_history:
         # ``stamp`` can still be past an upcoming expiry: see the exception in ``_choose_stamp``. A shard has
         # only one timestamp, so its earlier increments would escape that expiry too. Expire them now.
         cutoff = max(cutoff, _cutoff_at(expiries, stamp_ms(stamp)))
     shards = with_increment(
-        counter.shards, write.dot, stamp, amount, cutoff=cutoff, keep_expired=write.use_lifetimes
+        counter.shards, write.dot, stamp, amount, cutoff=cutoff, keep_expired=write.use_ttl_history
     )
     return CounterEntry(counter.register, shards, counter.expiry)
 
@@ -45,7 +45,7 @@ def _cutoff_at(expiries: list[Expiry], wall_ms: int) -> Stamp:
     """Return the timestamp below which writes have expired at ``wall_ms``: the latest TTL end so far."""
     cutoff = STAMP_ZERO
     for expiry in expiries:
-        cutoff = max(cutoff, expiry.hidden_before(wall_ms))
+        cutoff = max(cutoff, expiry.read_cutoff(wall_ms))
     return cutoff
 
 

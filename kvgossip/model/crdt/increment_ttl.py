@@ -28,7 +28,6 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import CounterEntry, Register, as_counter
 from kvgossip.model.crdt.counter_ttl import with_value_ttl
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry
-from kvgossip.model.crdt.lifetimes import Lifetime
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import (
     WriteEvent,
@@ -39,6 +38,7 @@ from kvgossip.model.crdt.mutations import (
 )
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
 from kvgossip.model.crdt.reads import visible_value
+from kvgossip.model.crdt.ttl_history import TtlPeriod
 from kvgossip.model.crdt.value import Value
 
 
@@ -48,11 +48,12 @@ def settle_ttl(entry: Register | CounterEntry | None, expires_ms: int, write: Wr
     # A map field also counts as absent if its whole map has expired (``collection_cutoff``).
     value = visible_value(entry, write.wall_ms, cutoff=write.collection_cutoff)
     new = _start_counter(old, expires_ms, write) if value is None else _continue_counter(old, value, write)
-    if old.expiry is None and new.expiry is not None and write.use_lifetimes:
-        # This is the counter's first shared expiry, so start its *lifetimes*, a history of its TTLs. With
-        # them, a touch that was made in time but arrives late can undo an expiry. ``use_lifetimes`` is False
-        # while some node may be too old to read them. ``all_lifetimes()`` derives one if none is stored yet.
-        expiry = new.expiry._replace(lifetimes=new.expiry.all_lifetimes())
+    if old.expiry is None and new.expiry is not None and write.use_ttl_history:
+        # This is the counter's first shared expiry, so start its *periods*, a history of its TTLs. With
+        # them, a touch that was made in time but arrives late can undo an expiry. ``use_ttl_history`` is
+        # False while some node may be too old to read them. ``ttl_periods()`` derives one if none is stored
+        # yet.
+        expiry = new.expiry._replace(ttl_history=new.expiry.ttl_periods())
         return CounterEntry(new.register, new.shards, expiry)
     return new
 
@@ -124,10 +125,10 @@ def _expiry_of_field(register: MvRegister, shared: Expiry | None, write: WriteEv
     if put is None or put.value is None:
         return shared
     # ``first`` and ``last`` are the timestamps of a series of TTL writes. Here the PUT is the only one.
-    put_ttl = Lifetime(first=put.stamp, last=put.stamp, dot=put.dot, at_ms=put.value.expires_ms)
+    put_ttl = TtlPeriod(first=put.stamp, last=put.stamp, dot=put.dot, at_ms=put.value.expires_ms)
     merged = with_value_ttl(shared, put_ttl)
     # ``with_value_ttl`` returns the object ``shared`` itself if the PUT's TTL changes nothing.
     if shared is None or merged is None or merged is shared:
         return merged
-    # The increments below ``hidden_before`` have expired, and no merge ever lowers ``deleted_before``.
-    return merged._replace(deleted_before=max(merged.deleted_before, shared.hidden_before(write.wall_ms)))
+    # The increments below ``read_cutoff`` have expired, and no merge ever lowers ``permanent_cutoff``.
+    return merged._replace(permanent_cutoff=max(merged.permanent_cutoff, shared.read_cutoff(write.wall_ms)))

@@ -44,8 +44,8 @@ class WriteEvent(NamedTuple):
     wall_ms: int
     collection_expiry: Expiry | None = None
     """For an element, the expiry of its set or map."""
-    use_lifetimes: bool = True
-    """False while some node may run release 0.4.0 or older, which cannot read *lifetimes*.
+    use_ttl_history: bool = True
+    """False while some node may run release 0.4.0 or older, which cannot read *periods*.
 
     These are a short history of TTLs, with which a renewal that arrives late can undo an expiry. Without
     them, the steps that only serve to record a past TTL in that history are skipped.
@@ -55,7 +55,7 @@ class WriteEvent(NamedTuple):
     def collection_cutoff(self) -> Stamp:
         """The timestamp below which writes are gone, because the whole set or map expired or was deleted."""
         expiry = self.collection_expiry
-        return STAMP_ZERO if expiry is None else expiry.hidden_before(self.wall_ms)
+        return STAMP_ZERO if expiry is None else expiry.read_cutoff(self.wall_ms)
 
 
 def write_lww(
@@ -63,7 +63,7 @@ def write_lww(
 ) -> LwwRegister | CounterEntry:
     """Apply a PUT to a last-write-wins (``kv``) key, or a DELETE if ``value`` is None."""
     written = LwwRegister(write.dot, write.stamp, value)
-    if write.use_lifetimes and isinstance(entry, LwwRegister) and is_integer_with_ttl(entry):
+    if write.use_ttl_history and isinstance(entry, LwwRegister) and is_integer_with_ttl(entry):
         # Other nodes may be incrementing the integer, and its TTL applies to their increments. Copy the TTL
         # into a shared expiry, which remains after the value is overwritten.
         entry = with_shared_ttl(entry)
@@ -124,15 +124,15 @@ def expiry_or_never(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
     That write replaced any earlier TTL, including one that has yet to arrive from another node.
     """
     register, expiry = counter.register, counter.effective_expiry()
-    if expiry is None and isinstance(register, LwwRegister) and write.use_lifetimes:
-        return Expiry(register.dot, register.stamp, at_ms=NO_TTL, deleted_before=STAMP_ZERO)
+    if expiry is None and isinstance(register, LwwRegister) and write.use_ttl_history:
+        return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)
     return expiry
 
 
 def set_expiry(old: Expiry | None, at_ms: int, write: WriteEvent) -> Expiry:
     """Return the shared expiry after ``write`` sets it to ``at_ms``. What has expired stays expired."""
     return next_expiry(
-        old, write.dot, write.stamp, at_ms, wall_ms=write.wall_ms, use_lifetimes=write.use_lifetimes
+        old, write.dot, write.stamp, at_ms, wall_ms=write.wall_ms, use_ttl_history=write.use_ttl_history
     )
 
 

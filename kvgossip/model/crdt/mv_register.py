@@ -194,6 +194,6 @@ def _distinct(siblings: Iterable[Sibling]) -> tuple[Sibling, ...]:
         # Of two equal values, keep the one that expires last.
         content = (sibling.value.body, sibling.value.content_type)
         other = kept.get(content)
-        if other is None or other.value is None or sibling.value.outlives(other.value):
+        if other is None or other.value is None or sibling.value.subsumes(other.value):
             kept[content] = sibling
     return tuple(sorted(kept.values(), key=lambda sibling: sibling.dot))

@@ -111,4 +111,4 @@ def find_duplicate_write(
 
 def _is_redundant(value: Value | None, known: Iterable[Value]) -> bool:
     """True for a tombstone, or if a ``known`` value has the same content and expires no sooner."""
-    return value is None or any(other.outlives(value) for other in known)
+    return value is None or any(other.subsumes(value) for other in known)

@@ -38,7 +38,7 @@ def visible_element(entry: Register | CounterEntry, wall_ms: int, *, expiry: Exp
     ``expiry`` belongs to the whole set or map. If the element has its own expiry time, the earlier one
     applies. An incremented field has a JSON content type, so that clients decode it as a number.
     """
-    cutoff = STAMP_ZERO if expiry is None else expiry.hidden_before(wall_ms)
+    cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(wall_ms)
     value = visible_value(entry, wall_ms, cutoff=cutoff)
     if value is None:
         return None

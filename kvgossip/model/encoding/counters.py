@@ -1,31 +1,33 @@
 """Binary encoding of counters, and of *collection expiry* rows, which hold the TTL of a set or map.
 
-    counter           = 3 flags [expiry [lifetimes]] count shard* [expired*] [register]
-    collection expiry = 4 expiry [lifetimes]
+    counter           = 3 flags [expiry [periods]] count shard* [expired*] [register]
+    collection expiry = 4 expiry [periods]
 
-The leading 3 or 4 is the format byte. Bits 0, 1 and 2 of ``flags`` say whether ``expiry``, ``lifetimes`` and
-``expired`` are present. ``register`` is the encoded result of any PUT or DELETE of the key (``entries.py``).
-Below, a *stamp* is an HLC timestamp, and a *dot* identifies a write by its writer and a sequence number.
+The leading 3 or 4 is the format byte. Bits 0, 1 and 2 of ``flags`` say whether ``expiry``, ``ttl_history``
+and ``expired`` are present. ``register`` is the encoded result of any PUT or DELETE of the key
+(``entries.py``). Below, a *stamp* is an HLC timestamp, and a *dot* identifies a write by its writer and a
+sequence number.
 
 ``expiry`` is the current TTL (``model/crdt/expiry.py``):
 
     stamp, dot            the write that set the TTL
     at_ms                 the wall time at which the data expires
-    deleted_before        writes below this stamp are gone for good
+    permanent_cutoff        writes below this stamp are gone for good
 
-``lifetimes`` lists the periods in which a TTL was renewed without running out (``model/crdt/lifetimes.py``):
+``ttl_history`` lists the periods in which a TTL was renewed without running out
+(``model/crdt/ttl_history.py``):
 
-    pruned_before         periods last renewed before this stamp have been dropped
+    history_start         periods last renewed before this stamp have been dropped
     count                 at least 1, followed for each period by:
       first, last         the stamps of its first and last TTL write
       dot, at_ms          its last TTL write, and the expiry time which that set
-      previous_end        the stamp at which the data had last expired before the period
+      previously_emptied_at        the stamp at which the data had last expired before the period
 
 ``shard`` is one writer's share of the increments (``model/crdt/counter_shards.py``):
 
     writer
     last, total, stamp    its latest increment: sequence number, running total and stamp
-    reset, reset_total    the latest increment that a PUT or DELETE removed: sequence number and running total
+    baseline    what a PUT or DELETE removed: sequence number and running total
 
 ``expired`` occurs once per shard, and lists its *expired totals*: where it stood each time the counter
 expired. Reads subtract such a total, unless a renewal from another node undoes that expiry.
@@ -46,7 +48,7 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, CounterShards, Snapshot
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
-from kvgossip.model.crdt.lifetimes import Lifetime, maximal_lifetimes
+from kvgossip.model.crdt.ttl_history import TtlPeriod, maximal_periods
 from kvgossip.model.encoding.fields import checked_dot, checked_stamp, is_ascending, require, require_format
 from kvgossip.model.ids import ReplicaId
 
@@ -54,11 +56,11 @@ COUNTER_FORMAT = 3
 COLLECTION_EXPIRY_FORMAT = 4
 
 _HAS_EXPIRY = 1
-_HAS_LIFETIMES = 2
+_HAS_TTL_HISTORY = 2
 _HAS_EXPIRED_TOTALS = 4
 _SNAPSHOT = struct.Struct(">QqQ")
-_LIFETIMES_HEADER = struct.Struct(">QI")
-_LIFETIME = struct.Struct(">QQQQQQ")
+_TTL_HISTORY_HEADER = struct.Struct(">QI")
+_PERIOD = struct.Struct(">QQQQQQ")
 _EXPIRY = struct.Struct(">QQQQQ")
 _SHARD = struct.Struct(">QQqQQq")
 _U32 = struct.Struct(">I")
@@ -66,11 +68,11 @@ _U32 = struct.Struct(">I")
 
 def encode_counter(entry: CounterEntry, encode_register: Callable[[Register], bytes]) -> bytes:
     flags = 0 if entry.expiry is None else _HAS_EXPIRY
-    if entry.expiry is not None and entry.expiry.lifetimes:
-        flags |= _HAS_LIFETIMES
+    if entry.expiry is not None and entry.expiry.ttl_history:
+        flags |= _HAS_TTL_HISTORY
     encoded_shards = []
-    for writer, last, total, stamp, reset, reset_total, expired in entry.shards:
-        encoded_shards.append(_SHARD.pack(writer, last, total, stamp, reset, reset_total))
+    for writer, last, total, stamp, reset, baseline_total, expired in entry.shards:
+        encoded_shards.append(_SHARD.pack(writer, last, total, stamp, reset, baseline_total))
         if expired:
             flags |= _HAS_EXPIRED_TOTALS
     parts = [bytes([COUNTER_FORMAT, flags])]
@@ -91,11 +93,11 @@ def decode_counter(data: bytes, decode_register: Callable[[bytes], Register]) ->
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
     flags = data[1]  # the caller has already checked the format byte
     expiry_flags = flags & ~_HAS_EXPIRED_TOTALS
-    require(expiry_flags in (0, _HAS_EXPIRY, _HAS_EXPIRY | _HAS_LIFETIMES), "unknown flags")
+    require(expiry_flags in (0, _HAS_EXPIRY, _HAS_EXPIRY | _HAS_TTL_HISTORY), "unknown flags")
     start = 2
     expiry = None
     if flags & _HAS_EXPIRY:
-        expiry, start = _decode_expiry(data, start, has_lifetimes=bool(flags & _HAS_LIFETIMES))
+        expiry, start = _decode_expiry(data, start, has_ttl_history=bool(flags & _HAS_TTL_HISTORY))
     (count,) = _U32.unpack_from(data, start)
     start += 4
     stop = start + count * _SHARD.size
@@ -117,38 +119,38 @@ def encode_collection_expiry(row: CollectionExpiry) -> bytes:
 def decode_collection_expiry(data: bytes) -> CollectionExpiry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
     require_format(data[0], COLLECTION_EXPIRY_FORMAT, "expiry")
-    # This row has no flags, so only its length shows whether lifetimes follow.
-    expiry, stop = _decode_expiry(data, 1, has_lifetimes=len(data) > 1 + _EXPIRY.size)
+    # This row has no flags, so only its length shows whether periods follow.
+    expiry, stop = _decode_expiry(data, 1, has_ttl_history=len(data) > 1 + _EXPIRY.size)
     require(stop == len(data), "trailing bytes after the expiry")
     return CollectionExpiry(expiry)
 
 
 def _encode_expiry(expiry: Expiry) -> bytes:
-    parts = [_EXPIRY.pack(expiry.stamp, *expiry.dot, expiry.at_ms, expiry.deleted_before)]
-    if expiry.lifetimes:
-        parts.append(_LIFETIMES_HEADER.pack(expiry.pruned_before, len(expiry.lifetimes)))
-        for first, last, dot, at_ms, previous_end in expiry.lifetimes:
-            parts.append(_LIFETIME.pack(first, last, *dot, at_ms, previous_end))
+    parts = [_EXPIRY.pack(expiry.stamp, *expiry.dot, expiry.at_ms, expiry.permanent_cutoff)]
+    if expiry.ttl_history:
+        parts.append(_TTL_HISTORY_HEADER.pack(expiry.history_start, len(expiry.ttl_history)))
+        for first, last, dot, at_ms, previously_emptied_at in expiry.ttl_history:
+            parts.append(_PERIOD.pack(first, last, *dot, at_ms, previously_emptied_at))
     return b"".join(parts)
 
 
-def _decode_expiry(data: bytes, start: int, *, has_lifetimes: bool) -> tuple[Expiry, int]:
+def _decode_expiry(data: bytes, start: int, *, has_ttl_history: bool) -> tuple[Expiry, int]:
     """Return the expiry at ``start``, and the offset of its end."""
     stamp, writer, counter, at_ms, before = _EXPIRY.unpack_from(data, start)
     require(at_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
     expiry = Expiry(checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(before))
     start += _EXPIRY.size
-    if not has_lifetimes:
+    if not has_ttl_history:
         return expiry, start
-    pruned_before, count = _LIFETIMES_HEADER.unpack_from(data, start)
-    start += _LIFETIMES_HEADER.size
-    stop = start + count * _LIFETIME.size
+    history_start, count = _TTL_HISTORY_HEADER.unpack_from(data, start)
+    start += _TTL_HISTORY_HEADER.size
+    stop = start + count * _PERIOD.size
     require(start < stop <= len(data), "the lifetimes are missing, or longer than the entry")
-    lifetimes = tuple(starmap(_checked_lifetime, _LIFETIME.iter_unpack(data[start:stop])))
-    is_canonical = lifetimes == maximal_lifetimes(lifetimes, pruned_before=pruned_before)
+    periods = tuple(starmap(_checked_period, _PERIOD.iter_unpack(data[start:stop])))
+    is_canonical = periods == maximal_periods(periods, history_start=history_start)
     require(is_canonical, "the lifetimes are unsorted or redundant")
-    require(lifetimes[-1].last <= stamp, "a lifetime is later than its expiry")
-    return Expiry(expiry.dot, stamp, at_ms, before, lifetimes, pruned_before), stop
+    require(periods[-1].last <= stamp, "a lifetime is later than its expiry")
+    return Expiry(expiry.dot, stamp, at_ms, before, periods, history_start), stop
 
 
 def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tuple[CounterShards, int]:
@@ -164,25 +166,31 @@ def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tupl
             expired.append(Snapshot(last, total, checked_stamp(stamp)))
             start += _SNAPSHOT.size
         if expired:
-            dot_counters = [shard.reset, *(snapshot.last for snapshot in reversed(expired)), shard.last]
+            dot_counters = [
+                shard.baseline_seq,
+                *(snapshot.seq for snapshot in reversed(expired)),
+                shard.latest_seq,
+            ]
             require(is_ascending(dot_counters), "the expired totals are unsorted or lie outside their shard")
         completed.append(shard._replace(expired=tuple(expired)))
     require(any(shard.expired for shard in completed), "no shard has an expired total")
     return tuple(completed), start
 
 
-def _checked_lifetime(
-    first: int, last: int, writer: int, counter: int, at_ms: int, previous_end: int
-) -> Lifetime:
+def _checked_period(
+    first: int, last: int, writer: int, counter: int, at_ms: int, previously_emptied_at: int
+) -> TtlPeriod:
     require(first <= last, "a lifetime's last write precedes its first")
     require(at_ms <= STAMP_MS_MAX, "a lifetime ends beyond the year 3000")
     dot = checked_dot(writer, counter)
-    return Lifetime(checked_stamp(first), checked_stamp(last), dot, at_ms, checked_stamp(previous_end))
+    return TtlPeriod(
+        checked_stamp(first), checked_stamp(last), dot, at_ms, checked_stamp(previously_emptied_at)
+    )
 
 
 def _checked_shard(
-    writer: int, last: int, total: int, stamp: int, reset: int, reset_total: int
+    writer: int, last: int, total: int, stamp: int, reset: int, baseline_total: int
 ) -> CounterShard:
     checked_dot(writer, last)
     require(reset <= last, "a shard is reset beyond its last increment")
-    return CounterShard(ReplicaId(writer), last, total, checked_stamp(stamp), reset, reset_total)
+    return CounterShard(ReplicaId(writer), last, total, checked_stamp(stamp), reset, baseline_total)

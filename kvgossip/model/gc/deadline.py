@@ -78,11 +78,11 @@ def _counter_deadline(counter: CounterEntry) -> int:
     # Each shard holds one writer's increments, and is *reset* once a PUT or DELETE has canceled them all. The
     # counter is not a tombstone, so some shard is not reset.
     last_increment = max([shard.stamp for shard in counter.shards if not shard.is_reset])
-    is_gone_permanently = last_increment < expiry.deleted_before
+    is_gone_permanently = last_increment < expiry.permanent_cutoff
     if is_gone_permanently:
         return tombstone_deadline(counter.last_stamp)
-    has_expired_unless_renewed = last_increment < expiry.previous_end  # a renewal may still arrive
+    has_expired_unless_renewed = last_increment < expiry.previously_emptied_at  # a renewal may still arrive
     if has_expired_unless_renewed:
-        return shared_expiry_deadline(stamp_ms(expiry.previous_end))
+        return shared_expiry_deadline(stamp_ms(expiry.previously_emptied_at))
     is_covered_by_ttl = last_increment < stamp_at(expiry.at_ms)  # ``at_ms`` is 0 without a TTL
     return shared_expiry_deadline(expiry.at_ms) if is_covered_by_ttl else NEVER

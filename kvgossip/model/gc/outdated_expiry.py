@@ -14,7 +14,7 @@ would make it take effect again. ``is_outdated`` detects that. Such a TTL ended 
 
 This module only answers these questions. ``resurrection.py`` and ``recreated_counter.py`` act on the answers.
 
-An ``Expiry`` stores the current TTL and possibly earlier ones. Each, with its renewals, is a *lifetime*. A
+An ``Expiry`` stores the current TTL and possibly earlier ones. Each, with its renewals, is a *TTL period*. A
 TTL that ran out at noon hides all earlier writes, even after a new TTL is set. Noon is then the *cutoff*.
 """
 
@@ -34,10 +34,13 @@ def find_outdated_dots(
 ) -> frozenset[Dot]:
     """Return the dots of the outdated TTLs in a peer's expiry row for a set or map.
 
-    ``has_seen`` tells whether this node has applied a write. ``parts`` yields one TTL per lifetime.
+    ``has_seen`` tells whether this node has applied a write. ``split_by_period`` yields one TTL per TTL
+    period.
     """
     expiry = local.expiry if isinstance(local, CollectionExpiry) else None
-    return frozenset(part.dot for part in remote.expiry.parts() if is_outdated(expiry, part, has_seen))
+    return frozenset(
+        part.dot for part in remote.expiry.split_by_period() if is_outdated(expiry, part, has_seen)
+    )
 
 
 def has_outlived_expiry(element: Entry, expiry: Expiry, seen: NodeClock) -> bool:
@@ -62,13 +65,13 @@ def is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], 
         return False
     if local is None or local.loses_to(remote):
         return True
-    # The local TTL is newer, but the merge keeps ``remote`` as an earlier lifetime. If ``remote`` ran out at
-    # noon and the local TTL was first set at 12:05, the cutoff (``previous_end``) rises to noon. A rise to
-    # any other time is due to a delete or another lifetime, and not to this TTL.
-    merged_cutoff = local.merge(remote).previous_end
-    raises_cutoff = merged_cutoff > local.previous_end and merged_cutoff == stamp_at(remote.at_ms)
+    # The local TTL is newer, but the merge keeps ``remote`` as an earlier TTL period. If ``remote`` ran out
+    # at noon and the local TTL was first set at 12:05, the cutoff (``previously_emptied_at``) rises to noon.
+    # A rise to any other time is due to a delete or another TTL period, and not to this TTL.
+    merged_cutoff = local.merge(remote).previously_emptied_at
+    raises_cutoff = merged_cutoff > local.previously_emptied_at and merged_cutoff == stamp_at(remote.at_ms)
     # If this node still stores the TTL, GC has not removed it, and the higher cutoff is legitimate.
-    is_still_stored = any(lifetime.dot == remote.dot for lifetime in local.all_lifetimes())
+    is_still_stored = any(period.dot == remote.dot for period in local.ttl_periods())
     return raises_cutoff and not is_still_stored
 
 

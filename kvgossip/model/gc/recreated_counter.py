@@ -26,7 +26,7 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
     if remote.expiry is None:
         return remote
     local_counter = counter_or_empty(local)
-    for expiry in remote.expiry.parts():  # the current TTL, and the earlier ones that it remembers
+    for expiry in remote.expiry.split_by_period():  # the current TTL, and the earlier ones that it remembers
         if _must_revoke(local_counter, expiry, gc_horizon):
             remote = _revoke(local_counter, remote, expiry, gc_horizon)
     return remote
@@ -45,7 +45,7 @@ def _revoke(local: CounterEntry, remote: CounterEntry, expiry: Expiry, gc_horizo
     Those are the increments before ``cutoff``. They are deleted from the shards that only the peer has.
     """
     local_writers = {shard.writer for shard in local.shards}
-    cutoff = expiry.collectable_before(gc_horizon.expired_ms)
+    cutoff = expiry.gc_cutoff(gc_horizon.expired_ms)
     shards = tuple(
         shard if shard.writer in local_writers else shard.reset_before(cutoff) for shard in remote.shards
     )

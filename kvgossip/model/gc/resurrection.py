@@ -105,7 +105,7 @@ def with_tombstones(entry: Entry, deleted: Collection[Dot]) -> Entry:
     if isinstance(entry, CollectionExpiry):
         # The parts are the current TTL and the earlier ones that the row remembers. The tombstone of a TTL is
         # ``revoked()``: a "never expires" with a timestamp just above it.
-        for part in entry.expiry.parts():
+        for part in entry.expiry.split_by_period():
             if part.dot in deleted:
                 entry = entry.merge(CollectionExpiry(part.revoked()))
         return entry

@@ -223,7 +223,7 @@ def _versions_from_cumulative(
     if snapshot.value is None or value is None or snapshot.value.body != value.body:
         return UnknownReason.INCREMENTED  # by release 0.4.0, which does not record their time
     is_ttl_removed = value.expires_ms and not snapshot.value.expires_ms
-    if snapshot.value.outlives(value) and not is_ttl_removed:
+    if snapshot.value.subsumes(value) and not is_ttl_removed:
         return [snapshot]
     # An unrecorded touch shortened or removed the TTL. That is assumed to have happened after the requested
     # time, unless ``current`` predates the complete history.

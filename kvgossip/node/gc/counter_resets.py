@@ -69,13 +69,13 @@ class CounterResets:
         key_hash = _hash_key(key)
         for shard in collected.shards:
             # Either all increments were deleted (even if they sum to 0), or some with a nonzero sum were.
-            has_deleted_increments = shard.is_reset or shard.reset_total != 0
+            has_deleted_increments = shard.is_reset or shard.baseline_total != 0
             if not has_deleted_increments:
                 continue  # the shard has only expired, so there is nothing to subtract
             shard_id = _ShardId(key_hash, shard.writer)
             index = _bucket_index(shard_id)
             bucket = self._bucket(index)
-            _insert(bucket, shard_id, _ResetPoint(shard.reset, shard.reset_total))
+            _insert(bucket, shard_id, _ResetPoint(shard.baseline_seq, shard.baseline_total))
             self._group_commit.stage_meta(f"{META_RESETS}{index}", _encode_bucket(bucket))
 
     def apply(self, key: Key, entry: CounterEntry, stored: Entry | None) -> CounterEntry:
@@ -95,20 +95,20 @@ class CounterResets:
     def _apply_to_shard(self, key: Key, shard: CounterShard) -> CounterShard:
         """Apply the stored reset point, unless the shard already has that reset or a later one.
 
-        ``shard.last`` is the dot counter of the writer's latest increment, and ``shard.reset`` that of its
-        latest deleted increment.
+        ``shard.latest_seq`` is the dot counter of the writer's latest increment, and ``shard.baseline_seq``
+        that of its latest deleted increment.
         """
         shard_id = _ShardId(_hash_key(key), shard.writer)
         point = self._bucket(_bucket_index(shard_id)).get(shard_id)
-        if point is None or shard.reset >= point.dot_counter:
+        if point is None or shard.baseline_seq >= point.dot_counter:
             return shard
-        corrected = shard.with_baseline(point.dot_counter, point.total)  # sets ``reset`` and ``reset_total``
-        if shard.last > point.dot_counter:
+        corrected = shard.with_baseline(point.dot_counter, point.total)
+        if shard.latest_seq > point.dot_counter:
             return corrected
         # All increments in this copy were deleted: say that its total is 3, and the reset point's is 5.
         # Advance it to "5, of which 5 are deleted", as a merge with the tombstone would have done. There is
         # no later chance: once the shard is stored, ``apply`` skips its writer, so a 6 would miss the reset.
-        return corrected._replace(last=point.dot_counter, total=point.total)
+        return corrected._replace(latest_seq=point.dot_counter, total=point.total)
 
     def _bucket(self, index: int) -> _Bucket:
         if index not in self._buckets:

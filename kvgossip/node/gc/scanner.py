@@ -176,7 +176,7 @@ class GcScanner:
         """
         entry = decode_entry(key, data)
         if isinstance(entry, CollectionExpiry):  # remove its elements first
-            cutoff = entry.expiry.collectable_before(self._horizon_state.effective.expired_ms)
+            cutoff = entry.expiry.gc_cutoff(self._horizon_state.effective.expired_ms)
             start, end = element_bounds(key)
             self._element_scans.append(_ElementScan(key, cutoff, start, end))
             return

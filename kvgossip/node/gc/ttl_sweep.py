@@ -4,7 +4,7 @@ An expired integer is a special case. Another node may have incremented it concu
 must expire too when it arrives. ``sweep_entry`` therefore turns the integer into an empty counter row that
 remembers the TTL.
 
-That row stores the TTL as *lifetimes*, the periods during which the key existed (``model/crdt/expiry.py``).
+That row stores the TTL as *TTL periods*, the periods during which the key existed (``model/crdt/expiry.py``).
 Release 0.4.0 cannot read them. While some member may run that release, the integer becomes a plain tombstone
 instead, as it does on that member.
 """
@@ -18,7 +18,7 @@ def sweep_row(group_commit: GroupCommit, entry: Entry, expired_ms: int) -> Entry
     swept = sweep_entry(entry, expired_ms)
     has_become_counter = type(swept) is not type(entry)
     if has_become_counter:
-        if not group_commit.can_use_lifetimes():
+        if not group_commit.can_use_ttl_history():
             return entry.after_expiry(expired_ms)
         # Record on disk that the data directory now has a row that older releases cannot read.
         group_commit.formats.mark_extended_types(swept)

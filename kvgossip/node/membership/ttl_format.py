@@ -1,28 +1,28 @@
-"""Decides when this node may write TTLs with lifetimes, a format that release 0.4.0 cannot read.
+"""Decides when this node may write TTL histories, a format that release 0.4.0 cannot read.
 
-A *lifetime* is a period during which a counter, set or map was kept alive by an unbroken series of TTLs
-(``model/crdt/lifetimes.py``). Storing these periods lets a renewal that arrives late undo an expiry. Suppose
-that B sees a set expire at 12:00 and recreates it at 12:05, while A, across a partition, has renewed it until
-13:00. The merged lifetimes have no gap, so the set never expired.
+A *TTL period* is a period during which a counter, set or map was kept alive by an unbroken series of TTLs
+(``model/crdt/ttl_history.py``). Storing these periods lets a renewal that arrives late undo an expiry.
+Suppose that B sees a set expire at 12:00 and recreates it at 12:05, while A, across a partition, has renewed
+it until 13:00. The merged TTL periods have no gap, so the set never expired.
 
-A member can read lifetimes if its ``features`` (protocol level) is at least ``LIFETIMES_SINCE``. There is no
-coordinated upgrade step: the cluster *switches* when any node first writes a row in the new format.
+A member can read TTL periods if its ``features`` (protocol level) is at least ``TTL_HISTORY_SINCE``. There is
+no coordinated upgrade step: the cluster *switches* when any node first writes a row in the new format.
 
 All members must support the format, and the member table must be complete. For example, two new nodes in a
 new site find each other before they reach their seeds. Those seeds may run 0.4.0, so both nodes keep the
 older format (``model/crdt/expiry.py``) until they know the member at every seed address. Only a new data
 directory waits for its seeds, so a seed that is retired later has no effect.
 
-An older node that joins after the switch is logged, but stays connected. It rejects the rows with lifetimes,
-so its bootstrap never completes and it stays unready. If it were disconnected, it would conclude that it is
-alone, and serve an empty store.
+An older node that joins after the switch is logged, but stays connected. It rejects the rows with TTL
+periods, so its bootstrap never completes and it stays unready. If it were disconnected, it would conclude
+that it is alone, and serve an empty store.
 """
 
-from kvgossip.config import LIFETIMES_SINCE
+from kvgossip.config import TTL_HISTORY_SINCE
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
-from kvgossip.node.write_path.format_markers import META_LIFETIMES
+from kvgossip.node.write_path.format_markers import META_TTL_HISTORY
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.swim.member_table import MemberTable
 
@@ -55,15 +55,15 @@ class TtlFormat:
     @property
     def has_outdated_member(self) -> bool:
         """True if a member runs 0.4.0 or older. One that has left counts, as it may only be restarting."""
-        return any(peer.member.features < LIFETIMES_SINCE for peer in self._table.known())
+        return any(peer.member.features < TTL_HISTORY_SINCE for peer in self._table.known())
 
-    def can_use_lifetimes(self) -> bool:
+    def can_use_ttl_history(self) -> bool:
         """Return True unless a member, or a node that this one has yet to meet, may run an older release."""
         if self.has_outdated_member:
             return False
         # A node without any peer cannot rule out that it is about to join an older cluster.
         knows_all_members = self._has_reached_seeds() if self._awaits_seeds else bool(self._table.peers)
-        # Once rows with lifetimes exist, an unknown older node is already unable to copy all the data.
+        # Once rows with TTL periods exist, an unknown older node is already unable to copy all the data.
         return knows_all_members or self._has_cluster_switched()
 
     def handle_members(self) -> None:
@@ -83,12 +83,12 @@ class TtlFormat:
         self._group_commit.stage_meta(META_AWAITS_SEEDS, b"\1" if self._awaits_seeds else None)
 
     def _has_cluster_switched(self) -> bool:
-        """Return True if this store has ever held a row with lifetimes, whichever node wrote it.
+        """Return True if this store has ever held a row with TTL periods, whichever node wrote it.
 
-        The write path sets ``META_LIFETIMES`` (in ``FormatMarkers.mark_extended_types``) when it stores the
+        The write path sets ``META_TTL_HISTORY`` (in ``FormatMarkers.mark_extended_types``) when it stores the
         first such row, whether from a local write or from replication.
         """
-        return self._group_commit.find_meta(META_LIFETIMES) is not None
+        return self._group_commit.find_meta(META_TTL_HISTORY) is not None
 
     def _has_reached_seeds(self) -> bool:
         """Return True if this node has peers, and every seed leads to one of them or to this node."""
@@ -100,8 +100,8 @@ class TtlFormat:
         return not self._seed_discovery.seeds_other_than(addresses)
 
     def _log_outdated_members(self) -> None:
-        """Log each member that cannot read lifetimes, once each time that it comes up."""
-        outdated = [peer.member for peer in self._table.live() if peer.member.features < LIFETIMES_SINCE]
+        """Log each member that cannot read TTL periods, once each time that it comes up."""
+        outdated = [peer.member for peer in self._table.live() if peer.member.features < TTL_HISTORY_SINCE]
         # Until the switch, an older member can read every row, as in any rolling upgrade.
         if outdated and not self._has_cluster_switched():
             return

@@ -20,7 +20,7 @@ def with_own_ttl(view: View, wall_ms: int) -> Value:
     if view.collection_expiry is None:
         return view.value
     # Writes below the cutoff timestamp were removed by an earlier expiry or delete of the collection.
-    own = visible_value(view.entry, wall_ms, cutoff=view.collection_expiry.hidden_before(wall_ms))
+    own = visible_value(view.entry, wall_ms, cutoff=view.collection_expiry.read_cutoff(wall_ms))
     if own is None:  # it has expired since the view was read
         return view.value
     return view.value._replace(expires_ms=own.expires_ms)

@@ -147,7 +147,7 @@ class RangeDelete:
             self._live_keys = index.first_keys(self._scan.low, self._scan.high, ELEMENTS_PER_COMMIT)
             # Elements that have merely expired come back if a renewal of the TTL arrives late from another
             # node. A drop makes their removal final, so even a collection that looks empty may need one.
-            can_be_revived = expiry is not None and expiry.hidden_before(wall_ms) > expiry.deleted_before
+            can_be_revived = expiry is not None and expiry.read_cutoff(wall_ms) > expiry.permanent_cutoff
             if not index.keys and not can_be_revived:
                 return []
         return [DropCollection(collection_of(self._scan.prefix))]

@@ -215,7 +215,7 @@ def peek_element(key: Key, data: bytes, expiry: Expiry | None, wall_ms: int) -> 
     """Return whether an element is live, and its writes. For most elements this needs no decoding.
 
     ``peek_sibling`` reads an element with a single write and no TTL of its own straight from the bytes. That
-    write has expired with its set or map if its timestamp is below ``expiry.hidden_before``.
+    write has expired with its set or map if its timestamp is below ``expiry.read_cutoff``.
     """
     sibling = peek_sibling(data)
     if sibling is None:
@@ -223,7 +223,7 @@ def peek_element(key: Key, data: bytes, expiry: Expiry | None, wall_ms: int) -> 
         view = view_of(key, entry, "", wall_ms, expiry)
         return view.value is not None, entry.value_dots()
     dot, stamp, has_value = sibling
-    is_live = has_value and (expiry is None or stamp >= expiry.hidden_before(wall_ms))
+    is_live = has_value and (expiry is None or stamp >= expiry.read_cutoff(wall_ms))
     return is_live, (dot,)
 
 

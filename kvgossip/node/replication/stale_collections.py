@@ -77,5 +77,5 @@ def without_expired_element(
     if not expired_ms or not is_element(key) or not isinstance(remote, MvRegister | CounterEntry):
         return remote
     expiry = find_collection_expiry(group_commit, collection_of(key))
-    # ``collectable_before`` is the timestamp below which the writes to the set or map are gone for good.
-    return remote if expiry is None else remote.delete_before(expiry.collectable_before(expired_ms))
+    # ``gc_cutoff`` is the timestamp below which the writes to the set or map are gone for good.
+    return remote if expiry is None else remote.delete_before(expiry.gc_cutoff(expired_ms))

@@ -189,7 +189,7 @@ class StaleFilter:
             # TTL that is gone here was either canceled or ran out. Report only the canceled ones, because the
             # sender needs the others to expire any elements that never reached another node.
             gc_horizon = self._horizon_state.effective
-            outdated = [part for part in remote.expiry.parts() if part.dot in deleted]
+            outdated = [part for part in remote.expiry.split_by_period() if part.dot in deleted]
             return frozenset(
                 part.dot
                 for part in outdated

@@ -32,16 +32,17 @@ class CutoffTracker:
     def refresh(self, wall_ms: int) -> CutoffChange:
         """Bring ``client_cutoff`` up to date, and return what the client must be told."""
         expiry = read_collection_expiry(self._source.rows, self._collection)
-        if expiry is None or not expiry.lifetimes:
+        if expiry is None or not expiry.ttl_history:
             # There is no TTL, or it is in the format of release 0.4.0, which cannot read a token's cutoff.
             self.client_cutoff = STAMP_ZERO
             return CutoffChange.NOTHING_TO_REPORT
         previous = self.client_cutoff
-        self.client_cutoff = expiry.hidden_before(wall_ms)
+        self.client_cutoff = expiry.read_cutoff(wall_ms)
         if self.client_cutoff < previous and not self._is_garbage_collected(previous):
             return CutoffChange.EXPIRY_UNDONE
-        # ``previous_end`` stems from earlier TTLs and from deletes, but a delete is reported as a write.
-        if expiry.previous_end > previous and not expiry.is_delete:
+        # ``previously_emptied_at`` stems from earlier TTLs and from deletes, but a delete is reported as a
+        # write.
+        if expiry.previously_emptied_at > previous and not expiry.is_delete:
             return CutoffChange.EXPIRY_REVEALED
         return CutoffChange.NOTHING_TO_REPORT
 

@@ -82,12 +82,12 @@ class ResumePoint:
     def _has_unseen_earlier_ttl(self, entry: Entry) -> bool:
         """Return True if a counter holds an unseen TTL change, even one that lost to a later TTL.
 
-        A counter keeps its earlier TTLs in ``lifetimes``. Extending one revives the increments that had
+        A counter keeps its earlier TTLs in ``ttl_history``. Extending one revives the increments that had
         expired under it (``model/crdt/expiry.py``).
         """
         if not isinstance(entry, CounterEntry) or entry.expiry is None:
             return False
-        dots = [lifetime.dot for lifetime in entry.expiry.lifetimes]
+        dots = [period.dot for period in entry.expiry.ttl_history]
         # A write that was overwritten on its way here may be missing from the node clock, and so from the
         # client's next token too. Ignore such a write, or every resume would send this entry again.
         return any(self._applied_writes.covers(dot) and not self.seen_writes.covers(dot) for dot in dots)

@@ -1,9 +1,9 @@
 """Writes the expiry row of a set or map: sets or clears its TTL, or drops the collection.
 
 Each element is a row, and one more row holds the expiry of the whole collection (``model/crdt/expiry.py``).
-That row has the expiry time, and ``deleted_before``: elements written before this HLC timestamp are gone for
-good, even if the TTL is later extended. A *touch* (``stage_renewal``) changes the expiry time without
-rewriting any element. A *drop* raises ``deleted_before`` to the present, which deletes all elements with a
+That row has the expiry time, and ``permanent_cutoff``: elements written before this HLC timestamp are gone
+for good, even if the TTL is later extended. A *touch* (``stage_renewal``) changes the expiry time without
+rewriting any element. A *drop* raises ``permanent_cutoff`` to the present, which deletes all elements with a
 single write. To *stage* a change is to add it to the next commit.
 
 As in Redis, an empty collection does not exist and cannot be given a TTL.
@@ -36,7 +36,7 @@ def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Wri
     """
     expiry = find_collection_expiry(group_commit, drop.key)
     # Expired elements count too, because a renewal from another node would bring them back.
-    if expiry is None or not has_elements_from(group_commit, drop.key, expiry.deleted_before, now):
+    if expiry is None or not has_elements_from(group_commit, drop.key, expiry.permanent_cutoff, now):
         return NoChange()
     return stage_collection_expiry(group_commit, drop.key, NO_TTL, now, is_drop=True)
 
@@ -47,17 +47,17 @@ def stage_collection_expiry(
     """Set a collection's expiry time, or ``NO_TTL``. ``is_drop`` also expires all earlier writes."""
     old = find_collection_expiry(group_commit, collection)
     # The expiry time is last-write-wins, so the new timestamp must exceed those in the old row.
-    above = STAMP_ZERO if old is None else max(old.stamp, old.deleted_before)
+    above = STAMP_ZERO if old is None else max(old.stamp, old.permanent_cutoff)
     dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
     if stamp > STAMP_MAX:
         return Rejected(
             RejectReason.STAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
         )
-    # *Lifetimes* record the periods that TTLs have covered, so that a renewal that arrives late can undo an
-    # expiry (``model/crdt/lifetimes.py``). They are not introduced while a member may be too old to read
+    # *TTL periods* record the periods that TTLs have covered, so that a renewal that arrives late can undo an
+    # expiry (``model/crdt/ttl_history.py``). They are not introduced while a member may be too old to read
     # them.
     expiry = next_expiry(
-        old, dot, stamp, at_ms, wall_ms=now.wall_ms, use_lifetimes=group_commit.can_use_lifetimes()
+        old, dot, stamp, at_ms, wall_ms=now.wall_ms, use_ttl_history=group_commit.can_use_ttl_history()
     )
     # If a dropped collection had already expired, watches need to know when. For a client that was told of
     # that expiry, the drop is not a change.
@@ -65,7 +65,7 @@ def stage_collection_expiry(
     if is_drop:
         if old is not None and not has_elements(group_commit, collection, now):
             deleted_expiry_ms = old.at_ms
-        expiry = expiry._replace(deleted_before=max(expiry.deleted_before, stamp))
+        expiry = expiry._replace(permanent_cutoff=max(expiry.permanent_cutoff, stamp))
     row = CollectionExpiry(expiry)
     summary = None if old is None else _summary_of(group_commit, collection, CollectionExpiry(old))
     group_commit.stage_own_dot(dot)

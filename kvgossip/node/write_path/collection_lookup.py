@@ -45,7 +45,7 @@ def find_collection_expiry(
 def has_elements(group_commit: GroupCommit, collection: Key, now: Now) -> bool:
     """Return True if a collection has a live element, or may have one. Raises ``CorruptRowError``."""
     expiry = find_collection_expiry(group_commit, collection)
-    cutoff = STAMP_ZERO if expiry is None else expiry.hidden_before(now.wall_ms)
+    cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(now.wall_ms)
     return has_elements_from(group_commit, collection, cutoff, now)
 
 

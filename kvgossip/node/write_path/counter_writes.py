@@ -192,11 +192,11 @@ def _may_reappear(state: KeyState) -> bool:
     # ``has_increments`` includes expired increments, as long as no PUT or delete has canceled them.
     if isinstance(state.entry, CounterEntry) and state.entry.has_increments:
         return True
-    # Read the element as if its collection had not expired. Writes below ``deleted_before`` stay hidden: that
-    # timestamp usually stems from a delete of the whole collection, and no extension can lower it.
+    # Read the element as if its collection had not expired. Writes below ``permanent_cutoff`` stay hidden:
+    # that timestamp usually stems from a delete of the whole collection, and no extension can lower it.
     expiry = state.collection_expiry
-    deleted_before = STAMP_ZERO if expiry is None else expiry.deleted_before
-    return visible_value(state.entry, state.now.wall_ms, cutoff=deleted_before) is not None
+    permanent_cutoff = STAMP_ZERO if expiry is None else expiry.permanent_cutoff
+    return visible_value(state.entry, state.now.wall_ms, cutoff=permanent_cutoff) is not None
 
 
 def _stage_idempotency_record(idempotency_row: KeyState, record: IdempotencyRecord, now: Now) -> None:

@@ -125,7 +125,7 @@ def stage_element_write(
     was_live, stored_stamp = had_value, stamp
     if expiry is not None:
         # The old value may have expired with its collection.
-        was_live = had_value and old_stamp >= expiry.hidden_before(now.wall_ms)
+        was_live = had_value and old_stamp >= expiry.read_cutoff(now.wall_ms)
         # A peer's fast clock may have pushed ``stamp`` past the collection's upcoming expiry time. The
         # element would then survive that expiry, so it is stored with a timestamp just before that time.
         replaced = old_stamp if had_value else STAMP_ZERO
@@ -164,8 +164,8 @@ def stage_simple_increment(
     if expiry is not None:
         if expiry.has_passed(max(now.wall_ms, stamp_ms(stamp))):
             return None
-        # The current TTL is still running, but an earlier one may have run out, at ``previous_end``.
-        cutoff, expires_ms = expiry.previous_end, expiry.at_ms
+        # The current TTL is still running, but an earlier one may have run out, at ``previously_emptied_at``.
+        cutoff, expires_ms = expiry.previously_emptied_at, expiry.at_ms
     current = sum_live_increments(old.shards, cutoff)
     created = current is None
     if created and (increment.expires_ms != NO_TTL or expiry is not None):
@@ -177,8 +177,8 @@ def stage_simple_increment(
 
     dot = group_commit.writer.next_dot()
     # A shard is one writer's total. Its expired part is kept, in case another node renewed the TTL in time.
-    # ``can_use_lifetimes`` is False while some node may be too old to read that format.
-    keep_expired = cutoff != STAMP_ZERO and group_commit.can_use_lifetimes()
+    # ``can_use_ttl_history`` is False while some node may be too old to read that format.
+    keep_expired = cutoff != STAMP_ZERO and group_commit.can_use_ttl_history()
     shards = with_increment(old.shards, dot, stamp, amount, cutoff=cutoff, keep_expired=keep_expired)
     entry = CounterEntry(None, shards, expiry)
     data = encode_entry(entry)

@@ -6,7 +6,7 @@ While a marker is absent, components such as GC and watches skip their lookups f
 
 from collections.abc import Callable
 
-from kvgossip.model.crdt.entry import Entry, has_lifetimes
+from kvgossip.model.crdt.entry import Entry, has_ttl_history
 from kvgossip.store.interface import Store
 
 META_TYPES = "types"
@@ -16,11 +16,11 @@ These are the types that release 0.2.0 cannot read: a counter, a touch (a change
 the value), a set or a map.
 """
 
-META_LIFETIMES = "lifetimes"
-"""Present once the store has held a TTL with lifetimes, which release 0.4.0 cannot read.
+META_TTL_HISTORY = "lifetimes"
+"""Present once the store has held a TTL history, which release 0.4.0 cannot read.
 
-*Lifetimes* are the periods that the TTLs of a counter, set or map have covered. They let a renewal that
-arrives late undo an expiry (``model/crdt/lifetimes.py``).
+*TTL periods* are the periods that the TTLs of a counter, set or map have covered. They let a renewal that
+arrives late undo an expiry (``model/crdt/ttl_history.py``).
 """
 META_HISTORY = "history"
 """Present once the store has held version history (``node/history/``), which release 0.3.0 cannot read."""
@@ -37,14 +37,14 @@ class FormatMarkers:
     def reload(self) -> None:
         """Read the committed markers, and forget any that were only staged."""
         self.has_extended_types = self._store.get_meta(META_TYPES) is not None
-        self._has_lifetimes = self._store.get_meta(META_LIFETIMES) is not None
+        self._has_ttl_history = self._store.get_meta(META_TTL_HISTORY) is not None
         self.has_history = self._store.get_meta(META_HISTORY) is not None
 
     def mark_extended_types(self, entry: Entry) -> None:
-        """Set ``META_TYPES`` for an extended type, and ``META_LIFETIMES`` too if ``entry`` has lifetimes."""
-        if not self._has_lifetimes and has_lifetimes(entry):
-            self._has_lifetimes = True
-            self._stage_meta(META_LIFETIMES, b"\1")
+        """Set ``META_TYPES`` for an extended type, and ``META_TTL_HISTORY`` if it has a TTL history."""
+        if not self._has_ttl_history and has_ttl_history(entry):
+            self._has_ttl_history = True
+            self._stage_meta(META_TTL_HISTORY, b"\1")
         if not self.has_extended_types:
             self.has_extended_types = True
             self._stage_meta(META_TYPES, b"\1")

@@ -65,8 +65,8 @@ class GroupCommit(StagingArea):
         self.is_locked = False
         """True while the open batch has only a part of a transaction (``node/write_lock.py``)."""
         self.formats = FormatMarkers(store, self.stage_meta)
-        self.can_use_lifetimes: Callable[[], bool] = lambda: True
-        """Tells the code that stages TTLs whether all members can read ``model/crdt/lifetimes.py``'s format.
+        self.can_use_ttl_history: Callable[[], bool] = lambda: True
+        """Tells the code that stages TTLs whether all members can read a TTL history.
 
         ``node/components.py`` replaces this placeholder once the member table exists.
         """

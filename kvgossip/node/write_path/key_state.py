@@ -34,8 +34,8 @@ def next_write_stamp(
 ) -> Stamp:
     """Return a timestamp above those of an entry and its collection, even if a fast clock set them."""
     if collection_expiry is not None:
-        # Deleting a set or map removes all writes below ``deleted_before``. This write must be later.
-        above = max(above, collection_expiry.stamp, collection_expiry.deleted_before)
+        # Deleting a set or map removes all writes below ``permanent_cutoff``. This write must be later.
+        above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)
     return group_commit.hlc.next(now, above=above)
 
 
@@ -76,7 +76,7 @@ class KeyState:
         cutoff = STAMP_ZERO
         if self.collection_expiry is not None:
             # Writes before this timestamp have expired with their set or map.
-            cutoff = self.collection_expiry.hidden_before(self.now.wall_ms)
+            cutoff = self.collection_expiry.read_cutoff(self.now.wall_ms)
         return visible_value(entry, self.now.wall_ms, cutoff=cutoff)
 
     def check_condition(self, condition: Condition) -> Rejected | None:
@@ -94,11 +94,11 @@ class KeyState:
     def next_write_event(self) -> WriteEvent:
         """Return the dot, the timestamp and the other inputs that a CRDT mutation of this key needs."""
         dot = self._group_commit.writer.next_dot()
-        # "Lifetimes" are the newer of two TTL formats, which is used once all nodes can read it.
-        use_lifetimes = self._group_commit.can_use_lifetimes()
+        # "TTL periods" are the newer of two TTL formats, which is used once all nodes can read it.
+        use_ttl_history = self._group_commit.can_use_ttl_history()
         old_stamp = STAMP_ZERO if self.entry is None else self.entry.last_stamp
         stamp = next_write_stamp(self._group_commit, self.now, old_stamp, self.collection_expiry)
-        return WriteEvent(dot, stamp, self.now.wall_ms, self.collection_expiry, use_lifetimes)
+        return WriteEvent(dot, stamp, self.now.wall_ms, self.collection_expiry, use_ttl_history)
 
     def stage(
         self,

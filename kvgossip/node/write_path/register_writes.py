@@ -111,14 +111,14 @@ def stage_write(
         return stage_put(group_commit, write, now, prefetched)
     current = None if old_data is None else decode_entry(key, old_data)
     # Path 4. Increments that another node has added to the integer are subject to its TTL, even if they
-    # arrive after this overwrite. The new entry therefore keeps a *lifetime*: a record of when that TTL was
-    # set and when it runs out. ``can_use_lifetimes`` is False while some node may be too old to read one.
+    # arrive after this overwrite. The new entry therefore keeps a *TTL period*: a record of when that TTL was
+    # set and when it runs out. ``can_use_ttl_history`` is False while some node may be too old to read one.
     if (
         isinstance(current, LwwRegister)
         and current.value is not None
         and current.value.expires_ms  # saves the next call for most values
         and is_integer_with_ttl(current)
-        and group_commit.can_use_lifetimes()
+        and group_commit.can_use_ttl_history()
     ):
         return stage_put(group_commit, write, now, prefetched)
     # Path 5.

@@ -8,7 +8,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-reset-takes-nothing-away",
         "model/crdt/counter_shards.py",
-        "return self.total - self.reset_total",
+        "return self.total - self.baseline_total",
         "return self.total",
         "ChangesAddUp",
         "resets",
@@ -28,7 +28,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         "a-merge-adds-up",
         "model/crdt/counter_shards.py",
         "        return last.with_baseline(",
-        "        total = last.total if self.last == other.last else self.total + other.total\n"
+        "        total = last.total if self.dot == other.dot else self.total + other.total\n"
         "        return last._replace(total=total).with_baseline(",
         "AsOneServer",
         experiment="one_server",
@@ -38,8 +38,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-part-may-have-begun-earlier",
         "model/crdt/counter_shards.py",
-        "own = CounterShard(dot.writer, dot.counter, amount, stamp, reset=dot.counter - 1, reset_total=0)",
-        "own = CounterShard(dot.writer, dot.counter, amount, stamp, 0, 0)",
+        "baseline_seq=dot.counter - 1",
+        "baseline_seq=0",
         "LateNews",
         experiment="late_news",
         first_seed=2,
@@ -112,7 +112,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-part-outlives-its-number",
         "model/crdt/counter.py",
-        "        cutoff = max(cutoff, expiry.hidden_before(wall_ms))\n",
+        "        cutoff = max(cutoff, expiry.read_cutoff(wall_ms))\n",
         "        pass\n",
         "AsOneServer",
         experiment="one_server",
@@ -131,7 +131,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-stamp-may-lie-below-the-end",
         "node/write_path/key_state.py",
-        "above = max(above, collection_expiry.stamp, collection_expiry.deleted_before)",
+        "above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)",
         "pass",
         "LateNews",
         experiment="late_news",
@@ -141,8 +141,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-renewal-undoes-a-delete-of-all",
         "model/crdt/expiry.py",
-        "deleted_before = max(self.deleted_before, other.deleted_before)",
-        "deleted_before = winner.deleted_before",
+        "permanent_cutoff = max(self.permanent_cutoff, other.permanent_cutoff)",
+        "permanent_cutoff = winner.permanent_cutoff",
         "TwoSides",
         experiment="two_sides",
         first_seed=21,
@@ -312,7 +312,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         "a-part-dies-with-its-time",
         "model/crdt/counter.py",
         "        return CounterEntry(swept, self.shards, expiry)\n",
-        "        cutoff = STAMP_ZERO if expiry is None else expiry.hidden_before(expired_ms)\n"
+        "        cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(expired_ms)\n"
         "        return CounterEntry(swept, reset_shards(self.shards, before=cutoff), expiry)\n",
         "TwoSides",
         experiment="two_sides",

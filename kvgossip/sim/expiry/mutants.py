@@ -7,7 +7,7 @@ EXPIRY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an-observed-expiry-is-final",
         "model/crdt/expiry_writes.py",
-        "if not use_lifetimes and not old.lifetimes:",
+        "if not use_ttl_history and not old.ttl_history:",
         "if old.has_passed(wall_ms):",
         "TtlsHold",
         experiment="expiry",

@@ -120,7 +120,7 @@ def recording(
     latest_ms = max(wall_ms, stamp_ms(group_commit.hlc.last), inherited_ms)
     # ``next_dot`` previews the dot (write ID) that the change will get, without using it up.
     operation = Operation(change, group_commit.writer.next_dot(), group_commit.clock, wall_ms, latest_ms)
-    operation.is_old_format = not group_commit.can_use_lifetimes()
+    operation.is_old_format = not group_commit.can_use_ttl_history()
     yield operation
     # A request that was rejected or changed nothing has not used its dot.
     if group_commit.clock.covers(operation.dot):

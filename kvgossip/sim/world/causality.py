@@ -46,7 +46,7 @@ class Causality:
             if sibling.dot == dot:
                 return False
             # An equal value that expires no earlier may have taken its place.
-            if sibling.value is not None and sibling.value.outlives(value):
+            if sibling.value is not None and sibling.value.subsumes(value):
                 return False
         # The value may have expired on some node's clock. An ``expires_ms`` of 0 means no TTL.
         if 0 < value.expires_ms <= self._history.wall_ms() + EXPIRY_SLACK_MS:

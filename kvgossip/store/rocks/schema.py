@@ -39,11 +39,11 @@ HISTORY_FORMAT = b"6"
 """The format once a database has held key history (past versions). Release 0.3.0 cannot open it."""
 HISTORY_RECORD = "history"
 """The metadata record whose presence triggers ``HISTORY_FORMAT``."""
-LIFETIMES_FORMAT = b"7"
-"""The format once a counter, set or map has had a TTL with lifetimes. Release 0.4.0 cannot open it."""
-LIFETIMES_RECORD = "lifetimes"
-"""The metadata record whose presence triggers ``LIFETIMES_FORMAT``."""
-FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT, LIFETIMES_FORMAT)
+TTL_HISTORY_FORMAT = b"7"
+"""The format once a counter, set or map has had a TTL history. Release 0.4.0 cannot open it."""
+TTL_HISTORY_RECORD = "lifetimes"
+"""The metadata record whose presence triggers ``TTL_HISTORY_FORMAT``."""
+FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT, TTL_HISTORY_FORMAT)
 """The formats that this release opens.
 
 Release 0.1.0 wrote format 2, and row summaries have GC deadlines from format 4 on. The first batch upgrades
@@ -201,8 +201,8 @@ def encode_clear_indexes(handles: Handles) -> WriteBatch:
 
 def format_after(format_: bytes | None, names: Collection[str]) -> bytes:
     """Return the disk format that is required once the metadata records ``names`` are written."""
-    if format_ == LIFETIMES_FORMAT or LIFETIMES_RECORD in names:
-        return LIFETIMES_FORMAT
+    if format_ == TTL_HISTORY_FORMAT or TTL_HISTORY_RECORD in names:
+        return TTL_HISTORY_FORMAT
     if format_ == HISTORY_FORMAT or HISTORY_RECORD in names:
         return HISTORY_FORMAT
     return TYPES_FORMAT if format_ == TYPES_FORMAT or TYPES_RECORD in names else STORE_FORMAT

@@ -1,4 +1,4 @@
-"""Expiries and shards with lifetimes are semilattices, have one encoding, and stay small."""
+"""Expiries and shards with periods are semilattices, have one encoding, and stay small."""
 
 from itertools import pairwise
 from random import Random
@@ -10,13 +10,13 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, Snapshot
-from kvgossip.model.crdt.entry import has_lifetimes, merge_entries, sweep_entry
+from kvgossip.model.crdt.entry import has_ttl_history, merge_entries, sweep_entry
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.crdt.expiry_writes import next_expiry
 from kvgossip.model.crdt.increment import increment_counter
-from kvgossip.model.crdt.lifetimes import Lifetime, maximal_lifetimes
 from kvgossip.model.crdt.mutations import WriteEvent, touch_entry, write_lww
 from kvgossip.model.crdt.reads import visible_value
+from kvgossip.model.crdt.ttl_history import TtlPeriod, maximal_periods
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.ids import Kind, make_key
@@ -26,25 +26,25 @@ KEY = make_key(Kind.KV, b"k")
 
 def arbitrary_counter(rng):
     """Return a valid state, not necessarily a reachable one. Numbers are small so that ties are common."""
-    lifetimes = []
+    periods = []
     for _ in range(rng.randint(0, 3)):
         first, last = sorted(rng.choices(range(5), k=2))
-        lifetimes.append(Lifetime(first, last, Dot(rng.randint(1, 2), 1), rng.randrange(2), rng.randrange(2)))
-    pruned_before = rng.choice(lifetimes).last if lifetimes else 0
-    kept = maximal_lifetimes(lifetimes, pruned_before=pruned_before)
-    expiry = Expiry(Dot(1, 1), rng.randint(4, 5), rng.randrange(2), rng.randrange(3), kept, pruned_before)
+        periods.append(TtlPeriod(first, last, Dot(rng.randint(1, 2), 1), rng.randrange(2), rng.randrange(2)))
+    history_start = rng.choice(periods).last if periods else 0
+    kept = maximal_periods(periods, history_start=history_start)
+    expiry = Expiry(Dot(1, 1), rng.randint(4, 5), rng.randrange(2), rng.randrange(3), kept, history_start)
     expired = tuple(Snapshot(last, rng.randrange(2), 0) for last in (3, 2, 1) if rng.randrange(2))
     shard = CounterShard(1, rng.randint(4, 5), rng.randrange(2), 1, 0, 0, expired)
     return CounterEntry(None, (shard.with_baseline(rng.randrange(5), rng.randrange(2)),), expiry)
 
 
-def reachable_states(rng, *, use_lifetimes):
+def reachable_states(rng, *, use_ttl_history):
     """Yield the time and the new entry after each random write or merge among three nodes."""
     entries = dict.fromkeys((1, 2, 3))
     for now_ms in range(1, 25):
         writer = rng.randint(1, 3)
         entry, other = entries[writer], entries[rng.randint(1, 3)]
-        write = WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms, use_lifetimes=use_lifetimes)
+        write = WriteEvent(Dot(writer, now_ms), stamp_at(now_ms), now_ms, use_ttl_history=use_ttl_history)
         expires_ms = rng.choice([0, now_ms + 2, now_ms + 6])
         action = rng.choice(["merge", "touch", "put", "increment"])
         if action == "merge" and other is not None:
@@ -91,15 +91,15 @@ def test_damaged_bytes_are_rejected_or_canonical():
         assert encode_entry(entry) == damaged
 
 
-@pytest.mark.parametrize("use_lifetimes", [True, False])
-def test_sweep_changes_no_read_and_old_members_get_only_the_old_format(use_lifetimes):
+@pytest.mark.parametrize("use_ttl_history", [True, False])
+def test_sweep_changes_no_read_and_old_members_get_only_the_old_format(use_ttl_history):
     for seed in range(100):
-        for now_ms, entry in reachable_states(Random(seed), use_lifetimes=use_lifetimes):
-            swept = sweep_entry(entry, now_ms) if use_lifetimes else entry.after_expiry(now_ms)
+        for now_ms, entry in reachable_states(Random(seed), use_ttl_history=use_ttl_history):
+            swept = sweep_entry(entry, now_ms) if use_ttl_history else entry.after_expiry(now_ms)
             assert visible_value(swept, now_ms) == visible_value(entry, now_ms)
             assert merge_entries(entry, swept) == swept
             assert decode_entry(KEY, encode_entry(swept)) == swept
-            assert use_lifetimes or not has_lifetimes(swept)
+            assert use_ttl_history or not has_ttl_history(swept)
 
 
 def test_rate_limiter_keeps_a_constant_size():
@@ -140,5 +140,5 @@ def test_backward_clock_step_does_not_revive_an_expired_total():
 def test_gc_ignores_an_expiry_that_a_renewal_can_still_undo():
     first = next_expiry(None, Dot(1, 1), stamp_at(10), 20, wall_ms=10)
     second = next_expiry(first, Dot(1, 2), stamp_at(30), 99, wall_ms=30)
-    assert second.collectable_before(19) == 0
-    assert second.collectable_before(20) == second.hidden_before(30) == stamp_at(20)
+    assert second.gc_cutoff(19) == 0
+    assert second.gc_cutoff(20) == second.read_cutoff(30) == stamp_at(20)

@@ -11,9 +11,9 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard, Snapshot
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
-from kvgossip.model.crdt.lifetimes import Lifetime
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
+from kvgossip.model.crdt.ttl_history import TtlPeriod
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_clock, encode_entry
@@ -184,8 +184,8 @@ def test_collection_expiry_and_gc_horizon_encodings_are_stable() -> None:
 
 
 def test_lifetimes_and_expired_totals_have_stable_encodings() -> None:
-    lifetime = Lifetime(Stamp(7), Stamp(8), Dot(ReplicaId(2), 9), 10, Stamp(6))
-    expiry = Expiry(lifetime.dot, Stamp(8), 10, Stamp(1), (lifetime,), Stamp(3))
+    period = TtlPeriod(Stamp(7), Stamp(8), Dot(ReplicaId(2), 9), 10, Stamp(6))
+    expiry = Expiry(period.dot, Stamp(8), 10, Stamp(1), (period,), Stamp(3))
     shard = CounterShard(ReplicaId(2), 5, 7, Stamp(8), 1, 2, (Snapshot(4, -1, Stamp(3)),))
     expiry_hex = (
         "0000000000000008 0000000000000002 0000000000000009 000000000000000a 0000000000000001"

@@ -163,8 +163,8 @@ def test_busy_writers_evict_their_own_reset_points_first(monkeypatch: pytest.Mon
     group_commit = ManualReplica().replica._group_commit
     isolated, busy = ReplicaId(1), ReplicaId(2)
 
-    def counter(writer: ReplicaId, last: int, total: int, reset: int, reset_total: int) -> CounterEntry:
-        return CounterEntry(None, (CounterShard(writer, last, total, Stamp(1), reset, reset_total),), None)
+    def counter(writer: ReplicaId, last: int, total: int, reset: int, baseline_total: int) -> CounterEntry:
+        return CounterEntry(None, (CounterShard(writer, last, total, Stamp(1), reset, baseline_total),), None)
 
     records = counter_resets.CounterResets(group_commit)
     records.record(KEY, counter(isolated, 7, 1_000, 7, 1_000))

@@ -2,16 +2,16 @@
 
 import pytest
 
-from kvgossip.model.crdt.entry import has_lifetimes
+from kvgossip.model.crdt.entry import has_ttl_history
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, element_bounds, make_collection_key, make_element_key
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
 from kvgossip.node.watches.resume import RESET_EXPIRY_UNDONE
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.node.write_path.format_markers import META_LIFETIMES
+from kvgossip.node.write_path.format_markers import META_TTL_HISTORY
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
-from kvgossip.store.rocks.schema import LIFETIMES_FORMAT, TYPES_FORMAT, format_after
+from kvgossip.store.rocks.schema import TTL_HISTORY_FORMAT, TYPES_FORMAT, format_after
 from tests.node.manual_replica import SECRET, kv
 
 COUNTER = kv("counter")
@@ -201,9 +201,9 @@ def test_only_nodes_with_peers_write_lifetimes_and_raise_the_disk_format(node_co
     cluster.change(writer, Increment(COUNTER, 1, cluster.wall_ms(writer) + LONG_MS))
     cluster.heal()
     for node in cluster.nodes:
-        is_marked = node.store.get_meta(META_LIFETIMES) is not None
-        assert has_lifetimes(node.replica.get(COUNTER)) == is_marked == (node_count > 1)
-    assert format_after(TYPES_FORMAT, [META_LIFETIMES]) == LIFETIMES_FORMAT
+        is_marked = node.store.get_meta(META_TTL_HISTORY) is not None
+        assert has_ttl_history(node.replica.get(COUNTER)) == is_marked == (node_count > 1)
+    assert format_after(TYPES_FORMAT, [META_TTL_HISTORY]) == TTL_HISTORY_FORMAT
 
 
 def test_increment_expires_with_a_concurrent_put_that_was_already_swept():

@@ -168,7 +168,7 @@ def check_seed(seed):
 
 def is_restored(new, old):
     """True if the values are equal, apart from a renewal of the TTL, which a revert keeps."""
-    return new.outlives(old) and bool(new.expires_ms) == bool(old.expires_ms)
+    return new.subsumes(old) and bool(new.expires_ms) == bool(old.expires_ms)
 
 
 def check_all_seeds():

@@ -1,0 +1,109 @@
+"""Works out when a counter, set or map last expired, from the TTLs that all nodes have set.
+
+A node that sees a TTL run out cannot know whether another node renewed it in time. It therefore records only
+facts. A *period* is a series of TTL writes, each made before the previous TTL ran out. The data has expired
+wherever there is a gap between one period's expiry time and the start of the next.
+
+For example, a set gets a TTL at 11:00 that runs out at 12:00, and the network is then partitioned:
+
+    node B recreates the set at 12:05:   [11:00 ... 12:00)  [12:05 ... 14:00)    expired at 12:00
+    node A renewed it at 11:30:          [11:00 ................ 13:00)
+    merged:                              [11:00 ................ 13:00)
+                                                            [12:05 ... 14:00)    no gap, so nothing expired
+
+Each bar runs from a period's first write to its expiry time.
+
+A merge takes the union of both sides, and drops each period that another one contains. X *contains* Y if
+Y's writes all lie between X's first and last write. Above, A's period has writes from 11:00 to 11:30. It
+contains B's first period (written at 11:00), but not B's second (written at 12:05). Containment is a
+partial order, so the merge is a semilattice join.
+
+A ``Stamp`` is a hybrid logical clock timestamp, and ``stamp_at`` converts a wall time to one.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
+
+
+class TtlPeriod(NamedTuple):
+    """An unbroken series of TTL writes, from the timestamp ``first`` to the timestamp ``last``."""
+
+    first: Stamp
+    last: Stamp
+    dot: Dot
+    """The dot of the last write."""
+    at_ms: int
+    """The expiry time that the last write set, or 0 for never."""
+    previously_emptied_at: Stamp = STAMP_ZERO
+    """When the data had last expired, as seen by the node that began this period, or zero.
+
+    It is 12:00 for B's second period in the example. It preserves the gap once the first one is pruned.
+    """
+
+    @property
+    def last_write(self) -> tuple[Stamp, Dot, int]:
+        """The rank of the last write in last-write-wins order."""
+        return (self.last, self.dot, self.at_ms)
+
+    def ends_before(self, later: "TtlPeriod") -> bool:
+        """Return True if this period expires by the time that ``later`` begins, which is a gap."""
+        # An expiry time of 0 means never.
+        return 0 < stamp_at(self.at_ms) <= later.first
+
+
+TtlHistory = tuple[TtlPeriod, ...]
+"""Oldest first. None contains another, so both ``first`` and ``last_write`` strictly ascend."""
+
+
+def period_start(stamp: Stamp, at_ms: int) -> Stamp:
+    """Return the start of the period of a value that was written at ``stamp`` and expires at ``at_ms``.
+
+    If the clock skew exceeds the TTL, the timestamp lies after the expiry time. The period must still begin
+    before that time, or a renewal could not bridge the expiry.
+    """
+    return min(stamp, Stamp(stamp_at(at_ms) - 1)) if at_ms else stamp
+
+
+def maximal_periods(periods: Iterable[TtlPeriod], *, history_start: Stamp) -> TtlHistory:
+    """Drop the periods that another one contains, and those last written before ``history_start``.
+
+    ``history_start`` bounds their number, normally to the current period and the one before it. It is
+    replicated with them (``expiry.py``), so that a merge cannot bring a pruned period back.
+    """
+    newest_first: list[TtlPeriod] = []
+    for period in sorted(periods, key=_rank, reverse=True):
+        # The periods kept so far were last written no earlier, and the last one kept starts earliest.
+        is_contained = bool(newest_first) and newest_first[-1].first <= period.first
+        if not is_contained and period.last >= history_start:
+            newest_first.append(period)
+    return tuple(reversed(newest_first))
+
+
+def split_at_last_gap(periods: TtlHistory) -> tuple[TtlHistory, TtlHistory]:
+    """Return the periods before and after the last gap. Without a gap, the first part is empty."""
+    for index in reversed(range(1, len(periods))):
+        if periods[index - 1].ends_before(periods[index]):
+            return periods[:index], periods[index:]
+    return (), periods
+
+
+def last_gap_start(periods: TtlHistory) -> Stamp:
+    """Return the timestamp at which the last gap began, or zero. All earlier writes have expired."""
+    ended, current = split_at_last_gap(periods)
+    if ended:
+        return stamp_at(ended[-1].at_ms)
+    # The period before the gap may have been pruned, so fall back on ``previously_emptied_at``. An end after
+    # the start of ``current`` does not count, because a renewal has bridged it, like B's 12:00 in the
+    # example.
+    unbridged = [
+        period.previously_emptied_at for period in current if period.previously_emptied_at <= current[0].first
+    ]
+    return max(unbridged, default=STAMP_ZERO)
+
+
+def _rank(period: TtlPeriod) -> tuple[object, ...]:
+    """A total order in which a period ranks above all that it contains."""
+    return (period.last_write, -period.first, period.previously_emptied_at)
