@@ -249,7 +249,7 @@ class Disseminator:
     def handle_route(self, sender: Address, message: RouteAsk | RouteAnswer, now_ms: int) -> None:
         """Handle the question whether this node can relay writes to a zone, or a peer's answer to it."""
         if isinstance(message, RouteAsk):
-            self._cross_zone.relays.handle_route_request(sender, message, now_ms)
+            self._cross_zone.relay_service.handle_route_request(sender, message, now_ms)
         else:
             self._cross_zone.relays.handle_route_response(sender, message, now_ms)
 

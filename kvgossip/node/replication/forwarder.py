@@ -98,7 +98,7 @@ class Forwarder:
         """Forward every key of a push to the zones that it names, even keys that were not new here."""
         superseded_by_key = {key: _superseded_dots_of(row, digest) for key, digest, row in updates}
         relayed = [(key, superseded_by_key.get(key, NO_SUPERSEDED_DOTS)) for key in push.relayed_keys]
-        self._cross_zone.relays.forward(sender, push.relay_to, relayed, now_ms)
+        self._cross_zone.relay_service.forward(sender, push.relay_to, relayed, now_ms)
 
     def _gossip_with_zones(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
         """Gossip a peer's updates in a cluster that has live members in other zones."""

@@ -267,8 +267,7 @@ class InFlightRequests:
         """Return the time at which the session fails if nothing more arrives from the peer."""
         reservations = [request.reservation for request in unanswered if request.reservation]
         # A large request or response takes longer on a slow link, so it extends the deadline.
-        # ``batch_bytes`` is the size limit of the response.
-        sizes = [max(reserved.request_bytes, reserved.batch_bytes) for reserved in reservations]
+        sizes = [reservation.largest_message_bytes for reservation in reservations]
         return self.session_timeout.deadline_ms(
             is_opening=OPENING_SEQUENCE in self._requests, largest_batch_bytes=max(sizes, default=0)
         )

@@ -447,7 +447,7 @@ class Exchange:
             request = self._repair_queue.next_request(
                 self._in_flight.next_sequence,
                 is_comparing=self._in_flight.is_comparing,
-                batch_bytes=window.batch_bytes,
+                batch_bytes=window.message_bytes_max,
                 may_push=window.may_push(now_ms),
                 may_pull=window.may_pull(now_ms),
             )

@@ -15,7 +15,7 @@ from itertools import islice
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
-from kvgossip.protocol.flow_control.repair_batch import exchange_parts
+from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Give, InlineEntry, Offer
 
@@ -80,7 +80,7 @@ class PushQueue:
         entries: list[InlineEntry] = []
         offers: list[Offer] = []
         size = newer_count = 0
-        rows_max = exchange_parts(self._tuning).rows_max
+        rows_max = exchange_message_limits(self._tuning).rows_max
         read_count, is_full = INITIAL_READ_COUNT, False
         while not is_full:
             keys = self._next_key_queue()

@@ -7,35 +7,35 @@ The requests compare hash ranges (``Compare``), pull entries (``Fetch``) or push
 The window counts the bytes of requests and of their expected responses. ``window_size.py`` adapts it to the
 speed of the link.
 
-A *batch* is the entries in one request or response. Its size limit, ``batch_bytes``, is a fraction of the
-window, so that it cannot block a slow link for seconds. A *maximum batch* is the largest that the settings
-allow (``batch_rows_max`` and ``batch_bytes_max``).
+One request or response carries at most ``message_bytes_max`` of entries. That is a fraction of the window, so
+that one message cannot block a slow link for seconds. With a window of 128 KiB, for example, a ``Fetch`` asks
+for 32 KiB, and about four are in flight. The setting ``batch_bytes_max`` is the upper bound.
 
 A bandwidth limit (``protocol/flow_control/token_bucket.py``) can delay requests further.
 
-Invariant: the batches of all outstanding requests fit in the peer's send queue, which drops any excess.
-``batch_bytes`` ensures this by dividing ``WINDOW_BYTES_MAX`` (2 MiB) among ``requests_max`` requests. That
-fits even the 4 MiB queue of older releases (``runtime/transport/send_queue.py`` now holds 8 MiB). For a
-peer that ignores ``batch_bytes``, ``OLDER_PEER_REQUESTS_MAX`` is the bound.
+Invariant: the responses to all outstanding requests fit in the peer's send queue, which drops any excess.
+``message_bytes_max`` ensures this by dividing ``WINDOW_BYTES_MAX`` (2 MiB) among ``requests_max`` requests.
+That fits even the 4 MiB queue of older releases (``runtime/transport/send_queue.py`` now holds 8 MiB). For a
+peer that ignores the requested size, ``OLDER_PEER_REQUESTS_MAX`` is the bound.
 """
 
 from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.protocol.anti_entropy.window_size import WINDOW_BYTES_MAX, WindowSize
-from kvgossip.protocol.flow_control.repair_batch import exchange_parts
+from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
 
-BATCHES_PER_WINDOW = 4
-"""A batch takes at most a quarter of the window, and a quarter of a second under a bandwidth limit."""
-BATCH_BYTES_MIN = 2 << 10
+MESSAGES_PER_WINDOW = 4
+"""A message takes at most a quarter of the window, and a quarter of a second under a bandwidth limit."""
+MESSAGE_BYTES_MIN = 2 << 10
 LAN_REQUESTS = 8
 """Enough concurrent requests for a LAN, where more would only delay clients."""
 ROUND_TRIP_MS_PER_REQUEST = 4
 """A high-latency link is allowed one concurrent request per this much round-trip time."""
 OLDER_PEER_REQUESTS_MAX = 12
-"""The most concurrent requests to an older peer, which cannot be asked for less than a maximum batch."""
+"""The most concurrent requests to an older peer, which cannot be asked for smaller responses."""
 _ITEM_OVERHEAD_BYTES = 6
 """The approximate encoding overhead of one entry or range in a message."""
 
@@ -59,10 +59,14 @@ class WindowReservation:
     request_bytes: int
     response_bytes: int
     """The estimated size of the response."""
-    batch_bytes: int
+    response_bytes_max: int
     """The size that the response was allowed to have."""
     delivered_before: int
     """The session's total of delivered bytes when the request was sent."""
+
+    @property
+    def largest_message_bytes(self) -> int:
+        return max(self.request_bytes, self.response_bytes_max)
 
 
 class RequestWindow:
@@ -72,13 +76,9 @@ class RequestWindow:
         """``round_trip_ms`` was measured on ``ExchangeOpen``.
 
         ``missing_count`` is the difference between the two nodes' row counts, which predicts the size of the
-        transfer. So that clients are served in between, a maximum batch travels as ``per_batch`` smaller
-        messages (``protocol/flow_control/repair_batch.py``). To keep its throughput, a large transfer may
-        have ``per_batch`` times as many requests outstanding.
+        transfer.
         """
-        is_large = link.supports_size_limit and missing_count > LAN_REQUESTS * tuning.batch_rows_max
-        split_factor = exchange_parts(tuning).per_batch if is_large else 1
-        self._lan_requests_max = LAN_REQUESTS * split_factor
+        self._lan_requests_max = _lan_requests_max(tuning, link, missing_count)
         self.pending_merges_max = self._lan_requests_max
         """The most responses that may await their merge. It protects the disk, so it ignores the RTT."""
         self._tuning = tuning
@@ -89,7 +89,7 @@ class RequestWindow:
         self._reserved_count = 0
         self._delivered_bytes = 0
         self._fill_ratios: dict[type, float] = {Compare: 0.25, Fetch: 1.0, Give: 0.0}
-        """The fraction of a batch that recent responses to each type of request have filled.
+        """The fraction of the size limit that recent responses to each type of request have filled.
 
         ``reserve`` predicts the size of a response from it. It rises at once and decays gradually.
         """
@@ -103,12 +103,12 @@ class RequestWindow:
         return min(allowed, self._tuning.exchange_requests_max)
 
     @property
-    def batch_bytes(self) -> int:
+    def message_bytes_max(self) -> int:
         """The size at which the next request or its response is full."""
-        size = min(self._window.size_bytes // BATCHES_PER_WINDOW, WINDOW_BYTES_MAX // self.requests_max)
+        size = min(self._window.size_bytes // MESSAGES_PER_WINDOW, WINDOW_BYTES_MAX // self.requests_max)
         if self.bandwidth is not None:
-            size = min(size, self.bandwidth.bytes_per_s // BATCHES_PER_WINDOW)
-        return min(max(size, BATCH_BYTES_MIN), self._tuning.batch_bytes_max)
+            size = min(size, self.bandwidth.bytes_per_s // MESSAGES_PER_WINDOW)
+        return min(max(size, MESSAGE_BYTES_MIN), self._tuning.batch_bytes_max)
 
     @property
     def has_capacity(self) -> bool:
@@ -128,18 +128,22 @@ class RequestWindow:
         allowed_times = (self.bandwidth.send_at_ms, self.bandwidth.request_at_ms)
         return min((at_ms for at_ms in allowed_times if at_ms > now_ms), default=None)
 
+    def all_sent_by_ms(self, now_ms: int) -> int:
+        """Return when everything pushed so far can have been transferred under the bandwidth limit."""
+        return now_ms if self.bandwidth is None else max(now_ms, self.bandwidth.sent.available_at_ms)
+
     def reserve(self, request: Compare | Fetch | Give, now_ms: int) -> WindowReservation:
         """Reserve window space and bandwidth for ``request`` and its expected response."""
-        batch_bytes = self.batch_bytes if self._supports_size_limit else self._tuning.batch_bytes_max
+        bytes_max = self.message_bytes_max if self._supports_size_limit else self._tuning.batch_bytes_max
         request_bytes = size_of(request)
-        response_bytes = int(batch_bytes * self._fill_ratios[type(request)])
+        response_bytes = int(bytes_max * self._fill_ratios[type(request)])
         self._reserved_bytes += request_bytes + response_bytes
         self._reserved_count += 1
         if self.bandwidth is not None:
             offers = request.offers if isinstance(request, Give) else ()  # large entries, fetched later
             self.bandwidth.sent.charge(request_bytes + sum(offer.size for offer in offers), now_ms)
             self.bandwidth.received.charge(response_bytes, now_ms)
-        return WindowReservation(request_bytes, response_bytes, batch_bytes, self._delivered_bytes)
+        return WindowReservation(request_bytes, response_bytes, bytes_max, self._delivered_bytes)
 
     def release(
         self,
@@ -160,7 +164,7 @@ class RequestWindow:
         if self.bandwidth is not None:
             # ``reserve`` charged an estimate. Charge or refund the difference.
             self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
-        self._record_fill_ratio(type(request), response_bytes / reservation.batch_bytes)
+        self._record_fill_ratio(type(request), response_bytes / reservation.response_bytes_max)
         delivered = reservation.request_bytes + response_bytes
         self._delivered_bytes += delivered
         if elapsed_ms is not None:
@@ -171,9 +175,21 @@ class RequestWindow:
             )
 
     def _record_fill_ratio(self, request_type: type, ratio: float) -> None:
-        # ``Fetch`` decays slowly: the short last batch of one streamed range is followed by full batches.
+        # ``Fetch`` decays slowly: the short last response for one range is followed by full ones.
         decay = 31 / 32 if request_type is Fetch else 7 / 8
         self._fill_ratios[request_type] = max(ratio, self._fill_ratios[request_type] * decay)
+
+
+def _lan_requests_max(tuning: Tuning, link: PeerLink, missing_count: int) -> int:
+    """Return how many requests may be outstanding on a link with negligible latency.
+
+    A large transfer should keep ``LAN_REQUESTS`` batches of ``batch_rows_max`` rows in flight. A batch is
+    split into several messages so that clients are served in between, and each message takes one request.
+    """
+    is_large_transfer = missing_count > LAN_REQUESTS * tuning.batch_rows_max
+    if is_large_transfer and link.supports_size_limit:
+        return LAN_REQUESTS * exchange_message_limits(tuning).messages_per_batch
+    return LAN_REQUESTS
 
 
 def size_of(message: ExchangeMessage) -> int:

@@ -33,7 +33,7 @@ from kvgossip.protocol.anti_entropy.repair_queue import (
     COMPARED_RANGES_MAX,
     FETCH_WEIGHT_MAX,
 )
-from kvgossip.protocol.flow_control.repair_batch import exchange_parts
+from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.protocol.gossip.log_replay import bytes_of
 from kvgossip.store.interface import Store, TreePosition
 from kvgossip.wire.messages import (
@@ -166,7 +166,7 @@ class ResponseBuilder:
         A position is a hash and the last key sent at that hash (``after``), since keys may share a hash.
         """
         # A response carries only a part of ``batch_rows_max``, so that clients are served between the parts.
-        batch = self._new_batch(request, rows_max=exchange_parts(self._tuning).rows_max)
+        batch = self._new_batch(request, rows_max=exchange_message_limits(self._tuning).rows_max)
         after: Key | None = Key(request.after) if request.after else None
         ranges = unpack_bounds(request.ranges)
         # Each range uses at least 1 of the initiator's budget for a request, ``FETCH_WEIGHT_MAX``.

@@ -6,7 +6,8 @@ In reading order:
 * ``sender``: pushes new writes to one node per zone.
 * ``remote_zone``, ``zone_queue``, ``send_window``: the sender's state, queue and timeouts for one zone.
 * ``receivers``: fails over to another node of the zone.
-* ``relays``, ``route``: relay writes through a third zone.
+* ``route``, ``relay_selector``: send writes through a third zone if a link fails.
+* ``relay_service``: forwards such writes in the third zone.
 * ``router``: routes anti-entropy through the gateways.
 * ``outgoing_policy``, ``incoming_policy``, ``rejoin_delay``: decide which exchanges may start.
 * ``gateway_syncs``: schedules a gateway's exchanges with other zones.

@@ -93,6 +93,10 @@ class ZoneReceivers:
             wait_ms = 0 if sender == probing.failed else self._tuning.rumor_interval_ms
             probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
 
+    def probe_link(self, now_ms: int) -> None:
+        """Send a single probe, whose acknowledgment shows that the direct link to the zone works."""
+        self._outbox.send(self.choose(now_ms) or self.members[0], PROBE)
+
     def stop_probing(self) -> None:
         """Cancel probing, because a third zone now relays the writes (``route.py``)."""
         self._probing = None

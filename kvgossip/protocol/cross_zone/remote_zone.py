@@ -1,4 +1,4 @@
-"""The state that ``sender.py`` and ``relays.py`` share about one other zone.
+"""This node's state for sending writes to one other zone (see ``sender.py``).
 
 A *zone* is a group of nodes, such as a data center. To save traffic between zones, a write is pushed to only
 one node of each other zone, which spreads it there.
@@ -21,9 +21,9 @@ class RemoteZone:
     """Chooses the node of the zone to which writes are pushed."""
     route: ZoneRoute
     """Says whether writes go directly or through a *relay*, a third zone."""
-    route_requesters: list[Address] = field(default_factory=list)
+    relay_seekers: list[Address] = field(default_factory=list)
     """The live peers that are looking for a relay, and wait to learn whether this node reaches the zone."""
-    repair_ms: int | None = None
+    anti_entropy_due_ms: int | None = None
     """When to ask anti-entropy to deliver the writes that were made while the zone was unreachable."""
 
     @property
@@ -32,8 +32,8 @@ class RemoteZone:
         return self.receivers.members[0]
 
     @property
-    def is_direct(self) -> bool:
-        """True if writes are pushed to the zone itself."""
+    def accepts_pushes(self) -> bool:
+        """True unless the zone is served through a relay, or none of its nodes responds."""
         return self.route.relay is None and not self.receivers.is_unreachable
 
     @property

@@ -58,18 +58,25 @@ class ZoneRouter:
         self._outbox = outbox
         self._read_local_member = read_local_member
         self._map = ZoneMap()
+
+        # What this node knows: which zones are busy with a transfer, and which peers have failed.
         self._reservations = ZoneReservations(tuning)
         retention_ms = max(tuning.exchange_interval_ms, RETENTION_TIMEOUTS * tuning.exchange_timeout_ms)
         self._reachability = Reachability(retention_ms, rng)
+
+        # What this node does, as the gateway or as one of its neighbors.
         self._gateway_syncs = GatewaySyncs(tuning, rng, self._reservations, schedule_exchange)
         """The exchanges that this node runs while it is the gateway."""
         self._role = LocalRole(
             tuning, rng, outbox, read_local_member, schedule_exchange, self._gateway_syncs, self._reachability
         )
+        """Tracks whether this node is the gateway, and when it must bypass the gateway."""
         self._delegation = self._role.delegation
         """The exchanges that this node has asked its gateway to run."""
-        self._cascades = Cascades(tuning, self._role, self._gateway_syncs, schedule_exchange)
+        self._follow_ups = Cascades(tuning, self._role, self._gateway_syncs, schedule_exchange)
         """Schedules the follow-up exchanges that pass repaired entries on to neighbors and other zones."""
+
+        # Which exchanges may start.
         self._bootstrap_sources = BootstrapSources(self._reachability)
         """Chooses the peer from which a new node copies the data."""
         self._rejoin_delay = RejoinDelay(tuning)
@@ -104,7 +111,7 @@ class ZoneRouter:
         self._reachability.set_map(zone_map)
         self._gateway_syncs.set_map(zone_map)
         self._role.set_map(zone_map)
-        self._cascades.set_map(zone_map)
+        self._follow_ups.set_map(zone_map)
         self._bootstrap_sources.set_map(zone_map)
         self._rejoin_delay.start_if_returning(previous, zone_map, now_ms)
         if self._is_gateway(now_ms):
@@ -115,7 +122,11 @@ class ZoneRouter:
         self._incoming.handle_leaving(peer)
 
     def handle_swap(self, peer: Address) -> None:
-        """Approve the next exchange with ``peer``, which replaces an approved one that ``peer`` opened."""
+        """Approve the next exchange with ``peer``, because initiator and responder are swapping roles.
+
+        The initiator enforces the bandwidth limit, which older releases do not know. If such a peer opens an
+        exchange, this node declines and opens one itself. The approval of the first carries over.
+        """
         self._outgoing.preapprove(peer)
 
     # -- decisions
@@ -144,7 +155,7 @@ class ZoneRouter:
 
     def handle_periodic_round(self, now_ms: int) -> None:
         """In addition to its random peer, a gateway syncs with the other zones in turn."""
-        self._cascades.handle_periodic_round()
+        self._follow_ups.handle_periodic_round()
         if self._map.same_zone and self._map.other_zones and self._is_gateway(now_ms):
             self._gateway_syncs.schedule_next_zone(now_ms)
 
@@ -195,7 +206,7 @@ class ZoneRouter:
 
     def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
         """Schedule exchanges that pass on newly repaired entries. ``is_bulk`` means too many to gossip."""
-        self._cascades.handle_merged(sender, session, is_bulk=is_bulk, now_ms=now_ms)
+        self._follow_ups.handle_merged(sender, session, is_bulk=is_bulk, now_ms=now_ms)
 
     def receive(
         self, sender: Address, message: messages.GatewayAsk | messages.GatewayAnswer, now_ms: int

@@ -51,6 +51,29 @@ class Update:
     An *offer* names an entry without its bytes. A receiver that lacks the entry requests it in chunks.
     """
 
+    def without_forwarding(self) -> "Update":
+        """Return a copy that its receiver does not pass on to any other zone."""
+        return Update(self.key, self.superseded_dots)
+
+    def as_request_to_forward(self, target_zone: str) -> "Update":
+        """Return a copy that only asks a relay to pass the entry on to ``target_zone``.
+
+        The node that made the write pushes it to every zone, so the relay gets its own copy that way.
+        """
+        return Update(self.key, self.superseded_dots, frozenset([target_zone]), is_forward_only=True)
+
+    def inherit_dots(self, earlier: "Update") -> None:
+        """Take over the dots of an unacknowledged update of the same key, which this one replaces."""
+        if self.is_forward_only:  # a request to forward is not a new write, so it overwrites nothing
+            self.superseded_dots = earlier.superseded_dots
+        else:
+            self.superseded_dots = self.superseded_dots.superseding(earlier.superseded_dots)
+
+    def inherit_recipients(self, unsent: "Update") -> None:
+        """Also serve the zones that an unsent update of the same key should have reached."""
+        self.relay_to |= unsent.relay_to
+        self.is_forward_only = self.is_forward_only and unsent.is_forward_only
+
 
 @dataclass(slots=True)
 class ZonePush:

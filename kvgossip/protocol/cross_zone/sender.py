@@ -1,23 +1,19 @@
 """Sends new writes to one node in each other zone, which then gossips them within its zone.
 
-Each zone has a queue of keys (``zone_queue.py``). Shortly after ``add``, the queue is sent in batches called
-*pushes* to one node of the zone, its *receiver*. That is normally the *gateway*, the zone's first live member
-in an order that all nodes share. A key stays queued until its push is acknowledged.
+A write enters the queue of every other zone (``zone_queue.py``). Shortly afterward, each queue is sent in
+batches called *pushes* to one node of its zone, the *receiver*. A key stays queued until its push is
+acknowledged. Small and large entries have separate send windows, so that large ones delay no others.
 
-If a push fails, its keys are queued again, and ``receivers.py`` sends *probes* (empty pushes) to find a node
-of the zone that responds. Meanwhile ``relays.py`` looks for a *relay*, a third zone that can still reach the
-silent one. A zone is therefore in one of three states, which decides what ``add`` does with a key:
+Suppose that a push to zone B fails. Its keys are queued again, and this node sends probes (empty pushes) to
+several nodes of B. There are three outcomes:
 
-* *Direct* (``is_direct``), the normal state: the key enters the zone's own queue.
-* *Relayed*: the key enters only the relay's queue, marked for forwarding.
-* *Unreachable*, if no node responded and there is no relay: the key is left to anti-entropy.
+* A node of B responds. It becomes the receiver, and the pushes continue (``receivers.py``).
+* A third zone reports that it can reach B, and becomes B's *relay* (``relay_selector.py``). New writes then
+  enter only the relay's queue, marked for forwarding.
+* Neither happens. B is unreachable, and its writes are left to anti-entropy.
 
-Any frame from the zone makes it direct again. A queue that overflows leaves its oldest key to anti-entropy.
-
-An entry that does not fit inline in a push is sent as an *offer*, an announcement that the receiver
-acknowledges only after fetching the entry in chunks. An entry is *large* if that takes several chunks. All
-others, inline or offered, are *small*. Each queue has one *send window* of pushes in flight for each of the
-two sizes, so that large entries do not delay small ones.
+In the last two cases, B's ``accepts_pushes`` is False until any frame arrives from B. A queue that overflows
+also leaves its oldest key to anti-entropy.
 """
 
 from itertools import count
@@ -26,15 +22,16 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.superseded_dots import SupersededDots
 from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, ProbeResult, ZoneReceivers
-from kvgossip.protocol.cross_zone.relays import Relays
+from kvgossip.protocol.cross_zone.relay_selector import RelaySelector
+from kvgossip.protocol.cross_zone.relay_service import RelayService
 from kvgossip.protocol.cross_zone.remote_zone import RemoteZone
 from kvgossip.protocol.cross_zone.route import ZoneRoute
 from kvgossip.protocol.cross_zone.send_window import SendWindow, Update, ZonePush
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
 from kvgossip.protocol.cross_zone.zone_queue import ZoneQueue
-from kvgossip.protocol.gossip.pushes import ReadRow, encode_superseded
+from kvgossip.protocol.gossip.pushes import ReadRow
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import RumorAnswer, RumorPush
+from kvgossip.wire.messages import RumorAnswer
 
 
 class ZoneSender:
@@ -43,8 +40,9 @@ class ZoneSender:
     def __init__(self, tuning: Tuning, outbox: Outbox, load: ReadRow, load_offer: ReadRow) -> None:
         """Create a sender without zones. ``set_map`` adds them.
 
-        ``load`` reads a key's current entry, inline or as an offer depending on its size. ``load_offer``
-        always reads it as an offer. Both return None if there is no entry to send.
+        ``load`` reads a key's current entry or, if that is too big for a push, an *offer*, which tells the
+        receiver to fetch it in chunks. ``load_offer`` always returns an offer. Both return None if there is
+        no entry to send.
         """
         self._tuning = tuning
         self._outbox = outbox
@@ -54,7 +52,10 @@ class ZoneSender:
         """The most keys in a zone's queue."""
         self._resent_max = tuning.hot_after_exchange_max
         """If more small entries than this are queued after an outage, they are left to anti-entropy."""
-        self.relays = Relays(outbox, self._enqueue)
+        self.relays = RelaySelector(outbox, self._enqueue)
+        """Finds relays for this node's writes."""
+        self.relay_service = RelayService(outbox, self.relays.enqueue_by_route)
+        """Acts as the relay for other nodes."""
         self._zones: dict[str, RemoteZone] = {}
         self._zone_by_address: dict[Address, RemoteZone] = {}
         self._sequences = count(BACKLOG_NOTICE.sequence + 1)
@@ -62,7 +63,7 @@ class ZoneSender:
         self._flush_ms: int | None = None
         """When to send the queued updates. They wait briefly, so that several writes share a push."""
         self.peers_to_sync: list[Address] = []
-        """The gateways of zones to which anti-entropy has to deliver writes that were discarded here."""
+        """One node of each zone to which anti-entropy has to deliver writes that were discarded here."""
         self.sent_count = 0
         self.useful_count = 0
         """How many of the sent entries were new to their receiver."""
@@ -82,6 +83,7 @@ class ZoneSender:
             self._zones[name] = zone
             self._set_receivers(zone, [member.address for member in members], now_ms)
         self.relays.set_zones(zone_map, self._zones, self._zone_by_address, now_ms)
+        self.relay_service.set_zones(self._zones, live_peers=self._zone_by_address.keys())
 
     def add(
         self, key: Key, superseded_dots: SupersededDots, now_ms: int, *, except_zone: str | None = None
@@ -134,7 +136,7 @@ class ZoneSender:
             return
         if ack.sequence == PROBE.sequence:
             zone.receivers.handle_probe_response(sender, now_ms)
-            self.relays.handle_probe_ack(zone)  # peers may have asked whether this node reaches the zone
+            self.relay_service.handle_probe_ack(zone)
             return
         is_small = ack.sequence in zone.queue.small_window.pushes
         window = zone.queue.small_window if is_small else zone.queue.large_window
@@ -142,7 +144,7 @@ class ZoneSender:
         if push is None or push.to != sender or len(push.updates) != len(ack.was_new):
             return
         zone.queue.acknowledge(window, ack.sequence, now_ms)
-        zone.route.reset()  # the direct link works, so no relay is needed
+        zone.route.use_direct_link()
         if is_small:  # the delay of a large push includes the time to fetch its entries
             zone.route.record_round_trip(now_ms - push.started_ms)
         self.useful_count += sum(map(bool, ack.was_new))
@@ -164,14 +166,14 @@ class ZoneSender:
             return False
         zone.queue.record_heard(sender, now_ms)
         zone.route.heard_ms = now_ms
-        zone.route.reset()
+        zone.route.use_direct_link()
         return zone.receivers.handle_peer_activity()
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         zone = self._zone_by_address.get(to)
         if zone is None:
             return
-        zone.route.heard_ms = None  # the link is no longer known to work, so a relay is sought sooner
+        zone.route.record_send_failed()
         for window in zone.queue.windows:
             self._fail_pushes(zone, window, to, now_ms)
 
@@ -182,13 +184,14 @@ class ZoneSender:
         if is_flush_due:
             self._flush_ms = None
         for zone in self._zones.values():
-            if zone.repair_ms is not None and zone.repair_ms <= now_ms:
-                zone.repair_ms = None
+            if zone.anti_entropy_due_ms is not None and zone.anti_entropy_due_ms <= now_ms:
+                zone.anti_entropy_due_ms = None
                 self._leave_to_anti_entropy(zone)
             probe_result = zone.receivers.poll_probes(now_ms)
             if probe_result is not None:
                 self._apply_probe_result(zone, probe_result, now_ms)
-            self.relays.probe_if_due(zone, now_ms)
+            if zone.route.is_timer_due(now_ms):
+                self.relays.handle_route_timer(zone, now_ms)
             if is_flush_due or probe_result is not None:
                 self._flush(zone, now_ms)
 
@@ -197,7 +200,7 @@ class ZoneSender:
             return None
         deadlines = [self._flush_ms]
         for zone in self._zones.values():
-            deadlines += [zone.receivers.probing_until_ms, zone.repair_ms, zone.route.deadline_ms]
+            deadlines += [zone.receivers.probing_until_ms, zone.anti_entropy_due_ms, zone.route.deadline_ms]
             for window in zone.queue.windows:
                 push = window.oldest_push
                 if push is not None:
@@ -229,14 +232,11 @@ class ZoneSender:
     # -- sending
 
     def _enqueue(self, zone: RemoteZone, update: Update, now_ms: int) -> None:
-        """Queue an update for a direct zone. Otherwise discard it, and request anti-entropy a little later.
-
-        ``add`` passes the relay in place of a relayed zone, so only unreachable zones miss its updates.
-        """
-        if not zone.is_direct:
-            # Anti-entropy may still get through, by way of the gateway of this node's own zone.
-            if zone.repair_ms is None:
-                zone.repair_ms = now_ms + self._tuning.rumor_timeout_ms
+        """Queue an update. If the zone accepts no pushes, request anti-entropy a little later instead."""
+        if not zone.accepts_pushes:
+            # Anti-entropy may still get through, by way of the node that runs it for this node's zone.
+            if zone.anti_entropy_due_ms is None:
+                zone.anti_entropy_due_ms = now_ms + self._tuning.rumor_timeout_ms
             return
         zone.queue.add(update)
         if len(zone.queue.unacked) > self._unacked_max:
@@ -269,17 +269,15 @@ class ZoneSender:
         sequence = next(self._sequences)
         window.pushes[sequence] = ZonePush(to, updates, batch.size, started_ms=now_ms, heard_ms=now_ms)
         self.sent_count += len(updates)
-        superseded = encode_superseded(enumerate(update.superseded_dots.superseded for update in updates))
         # Announce a large or continuing transfer, so that the receiver delays anti-entropy, which would fetch
         # the same entries again.
         if batch.entries and (window.unsent or batch.size >= self._tuning.batch_bytes_max // 4):
             self._outbox.send(to, BACKLOG_NOTICE)
-        # The zones to which the receiver must forward the batch. They are the same for all of its updates.
-        relay_to = tuple(sorted(updates[0].relay_to))
+        relay_to = batch.relay_to
         if relay_to and not self.relays.can_relay(to):  # a node of an older release has become the receiver
             relay_to = ()
-            self.relays.abandon(zone, updates, now_ms)
-        self._outbox.send(to, RumorPush(sequence, batch.entries, batch.offers, superseded, relay_to=relay_to))
+            self.relays.stop_relaying_through(zone, updates, now_ms)
+        self._outbox.send(to, batch.to_message(sequence, relay_to))
 
     # -- failures
 
@@ -305,8 +303,7 @@ class ZoneSender:
         * ``REPLACED``: another node becomes the receiver, and the queue is kept for it.
         """
         if probe_result is ProbeResult.UNREACHABLE:
-            # If the zone was a relay, the writes that it should have forwarded go back to their own queues.
-            self.relays.abandon(zone, zone.queue.take_all(), now_ms)
+            self.relays.stop_relaying_through(zone, zone.queue.take_all(), now_ms)
             self.relays.schedule_search(zone, now_ms)
             self._leave_to_anti_entropy(zone)
         elif probe_result is ProbeResult.RECOVERED and len(zone.queue.small_window.unsent) > self._resent_max:
@@ -314,6 +311,6 @@ class ZoneSender:
             self._leave_to_anti_entropy(zone)
 
     def _leave_to_anti_entropy(self, zone: RemoteZone) -> None:
-        """Have the caller of ``take_peers_to_sync`` sync with the zone's gateway."""
+        """Have the caller of ``take_peers_to_sync`` sync with the zone's default receiver, its gateway."""
         if zone.gateway not in self.peers_to_sync:
             self.peers_to_sync.append(zone.gateway)

@@ -1,21 +1,18 @@
 """Holds the writes that one other zone has not acknowledged, and groups them into batches.
 
-The queue stores keys, and reads an entry only when it is sent. A key that is written ten times while it waits
-is therefore sent once. An entry is sent inline if it fits the inline limit, and otherwise as an *offer*: an
-announcement that the receiver follows up by fetching the entry in chunks.
+The queue holds one ``Update`` per written key, and reads the key's entry only when it is sent. A key that is
+written ten times while it waits is therefore sent once. A batch that has been sent is called a *push*.
 
-An offer is acknowledged only after all its chunks have been fetched. So that this does not delay other
-writes, there are two send windows (``send_window.py``). One is for *large* entries, which are offered and
-take more than one chunk. The other is for all the rest, the *small* entries, whether inline or offered.
+An entry that is too big for a push is only announced, by an ``Offer``. The receiver then fetches it in
+chunks, and acknowledges the push afterward. So that a long fetch does not delay other writes, there are two
+send windows (``send_window.py``), each with its own unsent keys and pushes in flight:
 
-A *push* is a batch that has been sent. An ``Update`` is a queued key, with three more fields:
+    size of the entry         sent as        window
+    up to the inline limit    InlineEntry    small_window
+    up to one chunk           Offer          small_window
+    several chunks            Offer          large_window
 
-* ``superseded_dots`` identifies the undelivered writes that the entry overwrote. The receiver will never get
-  them, and would otherwise have gaps in its record of applied writes.
-* ``relay_to`` lists the *relay targets*: zones that this node cannot reach, to which the receiver should
-  forward the entry.
-* ``is_forward_only`` means that the receiver was already sent the entry and only has to forward it, so an
-  offer is enough.
+An update can also ask the receiver to forward the entry to zones that this node cannot reach (``relay_to``).
 
 Invariant: every unacknowledged key is either unsent or in flight in one of the windows.
 """
@@ -26,8 +23,8 @@ from dataclasses import dataclass
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.protocol.cross_zone.send_window import SLOW_BYTES_PER_MS, SendWindow, Update
-from kvgossip.protocol.gossip.pushes import SUPERSEDED_DOT_BYTES, ReadRow
-from kvgossip.wire.messages import InlineEntry, Offer
+from kvgossip.protocol.gossip.pushes import SUPERSEDED_DOT_BYTES, ReadRow, encode_superseded
+from kvgossip.wire.messages import InlineEntry, Offer, RumorPush
 
 
 @dataclass(slots=True)
@@ -39,6 +36,16 @@ class Batch:
     entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
     size: int
+
+    @property
+    def relay_to(self) -> tuple[str, ...]:
+        """The zones to which the receiver should forward the batch. All its updates name the same ones."""
+        return tuple(sorted(self.updates[0].relay_to))
+
+    def to_message(self, sequence: int, relay_to: tuple[str, ...]) -> RumorPush:
+        overwritten_dots = (update.superseded_dots.superseded for update in self.updates)
+        encoded_dots = encode_superseded(enumerate(overwritten_dots))
+        return RumorPush(sequence, self.entries, self.offers, encoded_dots, relay_to=relay_to)
 
 
 class ZoneQueue:
@@ -70,25 +77,17 @@ class ZoneQueue:
         return (push_bytes + chunk_bytes) // SLOW_BYTES_PER_MS
 
     def add(self, update: Update) -> None:
-        """Queue an update, which replaces any earlier update of the key and inherits its superseded dots.
-
-        If the earlier update is still unsent, the new update also takes over its relay targets.
-        """
+        """Queue an update, which takes the place of any earlier update of its key."""
         key = update.key
         earlier = self.unacked.get(key)
         if earlier is not None:
-            if update.is_forward_only:
-                # A request to forward is not a new write, so it supersedes nothing.
-                update.superseded_dots = earlier.superseded_dots
-            else:
-                update.superseded_dots = update.superseded_dots.superseding(earlier.superseded_dots)
+            update.inherit_dots(earlier)
         # The new entry's size is unknown, so the key returns to the small window, or keeps its place there.
         unsent = self.large_window.unsent.pop(key, None)
         if unsent is None:
             unsent = self.small_window.unsent.get(key)
         if unsent is not None:
-            update.relay_to |= unsent.relay_to
-            update.is_forward_only = update.is_forward_only and unsent.is_forward_only
+            update.inherit_recipients(unsent)
         self.unacked[key] = self.small_window.unsent[key] = update
 
     def take_batch(self, window: SendWindow) -> Batch:
@@ -103,9 +102,10 @@ class ZoneQueue:
         while window.unsent and size < tuning.batch_bytes_max and row_count < tuning.batch_rows_max:
             update = next(iter(window.unsent.values()))
             if relay_to is not None and update.relay_to != relay_to:
-                break  # the relay targets apply to a whole push
+                break  # a push has one ``relay_to`` for all its entries
             key = update.key
             del window.unsent[key]
+            # A receiver that only has to forward the entry was already sent its bytes.
             item = self._load_offer(key) if update.is_forward_only else self._load(key)
             # The row can no longer be read, for example because GC has removed it.
             if item is None:
@@ -124,6 +124,7 @@ class ZoneQueue:
                 entries.append(item)
                 inline_updates.append(update)
                 size += len(key) + len(item.data)
+            # A push also lists the dots (IDs) of the undelivered writes that each entry overwrote.
             size += SUPERSEDED_DOT_BYTES * len(update.superseded_dots.superseded)
             row_count += 1
             relay_to = update.relay_to
@@ -172,7 +173,7 @@ class ZoneQueue:
                     window.unsent[update.key] = update
                     window.unsent.move_to_end(update.key, last=False)
                 elif later := self.unacked.get(update.key):
-                    # The key was written again. Its newer update must reach these relay targets too.
+                    # The key was written again. Its newer update must be forwarded to these zones too.
                     later.relay_to |= update.relay_to
         return bool(sequences)
 

@@ -22,23 +22,23 @@ PART_ROWS_MIN = 128
 """Reading or merging this many entries takes about 2 ms. Fewer would mostly add messages and commits."""
 
 
-class BatchSplit(NamedTuple):
-    """A batch as ``per_batch`` messages of at most ``rows_max`` entries."""
+class MessageLimits(NamedTuple):
+    """A batch as ``messages_per_batch`` messages of at most ``rows_max`` entries."""
 
-    per_batch: int
+    messages_per_batch: int
     rows_max: int
 
 
-def backlog_parts(tuning: Tuning) -> BatchSplit:
-    """Return the split for replaying the writes that a returning peer has missed."""
+def replay_message_limits(tuning: Tuning) -> MessageLimits:
+    """Return the limits for replaying the writes that a returning peer has missed."""
     return _split(tuning.batch_rows_max, BACKLOG_PARTS_MAX)
 
 
-def exchange_parts(tuning: Tuning) -> BatchSplit:
-    """Return the split for the entries that anti-entropy fetches or pushes."""
+def exchange_message_limits(tuning: Tuning) -> MessageLimits:
+    """Return the limits for the entries that anti-entropy fetches or pushes."""
     return _split(tuning.batch_rows_max, EXCHANGE_PARTS_MAX)
 
 
-def _split(batch_rows: int, parts_max: int) -> BatchSplit:
+def _split(batch_rows: int, parts_max: int) -> MessageLimits:
     count = max(1, min(batch_rows // PART_ROWS_MIN, parts_max))
-    return BatchSplit(count, batch_rows // count)
+    return MessageLimits(count, batch_rows // count)

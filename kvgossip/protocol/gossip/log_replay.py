@@ -26,7 +26,7 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
-from kvgossip.protocol.flow_control.repair_batch import backlog_parts
+from kvgossip.protocol.flow_control.repair_batch import replay_message_limits
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.gossip.replay_mode import ReplayMarkers, ReplayMode
 from kvgossip.protocol.outbox import Outbox
@@ -82,8 +82,7 @@ class LogReplay:
         """The unacknowledged pushes, by sequence number."""
         self._last_probe = 0
         """The sequence number of the latest probe: an empty push that tests whether earlier ones are lost."""
-        self._split = backlog_parts(tuning)
-        """The most entries in one push (``rows_max``), and the pushes in a full batch (``per_batch``)."""
+        self._message_limits = replay_message_limits(tuning)
         self._pushes_per_batch = 1
         """The number of pushes into which each batch of this backlog is split.
 
@@ -131,8 +130,8 @@ class LogReplay:
         else:
             self._mode = ReplayMode.EXCLUSIVE
             self.busy_until_ms = now_ms + CONNECT_GRACE_MS
-        fits_one_push = len(backlog) <= self._split.rows_max
-        self._pushes_per_batch = 1 if fits_one_push else self._split.per_batch
+        fits_one_push = len(backlog) <= self._message_limits.rows_max
+        self._pushes_per_batch = 1 if fits_one_push else self._message_limits.messages_per_batch
         self._unsent = deque(backlog)
         self._awaits_first_ack = True
         self._send(now_ms)
@@ -242,7 +241,7 @@ class LogReplay:
         bytes_max = min(self._tuning.batch_bytes_max, self._window.size // 2)
         entries: list[InlineEntry] = []
         size = 0
-        while self._unsent and len(entries) < self._split.rows_max and size < bytes_max:
+        while self._unsent and len(entries) < self._message_limits.rows_max and size < bytes_max:
             entry = self._unsent.popleft()
             entries.append(entry)
             size += len(entry.key) + len(entry.data)

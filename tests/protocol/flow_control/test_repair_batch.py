@@ -8,7 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.request_window import LAN_REQUESTS, PeerLink, RequestWindow
-from kvgossip.protocol.flow_control.repair_batch import backlog_parts, exchange_parts
+from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits, replay_message_limits
 from kvgossip.protocol.gossip.log_replay import PUSHES_MAX, REPLAY_SEQUENCE_BASE, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages
@@ -30,7 +30,7 @@ def test_parts_follow_the_batch_size(
     batch_rows: int, backlog: tuple[int, int], exchange: tuple[int, int]
 ) -> None:
     tuning = Tuning(batch_rows_max=batch_rows)
-    assert (backlog_parts(tuning), exchange_parts(tuning)) == (backlog, exchange)
+    assert (replay_message_limits(tuning), exchange_message_limits(tuning)) == (backlog, exchange)
 
 
 def test_a_large_backlog_goes_in_small_pushes_with_whole_batches_in_flight() -> None:
