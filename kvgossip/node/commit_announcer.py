@@ -54,10 +54,10 @@ class CommitAnnouncer:
         rows = dict(islice(self._unannounced_rows, rows_max))
         self._report_lags(rows, now)
         self._disseminator.handle_written(rows, now.monotonic_ms)
-        watches.announce(rows)
+        watches.notify_rows(rows)
         if len(rows) < rows_max:
             self.is_announcing = False
-            watches.finish_announcement()
+            watches.finish_notifying()
             for response in self._held_responses:
                 self._effects.add(response)
             self._held_responses = []

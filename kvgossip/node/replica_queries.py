@@ -169,7 +169,7 @@ class ReplicaQueries:
         """
         return self._group_commit.deletions.observe(key)
 
-    def current_watch_token(self, target: WatchTarget, now: Now) -> WatchToken:
+    def current_watch_position(self, target: WatchTarget, now: Now) -> WatchToken:
         """Return a watch token that skips the current state and yields only future changes."""
         return self._components.watches.current_token(target, now)
 

@@ -93,7 +93,7 @@ class WatchSubscription:
                     self._engine.refresh()
         return None
 
-    def checkpoint(self) -> WatchToken | None:
+    def current_position(self) -> WatchToken | None:
         """Return a resume token for the current position, or None if changes are still pending."""
         return self.watch.current_token()
 

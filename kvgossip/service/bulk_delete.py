@@ -17,6 +17,8 @@ from kvgossip.model.ids import (
 )
 from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
+from kvgossip.node.read_path.collection_delete import CollectionDelete
+from kvgossip.node.read_path.prefix_delete import PrefixDelete
 from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.service.caller import Caller
@@ -32,9 +34,10 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
     """
     caller.permit.require_key(Action.WRITE, scan.prefix)
     check_complete(caller)
-    deletion = RangeDelete(scan, caller.node.replica.clock)
-    is_complete = False
     is_collection = is_element(scan.prefix)
+    deletion_type = CollectionDelete if is_collection else PrefixDelete
+    deletion = deletion_type(scan, caller.node.replica.clock)
+    is_complete = False
     try:
         await _delete_in_batches(caller, deletion)
         is_complete = True

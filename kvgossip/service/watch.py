@@ -86,7 +86,7 @@ class Watcher:
         position = decode_token(node.secret, token, node.replica.find_saved_clock) if token else None
         reset_reason = RESET_TOKEN_UNKNOWN if has_client_state and position is None else ""
         if self._phase is _Phase.SKIPPING_EXISTING:
-            position = node.replica.current_watch_token(target, node.now())
+            position = node.replica.current_watch_position(target, node.now())
         self._caller = caller
         self._target = target
         self._subscription = node.key_feed.subscribe(
@@ -138,8 +138,7 @@ class Watcher:
 
     def heartbeat(self) -> WatchEvent:
         """Return a heartbeat. If the client is caught up, advance its token so that it does not go stale."""
-        # ``checkpoint`` returns the current position, or None while there is more to deliver.
-        position = self._subscription.checkpoint()
+        position = self._subscription.current_position()
         node = self._caller.node
         if position is not None and can_report_absence(self._caller):
             self.is_caught_up = True

@@ -37,7 +37,7 @@ MUTANTS = (
     ),
     Mutant(
         "a-drop-resets-no-shards",
-        "node/read_path/range_delete.py",
+        "node/read_path/collection_delete.py",
         "data[0] == COUNTER_FORMAT",
         "False",
         rules.DELETES_ARE_FINAL,

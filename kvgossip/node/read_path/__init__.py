@@ -3,9 +3,10 @@
 Reads are served from the local replica, and nothing in this package changes stored data.
 
 * ``view.py``: the value of one key, after applying expiry and resolving counters and siblings.
+* ``element_ttl.py``: the TTL of an element, apart from that of its set or map.
 * ``content_type.py``: the content type of a response.
 * ``scan.py``: range scans in bounded steps.
-* ``range_delete.py``: turns a scan into a series of deletes.
+* ``range_delete.py``, ``prefix_delete.py``, ``collection_delete.py``: turn a scan into a series of deletes.
 * ``staged_store.py``: lets a transaction read uncommitted rows.
 
 The rows come from ``node/write_path/committed_rows.py``, and ``service/`` drives the steps.

@@ -135,7 +135,7 @@ class Scan:
     def step(self, rows: RowSource, wall_ms: int) -> ScanStep:
         """Read the next rows, unless the scan ``is_done``. Raises ``CorruptRowError``."""
         rows_max, self.next_step_rows = self.next_step_rows, STEP_ROWS
-        index = self.find_index(rows, wall_ms)
+        index = self.use_index(rows, wall_ms)
         if index is not None:
             return self._indexed_step(rows, index, wall_ms, rows_max)
         found = rows.scan(
@@ -184,7 +184,7 @@ class Scan:
             return len(step.views), step.dots
         expiry, count = read_collection_expiry(rows, self.prefix), 0
         seen = [] if expiry is None else [expiry.dot]
-        index = self.find_index(rows, wall_ms)
+        index = self.use_index(rows, wall_ms)
         if index is not None:
             start, end = self._indexed_range(index)
             self.seek(end)
@@ -200,7 +200,7 @@ class Scan:
             seen += dots
         return count, seen
 
-    def find_index(self, rows: RowSource, wall_ms: int) -> ElementIndex | None:
+    def use_index(self, rows: RowSource, wall_ms: int) -> ElementIndex | None:
         """Return the index of the set or map in which the scan continues, or None to read its rows.
 
         A missing index is requested after ``INDEXED_ROWS_MIN`` avoidable rows.

@@ -123,7 +123,7 @@ class WatchRegistry:
 
         The batch of a long transaction, such as a Lua script, may be too large to announce without stalling
         the node. It is only logged here. The caller must pass its rows to ``announce`` a few at a time, and
-        then call ``finish_announcement``.
+        then call ``finish_notifying``.
         """
         rows, previous_clock = committed.rows, self._node_clock
         self._node_clock = self._group_commit.committed_clock
@@ -133,15 +133,15 @@ class WatchRegistry:
         if committed.has_long_transaction:
             self._source.is_announcing = True
         else:
-            self.announce(rows)
+            self.notify_rows(rows)
 
-    def finish_announcement(self) -> None:
+    def finish_notifying(self) -> None:
         """Let the watches deliver a long transaction, now that all its keys are queued."""
         self._source.is_announcing = False
         for watch in list(self._watches):
             watch.wake()
 
-    def announce(self, rows: dict[Key, StagedRow]) -> None:
+    def notify_rows(self, rows: dict[Key, StagedRow]) -> None:
         """Queue committed rows for the watches that they match."""
         if self._watches:
             for key in _changed_keys(rows):

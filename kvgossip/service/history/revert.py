@@ -27,7 +27,7 @@ from kvgossip.model.history.record import record_bounds, record_bounds_for_prefi
 from kvgossip.model.ids import Key, Kind, name_of
 from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
-from kvgossip.node.read_path.range_delete import BYTES_PER_COMMIT
+from kvgossip.node.read_path.prefix_delete import BYTES_PER_COMMIT
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS, Scan
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller

@@ -22,12 +22,14 @@ from kvgossip.model.ids import (
     Kind,
     element_bounds,
     element_name,
+    is_element,
     kind_of,
     make_element_key,
 )
 from kvgossip.model.permissions import Action
+from kvgossip.node.read_path.collection_delete import CollectionDelete
 from kvgossip.node.read_path.element_ttl import with_own_ttl
-from kvgossip.node.read_path.range_delete import RangeDelete
+from kvgossip.node.read_path.prefix_delete import PrefixDelete
 from kvgossip.node.read_path.scan import STEP_BYTES, Scan
 from kvgossip.node.read_path.view import read_collection_expiry
 from kvgossip.node.write_path.operations import Write
@@ -246,7 +248,8 @@ def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
     Writes that arrive between the steps survive. ``keyspace.clock``, the version vector at the start, tells
     them apart, and ``skips_changed`` skips a row that has changed since its delete was planned.
     """
-    deletion = RangeDelete(scan, keyspace.clock)
+    deletion_type = CollectionDelete if is_element(scan.prefix) else PrefixDelete
+    deletion = deletion_type(scan, keyspace.clock)
     while not deletion.is_done:
         check_complete(keyspace.caller)
         planned = deletion.plan(keyspace.rows, keyspace.wall_ms)

@@ -9,7 +9,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, is_element
 from kvgossip.node.interface.results import NoChange, Rejected, WriteOutcomes, Written
-from kvgossip.node.read_path.range_delete import RangeDelete
+from kvgossip.node.read_path.collection_delete import CollectionDelete
+from kvgossip.node.read_path.prefix_delete import PrefixDelete
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import Change
@@ -78,7 +79,8 @@ class ThreeNodeCluster(InstantCluster):
         Each step scans a page of keys (``plan``), deletes them, and reports which deletes succeeded
         (``record``). ``interleave`` runs in the gaps, so that a scenario can write concurrently.
         """
-        deletion = RangeDelete(Scan(prefix), node.replica.clock)
+        deletion_type = CollectionDelete if is_element(prefix) else PrefixDelete
+        deletion = deletion_type(Scan(prefix), node.replica.clock)
         while not deletion.is_done:
             changes = deletion.plan(node.replica, self.wall_ms(node))
             # A key is deleted only if it is unchanged since the plan, so test writes in that gap.

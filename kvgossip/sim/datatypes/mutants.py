@@ -343,7 +343,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-range-delete-removes-later-writes",
         "node/read_path/range_delete.py",
-        "any(dot.counter <= self._clock.max_counter(dot.writer) for dot in dots)",
+        "any(dot.counter <= self._clock_at_start.max_counter(dot.writer) for dot in dots)",
         "True",
         "RangeDeletes",
         experiment="ranges",
@@ -352,7 +352,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A range delete removes a key even if it was overwritten between the scan and the delete.
     Mutant(
         "a-range-delete-is-unconditional",
-        "node/read_path/range_delete.py",
+        "node/read_path/prefix_delete.py",
         ", condition=Condition(if_match=(view.version,))",
         "",
         "RangeDeletes",

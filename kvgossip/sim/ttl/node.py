@@ -28,7 +28,7 @@ from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity
 from kvgossip.node.interface.results import Rejected, Written
-from kvgossip.node.read_path.range_delete import RangeDelete
+from kvgossip.node.read_path.collection_delete import CollectionDelete
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.staged_store import StagedStore
 from kvgossip.node.read_path.view import view_of
@@ -176,11 +176,11 @@ def _stage(group_commit: GroupCommit, change: Change, now: Now) -> bool:
 
 def _delete_collection(group_commit: GroupCommit, collection: Key, now: Now) -> None:
     first, end = element_bounds(collection)
-    # ``RangeDelete`` deletes only the writes that a given node clock covers. A ``Node`` has no such clock, so
+    # The deletion removes only the writes that a given node clock covers. A ``Node`` has no such clock, so
     # build one that covers all its elements.
     dots = {dot for key, data in group_commit.scan(first, end) for dot in _decode(key, data).known_dots()}
     rows = RowReader(StagedStore(_EMPTY_STORE, group_commit))
-    deletion = RangeDelete(Scan(first), NodeClock().with_dots(dots))
+    deletion = CollectionDelete(Scan(first), NodeClock().with_dots(dots))
     while not deletion.is_done:
         changes = deletion.plan(rows, now.wall_ms)
         if changes:

@@ -110,7 +110,7 @@ def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
 def test_a_watch_is_reset_only_from_a_complete_copy(has_token: bool) -> None:
     old, new = without_source()
     target, wakes = WatchTarget((kv("k"),)), list[None]()
-    token = old.replica.current_watch_token(target, old.now) if has_token else None
+    token = old.replica.current_watch_position(target, old.now) if has_token else None
     watch = new.replica.watch(
         target, lambda: wakes.append(None), token=token, reset_reason=RESET_TOKEN_UNKNOWN, now=new.now
     )

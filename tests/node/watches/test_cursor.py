@@ -93,7 +93,7 @@ def test_watch_can_skip_the_current_state():
     node.write(kv("a"), b"1")
     node.begin(Write(kv("b"), Value(b"x", "", node.now.wall_ms + 1_000)))
     node.commit()
-    position = node.replica.current_watch_token(ALL, node.now)
+    position = node.replica.current_watch_position(ALL, node.now)
     client = WatchClient(node, token=encode_token(SECRET, position, node.replica.gc_horizon))
     assert client.read() == []
     assert client.resets == []

@@ -177,7 +177,7 @@ def do_nothing(*_):
         (WriteLock, "fail_holder", do_nothing, "not isolated"),
         (inbound, "_WRITING_MESSAGES", (), "not isolated"),
         (ComponentRegistry, "pause_writers", do_nothing, "not isolated"),
-        (WatchRegistry, "announce", do_nothing, "a token skips changes"),
+        (WatchRegistry, "notify_rows", do_nothing, "a token skips changes"),
     ],
 )
 def test_the_scenario_catches_a_missing_safeguard(monkeypatch, owner, name, mutant, violation):
