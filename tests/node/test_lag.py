@@ -15,7 +15,8 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import Lag, LagReason
-from kvgossip.node.lag.estimates import SAMPLE_COUNT_MAX, HashCoverage, LogBacklog
+from kvgossip.node.lag.hash_coverage import SAMPLE_COUNT_MAX, HashCoverage
+from kvgossip.node.lag.log_backlog import LogBacklog
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, PEAK_MS, RowDeficit
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
@@ -340,7 +341,7 @@ def test_a_log_whose_end_is_not_known_gives_no_estimate() -> None:
     def backlog(announced: Dot | None, *later: Dot) -> int | None:
         log = LogBacklog()
         log.add([(dot,) for dot in dots], announced=announced, clock=NodeClock().with_dots([*dots, *later]))
-        return log.count
+        return log.estimate
 
     assert backlog(Dot(writer, 900)) == 700
     assert backlog(None, Dot(writer, 900)) == 700

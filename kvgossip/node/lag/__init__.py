@@ -1,6 +1,8 @@
 """Estimates how far this node is behind its peers, and how fast it is catching up.
 
-``meter.py`` combines the estimates of missing entries from ``estimates.py`` and ``row_deficit.py`` with the
-transfer rate from ``progress.py``. The result is a ``Lag`` (``node/interface/status.py``).
-``sources.py`` tracks the peers that are sending the missing entries.
+* ``meter.py``: observes what arrives from peers, and by which route (``route.py``).
+* ``signals.py``: combines the observations into a ``Lag`` report (``node/interface/status.py``).
+* ``sources.py``: the peers that are sending the missing entries.
+* ``row_deficit.py``, ``hash_coverage.py``, ``log_backlog.py``: three estimates of how many are missing.
+* ``progress.py``: the transfer rate.
 """

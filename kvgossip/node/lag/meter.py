@@ -6,14 +6,13 @@ until the runtime starts calling ``sample`` once a second. A node is behind whil
 * It is bootstrapping, or was restored from a backup and has not synced yet.
 * A peer is sending it more than a few *overdue* entries, written more than ``OVERDUE_MS`` ago. Entries that
   are merely in flight do not count, so ordinary write load never shows as lag. Such a peer is a *source*
-  (``node/lag/sources.py``). Its *backlog* is the number of entries that it has yet to send, or None if that
-  cannot be estimated.
+  (``node/lag/sources.py``).
 * A peer has announced more entries than this node stores. The difference is the *deficit*
   (``node/lag/row_deficit.py``).
 * The transfer of a large value has been running for ``OVERDUE_MS``.
 
-Each signal has its own estimate of the missing entries (``node/lag/estimates.py``). They overlap, so the
-highest one is reported. Writes on the other side of a network partition are unknown until it heals.
+``node/lag/signals.py`` turns these signals into one estimate. Writes on the other side of a network partition
+are unknown until it heals.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -28,15 +27,15 @@ from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.lag.progress import CatchUpProgress
+from kvgossip.node.lag.route import CATCH_UP_ROUTES, Route, inline_bytes, route_of
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, RowDeficit
+from kvgossip.node.lag.signals import LagSignals
 from kvgossip.node.lag.sources import FEW_ENTRIES, QUIET_MS, LagSources
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
+from kvgossip.node.write_path.merge_job import MergeJob
 from kvgossip.node.write_path.staged_row import StagedRow
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, VersionId
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
@@ -137,33 +136,20 @@ class LagMeter:
     def on_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
         """Record the entries that a peer's message changed (``job.updates``, as key and digest).
 
-        ``rows`` is the batch in which they became durable. Entries come in three ways:
-
-        * By *repair*, that is, anti-entropy.
-        * By *replay*: a peer resends the writes that this node missed from its replication log.
-        * By ordinary gossip: a rumor, or new writes from that log. It counts only if its first update is
-          overdue.
-
-        The sequence number of a push shows its kind. Rumors have the lowest numbers, new writes from the log
-        start at ``LOG_SEQUENCE_BASE``, and replays start higher still, at ``REPLAY_SEQUENCE_BASE``.
+        ``rows`` is the batch in which they became durable.
         """
         if self._overdue_offset_ms is None or not job.updates:
             return
-        is_repair = not isinstance(job.origin, RumorOrigin)
-        is_replay = not is_repair and job.origin.sequence >= REPLAY_SEQUENCE_BASE
+        route = route_of(job)
         overdue_ms = now_ms + self._overdue_offset_ms
         first_key, _ = job.updates[0]
-        if not (is_repair or is_replay or _is_older(rows.get(first_key), overdue_ms)):
-            return  # the hot path: ordinary gossip
+        if route not in CATCH_UP_ROUTES and not _is_older(rows.get(first_key), overdue_ms):
+            return  # the hot path: new writes that arrived on time
         merged = [rows[key] for key, _ in job.updates if key in rows]
         overdue_fraction = _fraction_older(merged, overdue_ms)
         sizes = [len(row.key) + len(row.data or b"") for row in merged]
-        is_from_log = not is_repair and job.origin.sequence >= LOG_SEQUENCE_BASE
-        inline_max = self._tuning.inline_bytes_max if is_repair else self._tuning.rumor_inline_bytes_max
-        # An entry above ``inline_max`` came in chunks, which ``on_chunk`` has already counted. A push from
-        # the log, whether new or replayed, has all of its entries inline.
-        inline_bytes = sum([size for size in sizes if is_from_log or size <= inline_max])
-        self._progress.add(entry_count=len(job.updates), byte_count=inline_bytes, now_ms=now_ms)
+        byte_count = inline_bytes(route, sizes, self._tuning)  # ``on_chunk`` has counted the rest
+        self._progress.add(entry_count=len(job.updates), byte_count=byte_count, now_ms=now_ms)
 
         self._sources.record_batch(
             job.sender,
@@ -171,9 +157,9 @@ class LagMeter:
             overdue_bytes=round(overdue_fraction * sum(sizes)),
             now_ms=now_ms,
         )
-        if is_repair:
+        if route is Route.REPAIR:
             self._sources.record_repair(job.sender, job.updates)
-        elif is_replay:
+        elif route is Route.REPLAY:
             self._sources.record_replay(job.sender, merged)
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
@@ -184,59 +170,27 @@ class LagMeter:
 
     def read(self, now_ms: int) -> Lag | None:
         """Return the current estimate, or None if this node is not known to be behind."""
+        signals = self._read_signals(now_ms)
+        return signals.report(self._progress, now_ms) if signals.is_behind else None
+
+    def _read_signals(self, now_ms: int) -> LagSignals:
         reason = _INCOMPLETE_PHASES.get(self._read_bootstrap_phase(), LagReason.REPLICATION)
-        is_incomplete = reason is not LagReason.REPLICATION
         local_count = self._store.tree.root.row_count
         deficit = self._deficit.count(announced=self._announced_count(), local_count=local_count)
         transfers = self._chunk_fetcher.missing_bytes()  # the bytes still to fetch, for each large value
         sources = list(self._sources.active(now_ms).values())
-        if not is_incomplete:
+        if reason is LagReason.REPLICATION:
             # Ignore small or brief catch-ups, which occur even in a healthy cluster.
             sources = [source for source in sources if source.is_significant(now_ms)]
-        backlogs = [self._sources.backlog_of(source) for source in sources]
-
-        may_have_backlog = any(backlog is None or backlog > 0 for backlog in backlogs)
-        has_overdue_deficit = deficit > 0 and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms)
-        has_slow_transfer = bool(transfers) and now_ms < self._transfers.slow_until_ms
-        if not (is_incomplete or may_have_backlog or has_overdue_deficit or has_slow_transfer):
-            return None
-
-        estimates = [deficit, len(transfers)]
-        # Row counts cannot reveal outdated entries, but a node that started empty only lacks entries.
-        is_deficit_exact = reason is LagReason.BOOTSTRAP and deficit > 0
-        if not is_deficit_exact:
-            # Each peer replays its own writes, so replays add up. The other estimates overlap.
-            left_to_replay = sum(source.log.count or 0 for source in sources)
-            estimates.append(left_to_replay)
-            estimates.extend(backlog for backlog in backlogs if backlog is not None)
-        missing = max(estimates)
-        # This node is behind, so an estimate of zero is credible only if there are sources and all agree.
-        is_amount_unknown = missing == 0 and (not backlogs or None in backlogs)
-        return self._describe(reason, None if is_amount_unknown else missing, transfers, now_ms)
-
-    def _describe(
-        self, reason: LagReason, missing: int | None, transfers: Mapping[VersionId, int], now_ms: int
-    ) -> Lag:
-        """Build the report. Missing entries of unknown size are assumed to have the mean size seen so far."""
-        progress, pending_bytes = self._progress, sum(transfers.values())
-        entry_rate, byte_rate = progress.rates(now_ms)
-        known_count = progress.entry_count + len(transfers)
-        missing_bytes = remaining_ms = None
-        if missing is not None and known_count:
-            mean_bytes = (progress.byte_count + pending_bytes) / known_count
-            unknown_size_count = missing - len(transfers)
-            missing_bytes = pending_bytes + round(unknown_size_count * mean_bytes)
-            remaining_ms = round(missing_bytes / byte_rate * 1_000) if byte_rate else None
-        return Lag(
+        is_deficit_overdue = deficit > 0 and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms)
+        return LagSignals(
             reason=reason,
-            missing_entries=missing,
-            missing_bytes=missing_bytes,
-            received_entries=progress.entry_count,
-            received_bytes=progress.byte_count,
-            entries_per_s=entry_rate,
-            bytes_per_s=byte_rate,
-            remaining_ms=remaining_ms,
-            stalled_ms=now_ms - progress.advanced_ms if progress.is_stalled(now_ms) else 0,
+            row_deficit=deficit,
+            is_deficit_overdue=is_deficit_overdue,
+            peer_backlogs=[self._sources.backlog_of(source) for source in sources],
+            total_replay_backlog=sum(source.replay_backlog.estimate or 0 for source in sources),
+            transfer_bytes=list(transfers.values()),
+            has_slow_transfer=bool(transfers) and now_ms < self._transfers.slow_until_ms,
         )
 
     # -- details

@@ -2,11 +2,14 @@
 
 A *source* is a peer that is sending *overdue* entries: writes that should have arrived seconds ago. They come
 by *repair* (anti-entropy), or by *replay* of the part of the peer's replication log that this node missed.
-A source's *backlog* is the estimated number of entries still to come (``node/lag/estimates.py``).
+A source's *backlog* is the estimated number of entries still to come.
 
 For example, this node returns from an outage, and B replays 10,000 writes. B becomes a source with its first
-batch, and ``node/lag/meter.py`` reports its backlog as lag. B is finished when anti-entropy with it
-completes, when its Merkle root equals this node's, or when it goes quiet without a known backlog.
+batch, and ``node/lag/meter.py`` reports its backlog as lag. B stops being a source when:
+
+* it has left, has the same Merkle root as this node, or goes quiet without a known backlog
+  (``_is_finished``), or
+* anti-entropy completes, either with B or with a peer that probably had B's entries (``record_synced``).
 """
 
 from collections.abc import Callable, Sequence
@@ -15,7 +18,8 @@ from dataclasses import dataclass, field
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member
-from kvgossip.node.lag.estimates import HashCoverage, LogBacklog
+from kvgossip.node.lag.hash_coverage import HashCoverage
+from kvgossip.node.lag.log_backlog import LogBacklog
 from kvgossip.node.lag.progress import WINDOW_MS
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.staged_row import StagedRow
@@ -27,7 +31,7 @@ FEW_BYTES = 1 << 20
 BRIEF_MS = 1_000
 """A catch-up that is over within this time is not reported."""
 QUIET_MS = 2_000
-"""A source with an unknown backlog is finished after a silence of ``max(QUIET_MS, 2 * pause_ms)``."""
+"""The shortest silence after which a source counts as quiet."""
 _REPAIR_QUIET_MS = WINDOW_MS
 """The longer silence allowed during a repair, whose batches can be seconds apart on a slow link."""
 
@@ -45,7 +49,7 @@ class LagSource:
     overdue_bytes: int = 0
     is_repairing: bool = False
     """True if any of the entries arrived by anti-entropy."""
-    log: LogBacklog = field(default_factory=LogBacklog)
+    replay_backlog: LogBacklog = field(default_factory=LogBacklog)
     """An estimate of how much of its replication log this peer has yet to replay."""
 
     @property
@@ -54,6 +58,11 @@ class LagSource:
 
     def is_significant(self, now_ms: int) -> bool:
         return self.is_large and now_ms - self.started_ms >= BRIEF_MS
+
+    def is_quiet(self, now_ms: int) -> bool:
+        """Return True if the next batch should have arrived by now."""
+        quiet_ms = _REPAIR_QUIET_MS if self.is_repairing else max(QUIET_MS, 2 * self.pause_ms)
+        return now_ms - self.last_ms >= quiet_ms
 
 
 class LagSources:
@@ -88,32 +97,29 @@ class LagSources:
         self._coverage.add(keys_and_digests)
         # Anti-entropy takes over from a replay that times out, so its entries also shorten every replay.
         for source in self._sources.values():
-            source.log.count_down(len(keys_and_digests))
+            source.replay_backlog.count_down(len(keys_and_digests))
 
     def record_replay(self, sender: Address, rows: Sequence[StagedRow]) -> None:
         batch = [row.entry.dots() for row in rows if row.entry is not None]
-        self._sources[sender].log.add(
+        self._sources[sender].replay_backlog.add(
             batch, announced=self._last_writes.get(sender), clock=self._group_commit.committed_clock
         )
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``."""
+        """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``.
+
+        That finishes ``peer``, and also the other sources whose entries it has probably delivered.
+        """
         if not self._sources:
             return
-        synced_source = self._sources.pop(peer, None)
-        completed_large_repair = (
-            synced_source is not None and synced_source.is_repairing and synced_source.is_large
+        synced = self._sources.pop(peer, None)
+        finished = self._silent_sources_in_zone_of(peer, at_ms)
+        if synced is not None and synced.is_repairing and synced.is_large:
+            # The other repairs were presumably sending the same entries.
+            finished |= {address for address, source in self._sources.items() if source.is_repairing}
+        self._set_sources(
+            {address: source for address, source in self._sources.items() if address not in finished}
         )
-        zones = {address: member.zone for address, member in self._read_members().items()}
-        remaining = {}
-        for address, source in self._sources.items():
-            if completed_large_repair and source.is_repairing:
-                continue  # ``peer`` has completed a large repair, presumably of the same entries
-            is_silent = at_ms - source.last_ms >= _REPAIR_QUIET_MS
-            if is_silent and zones.get(address) == zones.get(peer):
-                continue  # being in the same zone, ``peer`` probably had this source's data
-            remaining[address] = source
-        self._set_sources(remaining)
 
     def remove_finished(self, now_ms: int) -> None:
         members = self._read_members()
@@ -125,28 +131,40 @@ class LagSources:
         return not self._sources
 
     def active(self, now_ms: int) -> dict[Address, LagSource]:
-        """Return the sources that may have more to send. One with this node's Merkle root has nothing."""
+        """Return the sources that may have more to send."""
         if not self._sources:
             return {}
-        members, root = self._read_members(), self._store.tree.root.sum
+        members = self._read_members()
         return {
             address: source
             for address, source in self._sources.items()
-            if address in members and members[address].root != root and not self._is_done(source, now_ms)
+            if not self._is_finished(source, members.get(address), now_ms)
         }
 
     def backlog_of(self, source: LagSource) -> int | None:
         """Estimate how many entries ``source`` has yet to send. None means unknown."""
         repairing = self._coverage.estimate_missing() if source.is_repairing else None
-        return max((count for count in (repairing, source.log.count) if count is not None), default=None)
+        replaying = source.replay_backlog.estimate
+        return max((count for count in (repairing, replaying) if count is not None), default=None)
 
-    def _is_done(self, source: LagSource, now_ms: int) -> bool:
-        """Return True if ``source`` has gone quiet, unless it has sent a lot and still has a backlog."""
-        quiet_ms = _REPAIR_QUIET_MS if source.is_repairing else max(QUIET_MS, 2 * source.pause_ms)
-        if now_ms - source.last_ms < quiet_ms:
+    def _is_finished(self, source: LagSource, member: Member | None, now_ms: int) -> bool:
+        if member is None:
+            return True  # the peer has left
+        if member.root == self._store.tree.root.sum:
+            return True  # equal Merkle roots mean equal data
+        if not source.is_quiet(now_ms):
             return False
-        has_known_backlog = source.is_large and bool(self.backlog_of(source))
-        return not has_known_backlog
+        is_merely_stalled = source.is_large and bool(self.backlog_of(source))
+        return not is_merely_stalled
+
+    def _silent_sources_in_zone_of(self, peer: Address, at_ms: int) -> set[Address]:
+        """Return the long-silent sources whose entries ``peer``, being in their zone, probably had too."""
+        zones = {address: member.zone for address, member in self._read_members().items()}
+        return {
+            address
+            for address, source in self._sources.items()
+            if at_ms - source.last_ms >= _REPAIR_QUIET_MS and zones.get(address) == zones.get(peer)
+        }
 
     def _set_sources(self, sources: dict[Address, LagSource]) -> None:
         self._sources = sources
