@@ -14,7 +14,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, is_element, name_of
-from kvgossip.node.read_path.scan import STEP_ROWS, Scan, upper_bound
+from kvgossip.node.read_path.scan import STEP_ROWS, Scan
+from kvgossip.node.read_path.scan_range import upper_bound
 from kvgossip.node.read_path.view import RowSource
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete

@@ -6,6 +6,7 @@ Reads are served from the local replica, and nothing in this package changes sto
 * ``element_ttl.py``: the TTL of an element, apart from that of its set or map.
 * ``content_type.py``: the content type of a response.
 * ``scan.py``: range scans in bounded steps.
+* ``scan_range.py``, ``index_policy.py``: what a scan has left to read, and when it indexes a set or map.
 * ``range_delete.py``, ``prefix_delete.py``, ``collection_delete.py``: turn a scan into a series of deletes.
 * ``staged_store.py``: lets a transaction read uncommitted rows.
 

@@ -18,8 +18,9 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.encoding.counters import COUNTER_FORMAT
 from kvgossip.model.ids import Key, collection_of
+from kvgossip.node.read_path.index_policy import INDEXED_ROWS_MIN
 from kvgossip.node.read_path.range_delete import RangeDelete
-from kvgossip.node.read_path.scan import INDEXED_ROWS_MIN, STEP_BYTES, Scan
+from kvgossip.node.read_path.scan import STEP_BYTES, Scan
 from kvgossip.node.read_path.view import RowSource, peek_element, read_collection_expiry
 from kvgossip.node.write_path.operations import Change, DropCollection, Write
 

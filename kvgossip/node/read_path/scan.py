@@ -1,16 +1,15 @@
 """Scans over ranges of keys, in steps that are bounded in rows and bytes.
 
 A scan is not a snapshot: each step returns what is committed when it runs. Its position is a key and nothing
-else, so a cursor survives writes and restarts, and works on every node. A scan skips the ranges that its
-client may not read, so their size costs nothing.
+else, so a cursor survives writes and restarts, and works on every node.
 
-A large set or map may have an *index*: a cached, sorted list of its live elements
-(``store/element_index.py``). With it, a listing skips the deleted and expired elements, and a count reads no
-elements at all. A row that an index would have skipped is *avoidable*. After reading enough such rows, the
-scan requests an index.
+Until the scan ``is_done``, the caller repeats one of three methods: ``step`` for the live keys and their
+values, ``count_step`` for only their number, or ``raw_step`` for the undecoded rows.
+
+A large set or map may have an *index*: a cached, sorted list of its live elements. With it, ``step`` skips
+the deleted and expired elements, and ``count_step`` reads no elements at all.
 """
 
-from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -22,14 +21,15 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.model.tokens.session_token import DotSpans, widen_spans
+from kvgossip.node.read_path.index_policy import INDEXED_ROWS_MIN, IndexPolicy
+from kvgossip.node.read_path.scan_range import ScanRange, upper_bound
 from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, view_of
 from kvgossip.store.element_index import ElementIndex
 
 _KIND_BYTES = 1
+"""Keys and prefixes begin with a byte for their kind (data type)."""
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
-INDEXED_ROWS_MIN = 32
-"""A scan requests an index after reading this many avoidable rows of one set or map."""
 COUNTED_ROWS = 1_024
 """The number of rows per ``count_step``. Counting an element costs a tenth as much as decoding it."""
 
@@ -41,14 +41,14 @@ class ScanStep(NamedTuple):
     """The writes that the step has seen, deletes included, for the client's session token."""
 
 
-class Scan:
+class Scan(ScanRange):
     """The keys that start with ``prefix``, and are within ``start <= key < end``.
 
-    Keys and prefixes begin with a byte for their kind (data type). ``allowed`` limits the scan to the keys
-    that start with one of these prefixes, which are sorted and disjoint. With a ``separator``, all keys that
-    agree up to its first occurrence after the prefix form one *group*. Like a common prefix in an S3 listing,
-    a group is returned once: with ``/``, the keys ``a/1`` and ``a/2`` form the group ``a/``.
-    ``only_conflicts`` selects keys with several siblings.
+    ``allowed`` lists the prefixes that the client may read. ``only_conflicts`` selects keys with several
+    siblings.
+
+    A ``separator`` works like the delimiter of an S3 listing. With ``/``, the keys ``a/1`` and ``a/2`` form
+    the *group* ``a/``, which is returned once. Only the first separator after the prefix counts.
 
     Each element of a set or map is a row, whose key is the name of the set or map, a zero byte, and the
     element's name. With a zero byte as the separator, a scan therefore lists each set or map once.
@@ -65,12 +65,7 @@ class Scan:
         separator: bytes = b"",
         only_conflicts: bool = False,
     ) -> None:
-        self.prefix = prefix
-        # ``low <= key < high`` is still unread. A forward scan raises ``low``, and a reverse scan lowers
-        # ``high``.
-        self.low = Key(max(prefix, start))
-        self.high = Key(upper_bound(prefix) if end is None else min(end, upper_bound(prefix)))
-        self.reverse = reverse
+        super().__init__(prefix, allowed, start=start, end=end, reverse=reverse)
         self.rows_read = 0
         self.bytes_read = 0
         self.next_step_rows = STEP_ROWS
@@ -80,39 +75,9 @@ class Scan:
 
         The result reflects these writes, so the client's session token needs them besides ``ScanStep.dots``.
         """
-        self._collection = Key(b"")
-        """The set or map whose avoidable rows are being counted."""
-        self._avoidable_rows = 0
+        self._index_policy = IndexPolicy()
         self._separator = separator
         self._only_conflicts = only_conflicts
-        prefixes = [prefix] if allowed is None else list(allowed)
-        if reverse:
-            prefixes.reverse()
-        # The allowed key ranges that remain, as ``(start, end)`` in scan order.
-        self._ranges = deque(
-            (Key(allowed_prefix), upper_bound(allowed_prefix)) for allowed_prefix in prefixes
-        )
-
-    @property
-    def position(self) -> Key:
-        """Where the scan continues."""
-        return self.high if self.reverse else self.low
-
-    @property
-    def is_done(self) -> bool:
-        """True if nothing is left. Check it before each step, as it also discards finished ranges."""
-        while self._ranges:
-            start, end = self._unread_range()
-            if start < end:
-                return False
-            self._ranges.popleft()
-        return True
-
-    def seek(self, position: Key) -> None:
-        if self.reverse:
-            self.high = position
-        else:
-            self.low = position
 
     def group_of(self, key: Key) -> bytes:
         """The common prefix of the group of ``key``; empty if it is in none."""
@@ -142,7 +107,7 @@ class Scan:
             *self._unread_range(), rows_max=rows_max, bytes_max=STEP_BYTES, reverse=self.reverse
         )
         if not found:
-            self._ranges.popleft()
+            self._finish_subrange()
         self.rows_read += len(found)
         step = ScanStep(views=[], dots=[])
         expiries: dict[Key, Expiry | None] = {}
@@ -160,7 +125,7 @@ class Scan:
             view = view_of(key, entry, version, wall_ms, expiry)
             step.dots.extend(view.dots())
             if view.value is None or (self._only_conflicts and len(view.siblings) < 2):
-                self._record_avoidable(key, 1)
+                self._index_policy.record_avoidable_rows(key, 1)
                 self.seek(self._just_past(key))
             else:
                 step.views.append(view)
@@ -174,7 +139,7 @@ class Scan:
             last_key, _ = found[-1]
             self.seek(self._just_past(last_key))
         else:
-            self._ranges.popleft()
+            self._finish_subrange()
         return found
 
     def count_step(self, rows: RowSource, wall_ms: int) -> tuple[int, list[Dot]]:
@@ -192,7 +157,7 @@ class Scan:
         # A short first page shows whether the collection is large enough for an index.
         found = self.raw_step(rows, COUNTED_ROWS if self.rows_read else INDEXED_ROWS_MIN)
         self.rows_read += len(found)
-        self._record_avoidable(self.prefix, len(found))
+        self._index_policy.record_avoidable_rows(self.prefix, len(found))
         for key, data in found:
             is_live, dots = peek_element(key, data, expiry, wall_ms)
             if is_live:
@@ -203,13 +168,12 @@ class Scan:
     def use_index(self, rows: RowSource, wall_ms: int) -> ElementIndex | None:
         """Return the index of the set or map in which the scan continues, or None to read its rows.
 
-        A missing index is requested after ``INDEXED_ROWS_MIN`` avoidable rows.
+        The index reads rows on behalf of the scan, so they are added to ``rows_read`` and ``skipped_dots``.
         """
         start, _ = self._unread_range()
         if self.reverse or self._only_conflicts or not is_element(start):
             return None
-        create = self._avoidable_rows >= INDEXED_ROWS_MIN and collection_of(start) == self._collection
-        index = rows.element_index(start, wall_ms, create=create)
+        index = rows.element_index(start, wall_ms, create=self._index_policy.wants_index(start))
         if index is not None:
             self.rows_read += index.rows_read
             for writer, (first, last) in index.dot_spans.items():
@@ -221,6 +185,7 @@ class Scan:
         start, end = self._indexed_range(index)
         expiry = read_collection_expiry(rows, start)
         step = ScanStep(views=[], dots=[] if expiry is None else [expiry.dot])
+        # With a separator, the whole set or map is one group, which its first element represents.
         keys = index.first_keys(start, end, 1 if self._separator else rows_max)
         if not keys:
             self.seek(end)
@@ -240,29 +205,6 @@ class Scan:
     def _indexed_range(self, index: ElementIndex) -> tuple[Key, Key]:
         start, end = self._unread_range()
         return start, min(end, index.end)
-
-    def _record_avoidable(self, key: Key, row_count: int) -> None:
-        """Count avoidable rows toward an index. The count restarts with each set or map."""
-        if not is_element(key):
-            return
-        collection = collection_of(key)
-        if collection != self._collection:
-            self._collection, self._avoidable_rows = collection, 0
-        self._avoidable_rows += row_count
-
-    def _unread_range(self) -> tuple[Key, Key]:
-        """Return the unread part of the current allowed range."""
-        low, high = self._ranges[0]
-        return max(low, self.low), min(high, self.high)
-
-    def _just_past(self, key: Key) -> Key:
-        """Return the position that excludes ``key``. In reverse that is ``key``, as ``high`` is exclusive."""
-        return key if self.reverse else Key(key + b"\0")
-
-
-def upper_bound(prefix: bytes) -> Key:
-    """The least key above all that start with ``prefix``. UTF-8 has no byte 0xff, so there is no carry."""
-    return Key(prefix[:-1] + bytes([prefix[-1] + 1]))
 
 
 def stored_bytes(entry: Entry | None) -> int:

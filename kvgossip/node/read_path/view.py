@@ -11,9 +11,9 @@ The class of an entry depends on its key:
     element of a set or map     ``MvRegister``, or ``CounterEntry`` once incremented
     the set or map itself       ``CollectionExpiry``
 
-A row's *stored version* is a hash of its entry. ``View.version`` is the ETag that clients see: the stored
-version, plus a suffix once parts of a counter, or any of several siblings, have expired. Neither is related
-to a version vector.
+A row's *stored version* is a hash of its entry, and is normally also the ETag (``View.version``). But a
+counter or an entry with several siblings can partly expire, which changes the result and not the stored
+bytes. The ETag then has the number of expired parts as a suffix.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,7 +39,8 @@ from kvgossip.store.element_index import ElementIndex
 LiveElements = ElementIndex
 """A cached list of a large set's or map's live elements. The alias spares callers a store import."""
 _MV = int(Kind.MV)
-"""A key's first byte is its ``Kind``. Among client keys, ``kv`` and ``mv`` come first, then sets and maps."""
+_PLAIN_KINDS = frozenset({int(Kind.KV), _MV})
+"""A key's first byte is its ``Kind``. Keys of these kinds belong to no set or map."""
 _new = tuple.__new__
 """``_new(View, fields)`` equals ``View(*fields)``, but is three times as fast. The frequent reads use it.
 
@@ -139,21 +140,32 @@ def view_of(
     if isinstance(entry, CollectionExpiry):
         # This row holds only the TTL of a set or map, and has no value.
         return View(key, value=None, version="", stamp=entry.stamp, dot=entry.expiry.dot, entry=entry)
-    # In a counter or an entry with several siblings, one part can expire before the others. The result then
-    # changes but the stored bytes do not, so ``entry.version`` appends the number of expired parts.
-    if isinstance(entry, CounterEntry) or len(entry.siblings) > 1:
-        version = entry.version(stored_version, wall_ms)
-    else:
-        version = stored_version
-    is_set_or_map = key[0] > _MV
-    if is_set_or_map and is_element(key):
-        value = visible_element(entry, wall_ms, expiry=collection_expiry)
-        last_dot = max(entry.value_dots(), default=None)
-        return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
+    if key[0] not in _PLAIN_KINDS and is_element(key):
+        return _element_view(key, entry, stored_version, wall_ms, collection_expiry)
     if isinstance(entry, CounterEntry):
         dot, stamp = entry.last_write
-        return View(key, entry.live(wall_ms), version, stamp, dot, entry)
-    # An ``mv`` key: report its latest live sibling or, if there is none, its latest deleted or expired one.
+        return View(key, entry.live(wall_ms), entry.version(stored_version, wall_ms), stamp, dot, entry)
+    return _multi_value_view(key, entry, stored_version, wall_ms)
+
+
+def _element_view(
+    key: Key,
+    entry: MvRegister | CounterEntry,
+    stored_version: str,
+    wall_ms: int,
+    collection_expiry: Expiry | None,
+) -> View:
+    can_partly_expire = isinstance(entry, CounterEntry) or len(entry.siblings) > 1
+    version = entry.version(stored_version, wall_ms) if can_partly_expire else stored_version
+    value = visible_element(entry, wall_ms, expiry=collection_expiry)
+    last_dot = max(entry.value_dots(), default=None)
+    return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), collection_expiry))
+
+
+def _multi_value_view(key: Key, entry: MvRegister, stored_version: str, wall_ms: int) -> View:
+    """Report the latest live sibling or, if there is none, the latest deleted or expired one."""
+    can_partly_expire = len(entry.siblings) > 1
+    version = entry.version(stored_version, wall_ms) if can_partly_expire else stored_version
     live = entry.live(wall_ms)
     candidates = live or entry.siblings
     if not candidates:
@@ -176,10 +188,9 @@ def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
             sibling for sibling in entry.siblings if sibling.value is not None and sibling.value.expires_ms
         ]
         # If no sibling has a TTL, any time gives the same view, so 0 saves reading the clock.
-        return view_of(key, entry, stored_version, wall_ms() if expiring else 0)
+        return _multi_value_view(key, entry, stored_version, wall_ms() if expiring else 0)
     now_ms = wall_ms()
-    is_set_or_map = key[0] > _MV
-    collection_expiry = read_collection_expiry(rows, key) if is_set_or_map else None
+    collection_expiry = None if key[0] in _PLAIN_KINDS else read_collection_expiry(rows, key)
     return view_of(key, entry, stored_version, now_ms, collection_expiry)
 
 
@@ -191,7 +202,7 @@ def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View 
     """
     return [
         view_of(key, entry=row[0], stored_version=row[1], wall_ms=wall_ms)
-        if isinstance(row, tuple) and key[0] <= _MV  # an existing ``kv`` or ``mv`` row
+        if isinstance(row, tuple) and key[0] in _PLAIN_KINDS
         else _view_or_error(rows, key, row, wall_ms)
         for key, row in zip(keys, rows.read_many(keys), strict=True)
     ]
@@ -199,8 +210,7 @@ def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View 
 
 def read_collection_expiry(rows: RowSource, key: Key) -> Expiry | None:
     """Return the expiry of a set or map, given its key or that of an element. Raises ``CorruptRowError``."""
-    is_set_or_map = key[0] > _MV
-    if not is_set_or_map:
+    if key[0] in _PLAIN_KINDS:
         return None
     entry = rows.get(collection_of(key) if is_element(key) else key)
     return entry.expiry if isinstance(entry, CollectionExpiry) else None

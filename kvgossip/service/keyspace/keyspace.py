@@ -48,7 +48,8 @@ from kvgossip.model.ids import (
 from kvgossip.model.permissions import Action
 from kvgossip.node.database_marker import MARKER_KEY, is_prefix_in_use
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.node.read_path.scan import INDEXED_ROWS_MIN, STEP_BYTES, Scan
+from kvgossip.node.read_path.index_policy import INDEXED_ROWS_MIN
+from kvgossip.node.read_path.scan import STEP_BYTES, Scan
 from kvgossip.node.read_path.view import RowSource, View, peek_element, read_collection_expiry, read_view
 from kvgossip.node.write_path.operations import Change
 from kvgossip.node.write_path.transaction import Transaction
