@@ -2,6 +2,8 @@
 
 A typical stream is ``put a``, ``put b``, ``present`` (caught up), ``delete a``, ``mark`` (a heartbeat).
 ``node/watches/cursor.py`` decides which keys to send. This module adds permissions and encodes the tokens.
+
+A *position* records the writes that the client has seen. A *token* is a position encoded as signed text.
 """
 
 import asyncio
@@ -79,14 +81,19 @@ class Watcher:
         if token:
             check_resumable(caller, token)
         self.token = token
+        """The client's latest token, or empty if it has none."""
         has_client_state = bool(token) or must_reset
         self._phase = _Phase.SKIPPING_EXISTING if only_new and not has_client_state else _Phase.CATCHING_UP
         self.is_caught_up = False
         """True if the client had caught up with this node after the last step."""
-        position = decode_token(node.secret, token, node.replica.find_saved_clock) if token else None
-        reset_reason = RESET_TOKEN_UNKNOWN if has_client_state and position is None else ""
-        if self._phase is _Phase.SKIPPING_EXISTING:
+        if token:
+            # This gives None if the token refers to a saved clock that this node does not have.
+            position = decode_token(node.secret, token, node.replica.find_saved_clock)
+        elif self._phase is _Phase.SKIPPING_EXISTING:
             position = node.replica.current_watch_position(target, node.now())
+        else:
+            position = None
+        reset_reason = RESET_TOKEN_UNKNOWN if has_client_state and position is None else ""
         self._caller = caller
         self._target = target
         self._subscription = node.key_feed.subscribe(
@@ -140,6 +147,7 @@ class Watcher:
         """Return a heartbeat. If the client is caught up, advance its token so that it does not go stale."""
         position = self._subscription.current_position()
         node = self._caller.node
+        # A new token says that no other keys have changed, which an incomplete node cannot know.
         if position is not None and can_report_absence(self._caller):
             self.is_caught_up = True
             self.token = encode_token(

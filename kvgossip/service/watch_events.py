@@ -15,18 +15,23 @@ from kvgossip.service.caller import Caller
 
 
 class WatchEvent(NamedTuple):
-    """An event of a watch.
+    """An event of a watch. Its ``name`` is one of these::
 
-    With a ``view``, ``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew``. ``conflict``
-    means that the key has several siblings, and ``renew`` is a touch: a change of the TTL without rewriting
-    the value. Otherwise it is ``present`` (the client has caught up), ``mark`` (a heartbeat) or ``reset``
-    (the client must discard its state because of ``reason``).
+        put, delete, expire   ``view`` is the new state of a key, or of a whole set or map
+        conflict              like ``put``, but the key has several siblings
+        renew                 the TTL has changed, but the value has not
+        present               the client has caught up
+        mark                  a heartbeat
+        reset                 the client must discard its state because of ``reason``
+
+    ``token`` lets the client resume after this event.
     """
 
     name: str
     token: str | None
     view: View | None = None
     stamp: Stamp | None = None
+    """The timestamp of the write. For a whole set or map, all elements written before it are gone."""
     reason: str = ""
 
 
@@ -34,13 +39,13 @@ def event_of(
     caller: Caller, target: WatchTarget, change: KeyUpdate, token: str, wall_ms: int
 ) -> WatchEvent | None:
     """Return the event for a change, or None if the change is invisible to readers."""
-    key, entry, version, has_expired, is_ttl_only = change
+    key, entry, version, is_caused_by_expiry, is_ttl_only = change
     expiry = read_collection_expiry(caller.node.replica, key) if is_element(key) else None
     view = view_of(key, entry, version, wall_ms, expiry)
     if is_ttl_only:
         return WatchEvent("renew", token, view)
     if isinstance(entry, CollectionExpiry):
-        return _collection_event(target, entry.expiry, token, view, wall_ms, has_expired=has_expired)
+        return _collection_event(target, change, entry.expiry, token, view, wall_ms)
     if entry is None:
         # The removal of the row that held a set's or map's TTL changes nothing for readers.
         is_collection = kind_of(key) not in (Kind.KV, Kind.MV) and not is_element(key)
@@ -48,19 +53,19 @@ def event_of(
     if view.value is not None:
         name = "conflict" if len(view.siblings) > 1 else "put"
     else:
-        name = "delete" if view.is_deleted and not has_expired else "expire"
+        name = "delete" if view.is_deleted and not is_caused_by_expiry else "expire"
     return WatchEvent(name, token, view, entry.stamp)
 
 
 def _collection_event(
-    target: WatchTarget, expiry: Expiry, token: str, view: View, wall_ms: int, *, has_expired: bool
+    target: WatchTarget, change: KeyUpdate, expiry: Expiry, token: str, view: View, wall_ms: int
 ) -> WatchEvent | None:
     """Return the event for a whole set or map: it expired, was deleted, or got a new TTL."""
-    is_past_deadline = 0 < expiry.at_ms <= wall_ms
-    if is_past_deadline:
+    if expiry.has_passed(wall_ms):
         return WatchEvent("expire", token, view, expiry.read_cutoff(wall_ms))
-    if has_expired:
-        # It has a new TTL by now, but the elements from before an earlier expiry are gone.
+    if change.is_caused_by_expiry:
+        # For example, the watch was notified of an expiry at 12:00, but the set got a new TTL before its row
+        # was read. The members from before 12:00 are still gone, unless that TTL has undone the expiry.
         cutoff = expiry.previously_emptied_at
         return WatchEvent("expire", token, view, cutoff) if cutoff else None
     if expiry.is_delete:

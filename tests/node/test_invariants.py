@@ -23,7 +23,7 @@ from kvgossip.node.membership.seed_discovery import DiscoveryRecord
 from kvgossip.node.replication.write_ack_responder import WaitingRequest
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Resetting, Watch
-from kvgossip.node.watches.source import ChangeReason
+from kvgossip.node.watches.notifications import ChangeReason
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.wire.messages import WriteAsk
@@ -206,7 +206,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     ),
     "watch with pending changes was not woken": lambda c: set_fields(only_watch(c), _is_idle=True),
     "watch has queued keys outside its target": lambda c: set_fields(
-        only_watch(c), _pending={kv("b"): ChangeReason.CHANGED}
+        only_watch(c)._delivery, _next_round={kv("b"): ChangeReason.CHANGED}
     ),
     "watch is missing from the index": lambda c: c.watches._index._by_key.clear(),
     "prefix lengths do not match the watches": lambda c: c.watches._index._prefix_lengths.update([5]),

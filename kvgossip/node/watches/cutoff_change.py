@@ -1,11 +1,12 @@
-"""Detects that a TTL from another node has changed which elements of a watched set or map are expired.
+"""Detects that a TTL arriving late from another node has revived or expired elements of a set or map.
 
-Elements count as expired if they were written before the collection's *cutoff* (``model/crdt/expiry.py``).
-Their rows do not change when the cutoff moves, so the watch is not notified of them. For example, a client
-was told that a set expired at noon, and then a renewal from 11:30 arrives: the elements are live again.
+When a set or map expires, the rows of its elements do not change. Readers just ignore the elements written
+before that moment, the *cutoff* (``model/crdt/expiry.py``). A watch (a client's change feed) is notified only
+of changed rows. It therefore remembers the cutoff that its client knows, and compares it with the stored one.
 """
 
 from enum import Enum, auto
+from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.ids import Key
@@ -16,36 +17,46 @@ from kvgossip.node.watches.source import WatchSource
 class CutoffChange(Enum):
     NOTHING_TO_REPORT = auto()
     EXPIRY_UNDONE = auto()
-    """Elements that the client considers expired are live again."""
+    """The cutoff has moved back, so elements that the client considers expired are live again.
+
+    The client was told that a set expired at 12:00. Then a renewal arrives that another node made at 11:30.
+    """
     EXPIRY_REVEALED = auto()
-    """An earlier TTL, of which the client never heard, has run out."""
+    """The cutoff has moved forward, because of an earlier TTL of which the client never heard.
+
+    A set is due to expire at 14:00, by a TTL that was set at 12:30. Then an older TTL arrives, which ran out
+    at 12:00. The set still expires at 14:00, but the members from before 12:00 are already gone.
+    """
 
 
-class CutoffTracker:
-    """Compares the stored cutoff of ``collection`` with the one that the client knows."""
+class CutoffComparison(NamedTuple):
+    change: CutoffChange
+    new_cutoff: Stamp
+    """The cutoff to remember for the client, in the token with which it can resume on any node."""
 
-    def __init__(self, source: WatchSource, collection: Key) -> None:
-        self._source = source
-        self._collection = collection
-        self.client_cutoff = STAMP_ZERO
 
-    def refresh(self, wall_ms: int) -> CutoffChange:
-        """Bring ``client_cutoff`` up to date, and return what the client must be told."""
-        expiry = read_collection_expiry(self._source.rows, self._collection)
-        if expiry is None or not expiry.ttl_history:
-            # There is no TTL, or it is in the format of release 0.4.0, which cannot read a token's cutoff.
-            self.client_cutoff = STAMP_ZERO
-            return CutoffChange.NOTHING_TO_REPORT
-        previous = self.client_cutoff
-        self.client_cutoff = expiry.read_cutoff(wall_ms)
-        if self.client_cutoff < previous and not self._is_garbage_collected(previous):
-            return CutoffChange.EXPIRY_UNDONE
-        # ``previously_emptied_at`` stems from earlier TTLs and from deletes, but a delete is reported as a
-        # write.
-        if expiry.previously_emptied_at > previous and not expiry.is_delete:
-            return CutoffChange.EXPIRY_REVEALED
-        return CutoffChange.NOTHING_TO_REPORT
+def compare_cutoff(
+    source: WatchSource, collection: Key, client_cutoff: Stamp, wall_ms: int
+) -> CutoffComparison:
+    """Compare the stored cutoff of a set or map with the one that the client knows."""
+    expiry = read_collection_expiry(source.rows, collection)
+    if expiry is None:
+        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO)
+    is_legacy_format = not expiry.ttl_history
+    if is_legacy_format:
+        # The client may resume on a node of release 0.4.0, which cannot read a token that has a cutoff.
+        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO)
 
-    def _is_garbage_collected(self, cutoff: Stamp) -> bool:
-        """Return True if every node has removed the elements below ``cutoff``, so that none can return."""
-        return cutoff <= stamp_at(self._source.horizon_state.effective.cleared_ms)
+    cutoff = expiry.read_cutoff(wall_ms)
+    if cutoff < client_cutoff and not _is_garbage_collected(source, client_cutoff):
+        return CutoffComparison(CutoffChange.EXPIRY_UNDONE, cutoff)
+    # A collection was previously emptied either by an earlier TTL or by a delete. Only the former is news,
+    # because the watch reports a delete like any other write.
+    if expiry.previously_emptied_at > client_cutoff and not expiry.is_delete:
+        return CutoffComparison(CutoffChange.EXPIRY_REVEALED, cutoff)
+    return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, cutoff)
+
+
+def _is_garbage_collected(source: WatchSource, cutoff: Stamp) -> bool:
+    """Return True if every node has removed the elements below ``cutoff``, so that none can return."""
+    return cutoff <= stamp_at(source.horizon_state.effective.cleared_ms)

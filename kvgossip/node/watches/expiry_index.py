@@ -11,18 +11,29 @@ node has ever stored such a type (``has_extended_types``).
 """
 
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.gc.deadline import SHARED_EXPIRY_BIT, shared_expiry_deadline
 from kvgossip.model.ids import Key, is_collection_key
-from kvgossip.node.watches.cursor import PENDING_KEYS_MAX
-from kvgossip.node.watches.source import ExpirySearch
+from kvgossip.node.watches.notifications import PENDING_KEYS_MAX
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 
 _EARLIEST_EXPIRY_MS = 1
 """An expiry time of 0 means that there is no TTL."""
+
+
+class ExpirySearch(Enum):
+    EXACT = auto()
+    """Search only the given period. This suffices for keys with a single value."""
+    INCLUDE_EARLIER = auto()
+    """Also search all earlier times, which multi-value keys require. The result has false positives.
+
+    Suppose that two siblings expire at 10:00 and 11:00. Their key stays indexed at 10:00 until GC removes the
+    first sibling, so an exact search from 10:30 would miss the second expiry.
+    """
 
 
 class ExpiryIndex:
@@ -70,9 +81,6 @@ class ExpiryIndex:
 
         Each of the two ranges yields at most ``PENDING_KEYS_MAX + 1`` keys. That is one more than a watch can
         queue, which tells the watch to rescan all its keys instead.
-
-        ``INCLUDE_EARLIER`` also returns the keys indexed before ``after_ms``. A key whose siblings expire at
-        10:00 and 11:00 is indexed only at 10:00, so an exact search from 10:30 would miss it.
         """
         # Stay below the index range of counters, sets and maps, which is searched separately.
         until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)

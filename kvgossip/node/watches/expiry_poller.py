@@ -14,9 +14,9 @@ from sortedcontainers import SortedSet
 
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.expiry_index import ExpiryIndex
+from kvgossip.node.watches.expiry_index import ExpiryIndex, ExpirySearch
 from kvgossip.node.watches.expiry_times import expiries
-from kvgossip.node.watches.source import ChangeReason, ExpirySearch
+from kvgossip.node.watches.notifications import ChangeReason
 
 EXPIRY_POLL_MS = 500
 POLL_ROWS = 512

@@ -1,15 +1,17 @@
 """Lists the keys that a reconnecting watch client may have missed, to avoid a scan of all watched keys.
 
 A key changes by a write or by an expiry. Writes are looked up in the in-memory log of recent changes, and
-expiries in the store's *GC index*, which orders keys by expiry time. If either is incomplete, there is no
-list, and the watch must scan.
+expiries in the store's index of expiry times. If either is incomplete, there is no list, and the watch must
+scan.
 """
 
 from collections.abc import Sequence
 
 from kvgossip.model.ids import Key, Kind, kind_of
+from kvgossip.node.watches.expiry_index import ExpirySearch
+from kvgossip.node.watches.notifications import ChangeReason
 from kvgossip.node.watches.resume_point import ResumePoint
-from kvgossip.node.watches.source import ChangeReason, ExpirySearch, WatchSource
+from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.target import WatchTarget
 
 
@@ -21,7 +23,7 @@ def find_missed_keys(
     expired, expiry_reason = _find_expired_keys(source, target, resume_point)
     if written is None:
         return None  # the log does not reach back far enough
-    if resume_point.awaits_expiry and not source.has_gc_index():
+    if resume_point.awaits_expiry and not source.expiry_index.is_complete:
         return None  # the index is still being built
     if len(written) + len(expired) > keys_max:
         return None
@@ -40,11 +42,12 @@ def _find_expired_keys(
     """Return the keys that may have expired, and the reason with which to queue them."""
     if not resume_point.has_ttls:
         return (), ChangeReason.EXPIRED
-    after_ms, until_ms = resume_point.uncertain_period(source.expired_ms)
+    after_ms, until_ms = resume_point.uncertain_period(source.expiries_notified_until_ms)
     has_multi_value_keys = any(kind_of(prefix) is Kind.MV for prefix in target.prefixes)
     if not has_multi_value_keys:
-        return source.find_expired(after_ms, until_ms, ExpirySearch.EXACT), ChangeReason.EXPIRED
+        expired = source.expiry_index.find_expired(after_ms, until_ms, ExpirySearch.EXACT)
+        return expired, ChangeReason.EXPIRED
     # The index lists a key only under the expiry of its first sibling, which may precede the period.
     # Searching earlier times too finds such keys, but also some that have not changed.
-    candidates = source.find_expired(after_ms, until_ms, ExpirySearch.INCLUDE_EARLIER)
+    candidates = source.expiry_index.find_expired(after_ms, until_ms, ExpirySearch.INCLUDE_EARLIER)
     return candidates, ChangeReason.MAYBE_CHANGED

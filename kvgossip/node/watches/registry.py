@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from kvgossip.config import STAMP_MS_MAX, Tuning
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.ids import Key, Kind, kind_of
+from kvgossip.model.ids import Key
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
@@ -22,8 +22,9 @@ from kvgossip.node.watches.base_clocks import BaseClocks
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.expiry_index import ExpiryIndex
 from kvgossip.node.watches.expiry_poller import ExpiryPoller
+from kvgossip.node.watches.notifications import ChangeReason, visibly_changed_keys
 from kvgossip.node.watches.recent_changes import RecentChanges
-from kvgossip.node.watches.source import ChangeReason, WatchSource
+from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.watches.watch_index import WatchIndex
 from kvgossip.node.write_path.committed_rows import RowReader
@@ -48,12 +49,6 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """Create an empty registry. The two callbacks tell a watch whether it can resume or start over.
-
-        ``swept_until_ms`` takes the wall time, and returns the expiry time up to which GC may have removed
-        expired values. ``may_reset`` returns False while this node's data is too incomplete for a client to
-        reload its state from it.
-        """
         expiry_index = ExpiryIndex(store, group_commit)
         self._expiries = ExpiryPoller(expiry_index, self._notify)
         self._group_commit = group_commit
@@ -62,18 +57,18 @@ class WatchRegistry:
         """The node clock after the last commit."""
         self._recent = RecentChanges(self._if_complete(self._node_clock))
         self._source = WatchSource(
-            rows,
-            group_commit,
-            horizon_state,
-            clock,
-            self._recent,
-            drift_ms_max=tuning.clock_drift_ms_max,
-            swept_until_ms=swept_until_ms,
-            find_expired=expiry_index.find_expired,
-            has_gc_index=lambda: group_commit.gc_index.is_complete,
-            track_expiry=self._expiries.track,
+            rows=rows,
+            group_commit=group_commit,
+            recent=self._recent,
             may_reset=may_reset,
+            clock=clock,
+            drift_ms_max=tuning.clock_drift_ms_max,
+            expiry_index=expiry_index,
+            expiry_poller=self._expiries,
+            horizon_state=horizon_state,
+            latest_collected_expiry_ms=swept_until_ms,
         )
+        """The state that all watches share. Only they use the two callbacks."""
         self._index = WatchIndex()
         self._watches: dict[Watch, None] = {}
         """Dicts with None values serve as sets with a deterministic order."""
@@ -103,9 +98,8 @@ class WatchRegistry:
         """
         if not self._watches:
             # Nothing was polled while there were no watches.
-            # ``expired_ms`` tells the watches up to which time expiries have been announced.
             self._expiries.start(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
-            self._source.expired_ms = self._expiries.notified_until_ms
+            self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         watch = Watch(self._source, target, on_update, token=token, reset_reason=reset_reason, now=now)
         self._watches[watch] = None
         if watch.is_behind:
@@ -121,40 +115,30 @@ class WatchRegistry:
     def handle_committed(self, committed: PendingBatch) -> None:
         """Notify the watches of the rows in a batch that has become readable.
 
-        The batch of a long transaction, such as a Lua script, may be too large to announce without stalling
-        the node. It is only logged here. The caller must pass its rows to ``announce`` a few at a time, and
-        then call ``finish_notifying``.
+        A long transaction, such as a Lua script, may have so many rows that this would stall the node. The
+        caller must pass those to ``notify_rows`` a few at a time, and then call ``finish_notifying``.
         """
         rows, previous_clock = committed.rows, self._node_clock
         self._node_clock = self._group_commit.committed_clock
-        changed = _changed_keys(rows)
+        changed = visibly_changed_keys(rows)
         self._recent.record(changed, self._if_complete(previous_clock))
         self.base_clocks.remember_horizon()  # tokens based on this GC horizon must decode after it advances
         if committed.has_long_transaction:
-            self._source.is_announcing = True
+            self._source.has_unnotified_rows = True
         else:
             self.notify_rows(rows)
 
     def finish_notifying(self) -> None:
         """Let the watches deliver a long transaction, now that all its keys are queued."""
-        self._source.is_announcing = False
+        self._source.has_unnotified_rows = False
         for watch in list(self._watches):
             watch.wake()
 
     def notify_rows(self, rows: dict[Key, StagedRow]) -> None:
         """Queue committed rows for the watches that they match."""
         if self._watches:
-            for key in _changed_keys(rows):
-                row = rows[key]
-                reason = ChangeReason.RENEWED if row.is_ttl_only else ChangeReason.CHANGED
-                if row.is_ttl_only and self._expiries.has_polled_past(row.entry):
-                    reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
-                # A delete is redundant if it removes a value whose expiry has already been announced.
-                # ``deleted_expiry_ms`` is the expiry time of that value, if it is known.
-                expiry_ms = row.deleted_expiry_ms
-                is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
-                self._notify(key, reason, is_redundant_delete=is_redundant)
-                self._expiries.track(key, row.entry)
+            for key in visibly_changed_keys(rows):
+                self._notify_row(key, rows[key])
         if self._behind:
             self._behind = {watch: None for watch in self._behind if watch.is_behind}
             for watch in self._behind:
@@ -162,10 +146,11 @@ class WatchRegistry:
 
     def handle_timer(self, now: Now) -> None:
         """If a poll is due, notify the watches of the values that have expired since the last poll."""
-        if not self._watches or self._source.is_announcing or now.monotonic_ms < self._expiries.next_poll_ms:
+        is_due = now.monotonic_ms >= self._expiries.next_poll_ms
+        if not is_due or not self._watches or self._source.has_unnotified_rows:
             return
         self._expiries.poll(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
-        self._source.expired_ms = self._expiries.notified_until_ms
+        self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         for watch in self._behind:
             watch.wake()
 
@@ -205,6 +190,19 @@ class WatchRegistry:
         """
         return clock if self._group_commit.gc_index.is_durably_complete else None
 
+    def _notify_row(self, key: Key, row: StagedRow) -> None:
+        if not row.is_ttl_only:
+            reason = ChangeReason.CHANGED
+        elif self._expiries.has_polled_past(row.entry):
+            reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
+        else:
+            reason = ChangeReason.RENEWED
+        # A delete is redundant if the watches were already told that the deleted value has expired.
+        expiry_ms = row.deleted_expiry_ms
+        is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
+        self._notify(key, reason, is_redundant_delete=is_redundant)
+        self._expiries.track(key, row.entry)
+
     def _notify(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
         for watch in list(self._index.matching(key)):
             if is_redundant_delete and not watch.target.includes_redundant_deletes:
@@ -213,17 +211,3 @@ class WatchRegistry:
             # If its queue has overflowed, the watch resumes from its last token, as after a reconnect.
             if watch.is_behind:
                 self._behind[watch] = None
-
-
-def _changed_keys(rows: dict[Key, StagedRow]) -> list[Key]:
-    """Return the keys whose change is visible to clients."""
-    return [
-        key
-        for key, row in rows.items()
-        if row.is_local_write
-        or row.source is not None  # a change from a peer
-        or row.is_ttl_only  # a new TTL for the same value
-        # Any other row was staged by GC, which removed it (no ``entry``), reindexed it (``keeps_data``) or
-        # rewrote it. Clients see only the rewrite of an ``mv`` key, which removes an expired sibling.
-        or (row.entry is not None and not row.keeps_data and kind_of(key) is Kind.MV)
-    ]

@@ -4,6 +4,13 @@
 * If this node may have garbage-collected a delete or expiry that the client has not seen, no row is left to
   report. The watch sends a *reset*, which tells the client to discard its state.
 * Otherwise the client receives what it has missed (``resume_point.py``).
+
+The decision rests on these fields of the token::
+
+    clock        the writes that the client has certainly seen
+    required     if set, all writes that it may have seen, since events carry values newer than ``clock``
+    wall_ms      the time up to which it was told of expiries
+    expires_ms   when the last of its values with a TTL expires
 """
 
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -24,7 +31,6 @@ def find_reason_to_wait(source: WatchSource, token: WatchToken) -> str | None:
     # the node has dropped them all, it could deliver a deleted value or omit a delete.
     if source.horizon_state.is_dropping_stale_rows:
         return RESET_TOMBSTONES_COLLECTED
-    # Events carry current values, which can be newer than ``clock``. ``required`` then covers those too.
     seen_by_client = token.required or token.clock
     if not source.group_commit.committed_clock.includes(seen_by_client):
         return RESET_NODE_BEHIND
@@ -42,8 +48,12 @@ def find_reason_to_reset(source: WatchSource, token: WatchToken, now: Now) -> st
 
 
 def _may_have_missed_collected_expiry(source: WatchSource, token: WatchToken, now: Now) -> bool:
-    """Return True if one of the client's values may have expired unreported, and its row may be gone."""
-    known_until_ms = source.expiries_known_until_ms(token)
+    """Return True if one of the client's values may have expired unreported, and its row may be gone.
+
+    For example, the client left at 12:00 with values that expire up to 12:30, and GC has since removed what
+    expired up to 12:10. A value that expired at 12:05 would stay in the client's state forever.
+    """
+    known_until_ms = token.wall_ms - source.drift_ms_max  # the issuing node's clock may have been ahead
     last_client_expiry_ms = token.expires_ms
-    last_collected_expiry_ms = source.swept_until_ms(source.clock.wall_ms(now))
+    last_collected_expiry_ms = source.latest_collected_expiry_ms(source.clock.wall_ms(now))
     return known_until_ms < last_client_expiry_ms and known_until_ms < last_collected_expiry_ms

@@ -6,12 +6,12 @@ the token is from 12:00 and covers node A's writes 1 to 7. The client may have m
 * A write, such as A's write 8.
 * An expiry, such as that of a value at 12:05.
 * A TTL change that revives a value. The client was told that the value expired at 11:59, but another node had
-  extended its TTL at 11:58, and the extension arrived after 12:00. For a counter, this can be either its last
-  TTL change or an earlier one.
+  extended its TTL at 11:58, and the extension arrived after 12:00.
 
 In case of doubt, the entry is sent: a duplicate is harmless.
 """
 
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import NO_TTL
@@ -29,7 +29,7 @@ class ResumePoint:
         self._applied_writes = source.group_commit.committed_clock
         """The node clock: the writes from all nodes that this node has applied."""
         self._token_ms = token.wall_ms
-        self._known_until_ms = source.expiries_known_until_ms(token)
+        self._known_until_ms = token.wall_ms - source.drift_ms_max
         """The client knows of all expiries up to here: the token's time, minus the tolerated clock skew."""
         self.seen_writes = token.clock
         self.interrupted_at = token.after
@@ -45,14 +45,8 @@ class ResumePoint:
         return self.interrupted_at is None or key < self.interrupted_at
 
     def may_have_missed(self, entry: Entry, wall_ms: int) -> bool:
-        # A dot is the ID of a write. ``value_dots`` omits the writes that only changed a TTL.
-        has_unseen_write = not self.seen_writes.covers_all(entry.value_dots())
-        return (
-            has_unseen_write
-            or self._has_unseen_last_ttl(entry)
-            or self._has_unseen_earlier_ttl(entry)
-            or self._may_have_unseen_expiry(entry, wall_ms)
-        )
+        has_seen_all_writes = self.seen_writes.covers_all(self._relevant_writes(entry))
+        return not has_seen_all_writes or self._may_have_unseen_expiry(entry, wall_ms)
 
     def uncertain_period(self, local_ms: int) -> tuple[int, int]:
         """Return the period in which the client and this node may disagree about what has expired.
@@ -68,26 +62,24 @@ class ResumePoint:
         after_ms, until_ms = self.uncertain_period(wall_ms)
         return any(after_ms < expires_ms <= until_ms for expires_ms in expiries(entry))
 
-    def _has_unseen_last_ttl(self, entry: Entry) -> bool:
-        """Return True if the client has not seen the entry's last TTL change.
+    def _relevant_writes(self, entry: Entry) -> tuple[Dot, ...]:
+        """Return the dots (IDs) of the writes that the client must have seen to know the entry's state."""
+        if isinstance(entry, LwwRegister):
+            # The value and its last TTL change. That change counts whenever it was made, because the entry
+            # does not show the ones before it, under which the client may have seen the value expire.
+            return entry.dots()
+        if isinstance(entry, CounterEntry):
+            # Likewise, but extending an earlier TTL also revives the increments that had expired under it.
+            return (*entry.dots(), *self._ttl_history_writes(entry))
+        # Only the values. ``cutoff_change.py`` handles the TTL changes of sets and maps.
+        return entry.value_dots()
 
-        Any such change counts, whenever it was made, because the entry does not show the changes before it.
-        Those may have shortened the TTL, so that the client saw the value expire, and then revived the value.
+    def _ttl_history_writes(self, counter: CounterEntry) -> list[Dot]:
+        """Return the writes in a counter's TTL history, as far as a token from this node can cover them.
+
+        Suppose that A's writes 8 and 9 both set a TTL, and only the result of 9 is replicated here. The
+        history names write 8, but this node's clock may lack it, and so would the client's next token. If
+        write 8 counted, every resume would send the counter again.
         """
-        if not isinstance(entry, LwwRegister | CounterEntry):
-            return False  # sets and maps are handled in ``cutoff_tracker.py``
-        # Unlike ``value_dots``, ``dots`` includes the last TTL change.
-        return not self.seen_writes.covers_all(entry.dots())
-
-    def _has_unseen_earlier_ttl(self, entry: Entry) -> bool:
-        """Return True if a counter holds an unseen TTL change, even one that lost to a later TTL.
-
-        A counter keeps its earlier TTLs in ``ttl_history``. Extending one revives the increments that had
-        expired under it (``model/crdt/expiry.py``).
-        """
-        if not isinstance(entry, CounterEntry) or entry.expiry is None:
-            return False
-        dots = [period.dot for period in entry.expiry.ttl_history]
-        # A write that was overwritten on its way here may be missing from the node clock, and so from the
-        # client's next token too. Ignore such a write, or every resume would send this entry again.
-        return any(self._applied_writes.covers(dot) and not self.seen_writes.covers(dot) for dot in dots)
+        history = () if counter.expiry is None else counter.expiry.ttl_history
+        return [period.dot for period in history if self._applied_writes.covers(period.dot)]

@@ -1,7 +1,7 @@
 """The output of a watch: a batch of changed keys, and the tokens with which its client can resume.
 
 A token is the client's position: the writes that it has seen and, during the initial scan of the watched
-keys, how far that scan has got (``model/tokens/watch_token.py``). ``node/watches/cursor.py`` produces steps.
+keys, how far that scan has got (``model/tokens/watch_token.py``). ``delivery.py`` produces steps.
 """
 
 from dataclasses import replace
@@ -16,17 +16,15 @@ from kvgossip.model.tokens.watch_token import WatchToken, encode_token, token_at
 
 
 class KeyUpdate(NamedTuple):
-    """The current state of a changed key. ``entry`` is None if its row has been removed.
-
-    ``version`` is the entry's ETag. ``has_expired`` means that an expiry caused the update, and
-    ``is_ttl_only`` that only the TTL changed.
-    """
+    """The current state of a changed key. ``entry`` is None if its row has been removed."""
 
     key: Key
     entry: Entry | None
     version: str
-    has_expired: bool
+    """The entry's ETag."""
+    is_caused_by_expiry: bool
     is_ttl_only: bool = False
+    """True if the TTL changed but the value did not."""
 
 
 class WatchStep(NamedTuple):
@@ -41,7 +39,7 @@ class WatchStep(NamedTuple):
     """True if the client has the node's current state after this step."""
     previous_token: WatchToken | None = None
     """The position before this step, for all changes but the last. None if unknown or not needed."""
-    is_in_order: bool = False
+    can_resume_mid_step: bool = False
     """True if the changes are in key order, so that ``token`` is valid up to each change's key."""
 
     def tokens(
@@ -70,7 +68,7 @@ class WatchStep(NamedTuple):
         if self.token is None:
             return per_change, last_token
         final = encode_token(secret, self.token, gc_horizon, checkpoints)
-        if self.is_in_order:
+        if self.can_resume_mid_step:
             # Sign one token for the start of the scan (the empty key), and append each key to it.
             # The key needs no signature: a client that alters it only moves its own scan position.
             base = encode_token(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)

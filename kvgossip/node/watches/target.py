@@ -29,9 +29,12 @@ class WatchTarget(NamedTuple):
         """A hash that identifies this target on every node.
 
         A resume token carries it, so that a token from a watch of other keys is detected and causes a reset.
+
+        A client that is permitted to read ``user:`` automatically watches ``@kvgossip-db/0/user:`` too, where
+        the keys that are not valid UTF-8 are stored. Release 0.4.0 does not add that second prefix. The hash
+        leaves it out, so that a client can resume across releases.
         """
-        # A permission implies a prefix for binary keys. Release 0.4.0 has none, and its tokens must match.
-        implied = {prefix[:1] + prefixed_name(0, prefix[1:]) for prefix in self.prefixes}
+        implied = {_prefix_of_non_utf8_keys(prefix) for prefix in self.prefixes}
         explicit = [prefix for prefix in self.prefixes if prefix not in implied]
         return xxh3_64_intdigest(b"\xff".join([*explicit, bytes([self.is_key])]))
 
@@ -44,3 +47,8 @@ class WatchTarget(NamedTuple):
         """Return the exclusive end of the key range of ``prefix``. UTF-8 never contains the byte 0xff."""
         # Appending a zero byte gives the next possible key, so that range holds only the key itself.
         return Key(prefix + (b"\0" if self.is_key else b"\xff"))
+
+
+def _prefix_of_non_utf8_keys(prefix: Key) -> bytes:
+    data_type, name = prefix[:1], prefix[1:]
+    return data_type + prefixed_name(database=0, name=name)

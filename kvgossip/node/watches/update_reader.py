@@ -12,15 +12,14 @@ missed, and the initial scan continues from ``m``.
 from itertools import islice
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import CollectionExpiry
-from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.expiry_times import expiries
+from kvgossip.node.read_path.scan import stored_bytes
 from kvgossip.node.watches.key_scan import KeyScan
+from kvgossip.node.watches.notifications import ChangeReason
+from kvgossip.node.watches.position import ClientPosition
 from kvgossip.node.watches.resume_point import ResumePoint
-from kvgossip.node.watches.source import ChangeReason, WatchSource
+from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.step import KeyUpdate
 from kvgossip.node.watches.target import WatchTarget
 
@@ -33,28 +32,25 @@ READ_BATCH_ROWS = 8
 class UpdateReader:
     """Turns rows into updates for one client."""
 
-    def __init__(self, source: WatchSource, target: WatchTarget) -> None:
+    def __init__(self, source: WatchSource, target: WatchTarget, position: ClientPosition) -> None:
         self._source = source
         self._target = target
+        self._position = position
         self._resume_point: ResumePoint | None = None
         """None if the client started without any state."""
         self._batch_rows = READ_BATCH_ROWS
         """How many changed rows are read at once: fewer while values are large."""
         self.corrupt_keys: set[Key] = set()
         """The changed keys that could not be delivered because their rows are corrupt."""
-        self.latest_expiry_ms = 0
-        """The latest expiry time among the values that the client has received, or 0 if none had a TTL."""
 
     def restart(self) -> None:
         """Assume from now on that the client has nothing."""
         self._resume_point = None
         self.corrupt_keys.clear()
-        self.latest_expiry_ms = 0
 
-    def resume(self, resume_point: ResumePoint, *, latest_expiry_ms: int) -> None:
+    def resume(self, resume_point: ResumePoint) -> None:
         """Assume from now on that the client has everything up to ``resume_point``."""
         self._resume_point = resume_point
-        self.latest_expiry_ms = latest_expiry_ms
 
     def was_delivered(self, key: Key) -> bool:
         """Return True if the client has resumed, and its initial scan had already passed ``key``."""
@@ -77,13 +73,13 @@ class UpdateReader:
                 entry, version = found or (None, "")
                 if entry is not None:
                     # A value expires without a write, so arrange for the key to be queued at that time.
-                    self._source.track_expiry(key, entry)
-                self._note_expiries(entry)  # even if the client already has this value
+                    self._source.expiry_poller.track(key, entry)
+                self._position.note_ttls(entry)  # even if the client already has this value
                 if self._should_send(entry, reason, wall_ms):
-                    has_expired = reason is ChangeReason.EXPIRED
+                    is_caused_by_expiry = reason is ChangeReason.EXPIRED
                     is_ttl_only = reason is ChangeReason.RENEWED
-                    changes.append(KeyUpdate(key, entry, version, has_expired, is_ttl_only))
-                    size += _size_of(entry)
+                    changes.append(KeyUpdate(key, entry, version, is_caused_by_expiry, is_ttl_only))
+                    size += stored_bytes(entry)
         # If large values filled this step, read only as many rows at once next time as fitted this time.
         self._batch_rows = READ_BATCH_ROWS if size < STEP_BYTES else min(len(changes), READ_BATCH_ROWS)
         return changes
@@ -100,12 +96,12 @@ class UpdateReader:
         )
         changes = []
         for key, entry, version in rows:
-            self._source.track_expiry(key, entry)
+            self._source.expiry_poller.track(key, entry)
             # A rescan sends what the client has missed, including deletes. A first scan sends the live keys.
             should_send = self._may_have_missed(entry, wall_ms) if is_rescan else bool(entry.live(wall_ms))
             if should_send:
-                self._note_expiries(entry)
-                changes.append(KeyUpdate(key, entry, version, has_expired=False))
+                self._position.note_ttls(entry)
+                changes.append(KeyUpdate(key, entry, version, is_caused_by_expiry=False))
         if rows:
             last_key, _, _ = rows[-1]
             scan.move_past(last_key)
@@ -130,20 +126,3 @@ class UpdateReader:
     def _may_have_missed(self, entry: Entry, wall_ms: int) -> bool:
         assert self._resume_point is not None
         return self._resume_point.may_have_missed(entry, wall_ms)
-
-    def _note_expiries(self, entry: Entry | None) -> None:
-        """Note the expiry times of an entry that the client holds, for its next token."""
-        for expires_ms in expiries(entry):
-            self.latest_expiry_ms = max(self.latest_expiry_ms, expires_ms)
-
-
-def _size_of(entry: Entry | None) -> int:
-    if entry is None:
-        return 0
-    if isinstance(entry, CounterEntry):
-        return _size_of(entry.register)
-    if isinstance(entry, CollectionExpiry):
-        return 0
-    if isinstance(entry, LwwRegister):
-        return 0 if entry.value is None else len(entry.value.body)
-    return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)

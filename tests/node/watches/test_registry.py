@@ -76,7 +76,7 @@ def test_a_resumed_watch_reports_a_value_revived_after_its_ttl_was_shortened(is_
     pair.change(pair.a, Touch(key, start_ms + LONG_MS))
     pair.advance(2 * SHORT_MS)
     expiry_step = pair.steps(watch)[-1]
-    assert [change.has_expired for change in expiry_step.changes] == [True]
+    assert [change.is_caused_by_expiry for change in expiry_step.changes] == [True]
 
     pair.heal()
     pair.change(pair.b, Touch(key, start_ms + 2 * LONG_MS))  # overwrites the late extension

@@ -98,7 +98,9 @@ def test_ttl_set_after_an_unseen_expiry_revives_nothing_and_watches_are_told():
     watch = pair.watch(WatchTarget((FIELDS,), collection=MAP))
     pair.steps(watch)
     assert pair.healed(X, Y, Z) == [None, None, "1"]
-    assert MAP in [change.key for step in pair.steps(watch) for change in step.changes if change.has_expired]
+    assert MAP in [
+        change.key for step in pair.steps(watch) for change in step.changes if change.is_caused_by_expiry
+    ]
 
 
 def test_renewal_does_not_revive_what_was_deleted_after_it_expired():
