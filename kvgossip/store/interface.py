@@ -76,7 +76,7 @@ class RowChange:
     gc_deadline: int = NEVER
     old_gc_deadline: int = NEVER
     """The GC deadline of the row being replaced, which the store must remove from its index of deadlines."""
-    keeps_data: bool = False
+    is_deadline_only: bool = False
     """True if only the GC deadline changes, so that ``data`` need not be rewritten."""
     old_size: int = 0
     """The size of the replaced entry in bytes, or 0 if it was not read. It helps to schedule compactions."""

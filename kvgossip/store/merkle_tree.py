@@ -143,7 +143,7 @@ class MerkleTree:
     def leaf_count(self) -> int:
         return self._header.leaf_count
 
-    def is_summed(self, prefix: int, bits: int) -> bool:
+    def is_at_or_above_leaves(self, prefix: int, bits: int) -> bool:
         """True if the range is a leaf or above the leaves, so that its fingerprint reads no rows."""
         depth = self._header.depth
         if bits <= depth:
@@ -153,7 +153,7 @@ class MerkleTree:
 
     def fingerprint(self, prefix: int, bits: int) -> Fingerprint:
         """The fingerprint of one range, at any depth. Adds up leaves, or reads the rows below them."""
-        if self.is_summed(prefix, bits):
+        if self.is_at_or_above_leaves(prefix, bits):
             return self._node_fingerprint(prefix, bits)
         [fingerprint] = self._read_children(prefix, bits, child_bits=bits)
         return fingerprint
@@ -170,9 +170,13 @@ class MerkleTree:
             return [
                 Fingerprint(total & DIGEST_MASK, rows) if rows or total else EMPTY for total, rows in tops
             ]
-        if self.is_summed(end - 1, child_bits):  # leaves split in order, so this holds for all children
+        if self.is_at_or_above_leaves(
+            end - 1, child_bits
+        ):  # leaves split in order, so this holds for all children
             return [self._node_fingerprint(child, child_bits) for child in range(first, end)]
-        are_halves_of_leaves = bits < child_bits and self.is_summed((end - 1) // 2, child_bits - 1)
+        are_halves_of_leaves = bits < child_bits and self.is_at_or_above_leaves(
+            (end - 1) // 2, child_bits - 1
+        )
         if are_halves_of_leaves:
             return self._read_halves(range(first // 2, end // 2), child_bits - 1)
         return self._read_children(prefix, bits, child_bits)

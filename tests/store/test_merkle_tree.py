@@ -78,7 +78,11 @@ def test_may_contain_has_no_false_negatives(store: Store) -> None:
         for prefix in {0, (1 << bits) - 1, *(row.hash >> 64 - bits for row in (*rows, *removed))}:
             may_contain = tree.may_contain(*merkle_tree.hash_range(prefix, bits))
             _, count = naive_fingerprint(rows, prefix, bits)
-            assert may_contain == bool(count) if tree.is_summed(prefix, bits) else may_contain >= bool(count)
+            assert (
+                may_contain == bool(count)
+                if tree.is_at_or_above_leaves(prefix, bits)
+                else may_contain >= bool(count)
+            )
     assert tree.may_contain(5, 11), "not a range of the tree"
 
 

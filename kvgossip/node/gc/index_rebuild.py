@@ -77,9 +77,9 @@ def _index_row(
         )
         effects.count("values_expired")
     elif gc_deadline_of(entry) != NEVER:
-        # Staging the unchanged entry indexes it. ``keeps_data`` avoids rewriting the value.
+        # Staging the unchanged entry indexes it. ``is_deadline_only`` avoids rewriting the value.
         group_commit.stage_entry(
-            key, entry, data, replaced=summary, source=None, is_local_write=False, keeps_data=True
+            key, entry, data, replaced=summary, source=None, is_local_write=False, is_deadline_only=True
         )
 
 

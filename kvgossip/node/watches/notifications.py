@@ -34,5 +34,5 @@ def visibly_changed_keys(rows: dict[Key, StagedRow]) -> list[Key]:
         if row.is_local_write
         or row.source is not None  # a change from a peer
         or row.is_ttl_only  # a new TTL for the same value
-        or (row.entry is not None and not row.keeps_data and kind_of(key) is Kind.MV)  # a rewrite by GC
+        or (row.entry is not None and not row.is_deadline_only and kind_of(key) is Kind.MV)  # a rewrite by GC
     ]

@@ -15,7 +15,7 @@ class StagedRow(RowChange):
     """An uncommitted entry, or a row removal if ``entry``, ``data`` and ``digest`` are None.
 
     The inherited fields are what the store needs. Those named ``old_*`` describe the row being replaced.
-    ``keeps_data`` lets the store skip rewriting ``data`` when only the row's GC deadline changes.
+    ``is_deadline_only`` lets the store skip rewriting ``data`` when only the row's GC deadline changes.
     """
 
     entry: Entry | None = None
@@ -50,7 +50,7 @@ class StagedRow(RowChange):
         self.old_digest = earlier.old_digest
         self.old_gc_deadline = earlier.old_gc_deadline
         self.old_size = earlier.old_size
-        self.keeps_data = False  # the store must write the value, which ``earlier`` may have changed
+        self.is_deadline_only = False  # the store must write the value, which ``earlier`` may have changed
         self.is_local_write = self.is_local_write or earlier.is_local_write
         self.is_ttl_only = self.is_ttl_only and earlier.is_ttl_only
         self.deleted_expiry_ms = None  # no watch has seen the earlier value, let alone its expiry

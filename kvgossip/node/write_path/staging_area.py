@@ -171,7 +171,7 @@ class StagingArea:
         replaced: RowSummary | None,
         source: Address | None,
         is_local_write: bool,
-        keeps_data: bool = False,
+        is_deadline_only: bool = False,
         superseded: tuple[Dot, ...] = (),
         is_ttl_only: bool = False,
         deleted_expiry_ms: int | None = None,
@@ -186,8 +186,8 @@ class StagingArea:
           and ``superseded`` has the dots of overwritten writes that some peers may never receive.
         * For watches: ``is_ttl_only`` marks a change of the TTL alone. ``deleted_expiry_ms`` is when a
           deleted set or map would have expired. For a deleted ``kv`` key, this method works it out.
-        * For the store: ``keeps_data`` means that only the GC deadline changes, and ``old_size`` is the size
-          of the replaced entry in bytes, if known.
+        * For the store: ``is_deadline_only`` means that only the GC deadline changes, and ``old_size`` is the
+          size of the replaced entry in bytes, if known.
         """
         digest = entry_digest(self.digest_seed, key, data)
         old_digest = None if replaced is None else replaced.digest
@@ -201,7 +201,7 @@ class StagingArea:
             old_digest,
             gc_deadline,
             old_gc_deadline,
-            keeps_data,
+            is_deadline_only,
             old_size,
             entry,
             source,

@@ -115,13 +115,14 @@ class RangeView:
         A listing resolves a range in this round trip. If any range is too large to list, another round trip
         is needed anyway, so the others are listed only if that takes no more bytes than their fingerprints.
         """
-        # ``is_summed`` is True if the tree stores the row count of a range. A range smaller than a leaf of
-        # the tree has to be read to be counted.
+        # ``is_at_or_above_leaves`` is True if the tree stores the row count of a range. A range smaller than
+        # a leaf of the tree has to be read to be counted.
         tree = self._store.tree
         rows_by_range = self._read(
             hash_range
             for hash_range in ranges
-            if hash_range.bits == HASH_BITS or not tree.is_summed(hash_range.prefix, hash_range.bits)
+            if hash_range.bits == HASH_BITS
+            or not tree.is_at_or_above_leaves(hash_range.prefix, hash_range.bits)
         )
         # A single hash cannot be split, so it is always listed.
         splittable = [hash_range for hash_range in ranges if hash_range.bits < HASH_BITS]

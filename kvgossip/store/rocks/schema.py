@@ -119,7 +119,9 @@ def decode_summary(data: bytes) -> RowSummary:
 def batch_bytes_max(batch: Batch) -> int:
     """Return an upper bound on the bytes that ``batch`` adds to the WAL."""
     meta_bytes = sum(len(data) for data in batch.meta.values() if data is not None)
-    data_bytes = sum([len(change.data) for change in batch.changes if change.data and not change.keeps_data])
+    data_bytes = sum(
+        [len(change.data) for change in batch.changes if change.data and not change.is_deadline_only]
+    )
     return meta_bytes + data_bytes + ROW_OVERHEAD_BYTES_MAX * len(batch.changes)
 
 
@@ -140,7 +142,7 @@ def encode_batch(
     for change in by_key:
         if change.data is None:
             records.delete(change.key, entries)
-        elif not change.keeps_data:
+        elif not change.is_deadline_only:
             records.put(change.key, change.data, entries)
     new_format = format_after(format_, batch.meta)
     if new_format != format_:
