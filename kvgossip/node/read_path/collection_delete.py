@@ -2,7 +2,7 @@
 
 1. The first batch is a *drop*: a single write that makes the collection's TTL run out now. It removes all
    earlier elements, even those that this node has not seen yet. If the collection never had a TTL, the drop
-   writes nothing and removes nothing.
+   removes nothing.
 2. Each further batch reads a page of elements. It deletes those that are still live, unless they were written
    after the request began.
 

@@ -142,7 +142,7 @@ class Watch:
         if isinstance(self._state, Resuming) and not self._try_resume(self._state.token, now):
             return None
         wall_ms = self._source.clock.wall_ms(now)
-        if self.target.collection:
+        if self.target.collection:  # the client watches a set or map
             self._check_collection_expiry(wall_ms)
         if isinstance(self._state, Resetting):
             return self._try_reset(self._state.reason, wall_ms)

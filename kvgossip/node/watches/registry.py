@@ -68,7 +68,7 @@ class WatchRegistry:
             horizon_state=horizon_state,
             latest_collected_expiry_ms=swept_until_ms,
         )
-        """The state that all watches share. Only they use the two callbacks."""
+        """The parts of the node that the watches read."""
         self._index = WatchIndex()
         self._watches: dict[Watch, None] = {}
         """Dicts with None values serve as sets with a deterministic order."""
@@ -138,7 +138,18 @@ class WatchRegistry:
         """Queue committed rows for the watches that they match."""
         if self._watches:
             for key in visibly_changed_keys(rows):
-                self._notify_row(key, rows[key])
+                row = rows[key]
+                if not row.is_ttl_only:
+                    reason = ChangeReason.CHANGED
+                elif self._expiries.has_polled_past(row.entry):
+                    reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
+                else:
+                    reason = ChangeReason.RENEWED
+                # A delete is redundant if the watches were already told that the deleted value has expired.
+                expiry_ms = row.deleted_expiry_ms
+                is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
+                self._notify(key, reason, is_redundant_delete=is_redundant)
+                self._expiries.track(key, row.entry)
         if self._behind:
             self._behind = {watch: None for watch in self._behind if watch.is_behind}
             for watch in self._behind:
@@ -189,19 +200,6 @@ class WatchRegistry:
         (``node/gc/horizon_state.py``), so the state of the index tells whether the clock is complete.
         """
         return clock if self._group_commit.gc_index.is_durably_complete else None
-
-    def _notify_row(self, key: Key, row: StagedRow) -> None:
-        if not row.is_ttl_only:
-            reason = ChangeReason.CHANGED
-        elif self._expiries.has_polled_past(row.entry):
-            reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
-        else:
-            reason = ChangeReason.RENEWED
-        # A delete is redundant if the watches were already told that the deleted value has expired.
-        expiry_ms = row.deleted_expiry_ms
-        is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
-        self._notify(key, reason, is_redundant_delete=is_redundant)
-        self._expiries.track(key, row.entry)
 
     def _notify(self, key: Key, reason: ChangeReason, *, is_redundant_delete: bool = False) -> None:
         for watch in list(self._index.matching(key)):
