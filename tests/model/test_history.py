@@ -9,10 +9,11 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
-from kvgossip.model.history.point_in_time import UnknownReason, versions_at
+from kvgossip.model.history.point_in_time import versions_at
 from kvgossip.model.history.policy import encode_policy, policy_key, purge_key
 from kvgossip.model.history.record import Parent, Record, Retention, Source, VersionId, record_key
 from kvgossip.model.history.record_encoding import decode_record, encode_record
+from kvgossip.model.history.timeline import UnknownReason
 from kvgossip.model.ids import check_key
 
 RETENTION = Retention(1_000, 100, Dot(9, 1))
@@ -121,7 +122,7 @@ def test_point_in_time_read_is_correct_or_reported_as_unknown():
         expected = records[max(earlier)].value if earlier else None
         trimmed = rng.choice((0, rng.randrange(len(records))))
         kept = {version: records[version] for version in sorted(records)[trimmed:]}
-        found = versions_at(kept, until, is_multi_value=False, is_complete=True, is_trimmed=trimmed > 0)
+        found = versions_at(kept, until, is_multi_value=False, is_trimmed=trimmed > 0)
         if isinstance(found, UnknownReason):
             assert trimmed >= len(earlier) and trimmed  # noqa: PT018
             unknown_count += 1

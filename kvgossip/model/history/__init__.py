@@ -2,8 +2,10 @@
 
 * ``record``, ``record_encoding``: one version of a key, and its encoding.
 * ``policy``: which keys have a history, and for how long.
-* ``entry_versions``: derives records from a CRDT entry.
-* ``point_in_time``, ``trimmed_repeats``: the value of a key at a given time.
+* ``entry_versions``, ``snapshot``: derive records from a CRDT entry.
+* ``renewal``: tells a heartbeat from a deliberate change of the TTL.
+* ``point_in_time``: the value of a key at a given time. It builds on ``timeline``, ``trimmed_repeats`` and
+  ``cumulative_snapshot``.
 * ``version_limit``: which records count toward the limit on versions.
 * ``change_marker``: the trace that a deleted set or map leaves.
 * ``conflicts``: writes that lost to a concurrent write.

@@ -3,7 +3,7 @@
 Sets and maps have no history, but a revert must name those that have changed. If the set ``config/admins`` is
 deleted, its tombstones are gone within minutes. Its marker stays for the retention period of ``config/``.
 So does the marker of a deleted multi-value (``mv``) key, if history is on only for plain (``kv``) keys.
-``node/history/backfill.py`` writes the marker when GC removes such a row.
+``node/history/change_markers.py`` writes the marker when GC removes such a row.
 
     row key = RECEIPT  kind  name        value = the time of the change in milliseconds
 

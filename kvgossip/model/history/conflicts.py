@@ -67,18 +67,18 @@ def _parent_of(record: Record) -> VersionId | None:
 def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
     """Return the timestamp at which the gap before ``record`` ends, or 0 if there is no gap.
 
-    There are three kinds of gap:
-
-    * The record was reconstructed after the write (``Source.LATE``), so its parents are unknown. It may have
-      replaced any earlier write.
-    * The key had no row when it was written, possibly because GC had removed a tombstone. The write may have
-      replaced any version up to the timestamp ``record.unknown_parents_until``, inclusive.
-      Without a row, the parent is taken from the history, and only a floor above that parent is a gap.
-    * The parent has no record, so the parent may have replaced any write before it.
+    Suppose that ``record`` was written at 90. Each case below leaves a different gap.
     """
-    parent = _parent_of(record)
     if record.source is Source.LATE:
+        # Its parents are unknown, so it may have replaced any write before 90.
         return record.id.stamp
-    if record.unknown_parents_until > (STAMP_ZERO if parent is None else parent.stamp):
+    parent = _parent_of(record)
+    parent_stamp = STAMP_ZERO if parent is None else parent.stamp
+    if record.unknown_parents_until > parent_stamp:
+        # The last version that its node knew of is from 30, but versions up to 50 may have been
+        # garbage-collected without a trace. One of those may have replaced a write at 40. The gap ends at 51.
         return Stamp(record.unknown_parents_until + 1)
-    return STAMP_ZERO if parent is None or parent in writes else parent.stamp
+    if parent is not None and parent not in writes:
+        # Its parent, from 30, has no record, and so may have replaced any write before 30.
+        return parent.stamp
+    return STAMP_ZERO

@@ -38,13 +38,15 @@ class Source(IntEnum):
     For example, a value from before history was enabled is backfilled when it is overwritten.
     """
     SNAPSHOT = 2
-    """The result of an increment, or of a *touch*: a change of the TTL without rewriting the value.
+    """The value that resulted from increments or changes of the TTL, which carry no value themselves.
 
-    Two operations get a snapshot at once, with ``Record.node`` set: the increment that creates a counter, and
-    a touch that adds, removes or changes the TTL.
+    operation                             when its result is saved                  ``has_author``
+    the increment that creates a counter  at once                                   yes
+    adding, removing or changing the TTL  at once                                   yes
+    any other increment                   when the value is replaced or expires     no
+    restarting the same TTL (heartbeat)   when the value is replaced or expires     no
 
-    Other increments, and touches that only restart the same TTL, are too frequent for that. Their combined
-    result is saved as one snapshot, without a ``node``, when the value is replaced or expires.
+    The last two are too frequent to record one by one, so a single snapshot holds their combined result.
     """
 
 
@@ -113,20 +115,36 @@ class Record(NamedTuple):
     """
 
     @property
-    def value_stamp(self) -> Stamp:
-        """The timestamp at which the value's bytes were written.
+    def is_snapshot(self) -> bool:
+        return self.source is Source.SNAPSHOT
 
-        A purge erases the values written before it. A snapshot has the timestamp of its last touch or
-        increment, but its bytes stem from its parent, the PUT. Using the parent's timestamp ensures that a
-        touch after the purge cannot keep a leaked secret in the history.
-        """
-        return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
+    @property
+    def has_author(self) -> bool:
+        """True if the record was committed with its operation, and not derived from the key's row later."""
+        return bool(self.node)
+
+    @property
+    def has_increments(self) -> bool:
+        return self.last_increment_stamp != STAMP_ZERO
 
     @property
     def creates_counter(self) -> bool:
         """True for the snapshot of an increment whose node found the key missing or deleted."""
-        # Of all increments, only the one that creates a counter is recorded with its node.
-        return bool(self.node) and self.last_increment_stamp == self.id.stamp
+        is_increment = self.last_increment_stamp == self.id.stamp
+        return is_increment and self.has_author  # no other increment is recorded at once
+
+    @property
+    def value_stamp(self) -> Stamp:
+        """When the value's bytes were written. For a snapshot, that is the time of its parent, the PUT."""
+        return self.parents[0].id.stamp if self.is_snapshot and self.parents else self.id.stamp
+
+    def is_live(self, at_ms: int) -> bool:
+        """True if this version has a value whose TTL has not run out by ``at_ms``."""
+        return self.value is not None and not self.value.is_expired(at_ms)
+
+    def is_covered_by_purge(self, purged_before: Stamp) -> bool:
+        """True if the value predates the purge. A later TTL change must not preserve a leaked secret."""
+        return self.value_stamp < purged_before
 
     def purged(self) -> "Record":
         """This record without the bytes of its value."""

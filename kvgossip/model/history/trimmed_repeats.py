@@ -30,8 +30,9 @@ class _Gap(NamedTuple):
 def bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> dict[VersionId, Record]:
     """Return a copy of ``records`` that is bridged as in the diagram above.
 
-    If ``until`` is in a gap, the ID of the write before the gap (B1) maps to a copy of the repeat after the
-    gap (B4). That copy keeps B4's ``id``, but has B1's parents, or none if B1's record is gone.
+    If ``until`` is in a gap, a copy of B4's record takes B1's place, even if B1 is stored: the repeats may
+    have renewed the TTL, so B1's value could look expired when it was not. The copy keeps B4's ``id``, by
+    which the caller loads the full value. It takes over B1's parents, or has none if B1's record is gone.
     """
     bridged = dict(records)
     for previous, repeat in _find_gaps(records):

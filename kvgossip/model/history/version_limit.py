@@ -1,38 +1,52 @@
-"""Decides which records in a key's history fit within the configured limit on versions. Each is one write.
+"""Decides which versions in a key's history fit within the configured limit, ``versions_max``.
 
-A *repeat* is a write of the value that the key already had (``Record.repeat_of``). Repeats do not count
-toward the limit, so a job that rewrites a key every minute cannot evict its earlier values. To bound their
-space, a repeat is kept only if it is among the newest ``versions_max`` records, or is the last of its series.
+A *repeat* is a write of the value that the key already had. If repeats counted toward the limit, a job that
+rewrites a key every minute would evict its earlier values. Take the writes A B1 B2 B3 B4 B5, where B1 to B5
+are a *series* of equal values, and a limit of 2. There are two quotas:
 
-With a limit of 2, the writes A B1 B2 B3 B4 B5 leave A, B1, B4 and B5. B1 to B5 store the same value, and
-form a *series*. A and B1 are the two versions that count, and B4 and B5 are the two newest records.
+* The newest two versions that are not repeats are kept: B1 and A. Nothing older is.
+* A repeat is kept if it is among the newest two versions of all (B5 and B4), or is the last of its series.
 """
 
-from dataclasses import dataclass, field
-
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.history.record import VersionId
 
 
-@dataclass(slots=True)
 class VersionLimit:
-    """Pass each version of a key to ``admit`` once, newest first."""
+    """Pass each version of a key to ``count`` once, newest first. Then ask whether the limit ``keeps`` it."""
 
-    versions_max: int
-    seen_count: int = 0
-    _distinct_count: int = 0
-    _series: set[VersionId] = field(default_factory=set)
-    """The first write of each series of repeats that has been seen."""
+    def __init__(self, versions_max: int) -> None:
+        self.versions_max = versions_max
+        self.seen_count = 0
+        self._distinct_count = 0
+        self._series: set[VersionId] = set()
+        """The first write of each series of repeats that has been seen."""
+        self._kept: set[VersionId] = set()
+        self._last_counted: VersionId | None = None
 
     @property
     def is_reached(self) -> bool:
-        """True if no older version will be admitted."""
+        """True if no older version will be kept."""
         return self._distinct_count >= self.versions_max
 
-    def admit(self, repeat_of: VersionId | None) -> bool:
-        """Count the next version, and return True if it is to be kept.
+    @property
+    def trimmed_before(self) -> Stamp:
+        """The timestamp before which all versions are beyond the limit."""
+        return min(self._kept).stamp if self.is_reached else STAMP_ZERO
 
-        For a repeat, ``repeat_of`` is the first write of its series (B1 above). Otherwise it is None.
-        """
+    def has_counted(self, version: VersionId) -> bool:
+        return self._last_counted is not None and version >= self._last_counted
+
+    def keeps(self, version: VersionId) -> bool:
+        return version in self._kept
+
+    def count(self, version: VersionId, *, repeat_of: VersionId | None) -> None:
+        """Count the next version. For a repeat, ``repeat_of`` is the first write of its series (B1 above)."""
+        self._last_counted = version
+        if self._admit(repeat_of):
+            self._kept.add(version)
+
+    def _admit(self, repeat_of: VersionId | None) -> bool:
         self.seen_count += 1
         if self.is_reached:
             return False

@@ -1,33 +1,37 @@
 """Saves unrecorded versions to the history before a merge or garbage collection discards them.
 
-A *policy* turns history on for a key prefix, and its *retention* says how long replaced versions are kept.
-Each version is stored as a *record*, a replicated row of its own. A record holds either a PUT or DELETE, or a
-*snapshot*: the value that increments and TTL changes have produced since that write.
+The history keeps a *record* of each version of a key for a retention period (``keep_ms``), which counts from
+when the version was overwritten or expired. Two things in a key's entry may have no record yet:
 
-A PUT or DELETE is normally recorded when it is made. It has no record if it is older than its policy, or was
-made on a node that lacked the policy. Increments and TTL renewals are not recorded one by one: their snapshot
-is taken when the value is about to disappear.
+* A PUT or DELETE that was made before history was enabled, or on a node that had not heard of that.
+* The result of increments and TTL renewals. These are not recorded one by one. Instead, one *snapshot* of the
+  value is saved when it is about to disappear.
 
-A local write saves what it replaces (``recorder.py``), and this module covers the other ways in which a value
-disappears. For example, if a partitioned node that lacks the policy overwrites an old value, the nodes that
-merge the new write record the old value.
+A local write saves what it replaces (``write_recorder.py``). This module covers the other ways to lose a
+value:
 
-The history serves *reverts*, which restore the keys under a prefix to their state at an earlier time.
+    old entry                            what happens at 13:00     records kept, counting from 13:00
+    PUT 10                               a peer's PUT wins         the 10
+    PUT 10, incremented by 2             a peer's PUT wins         the 10, and a snapshot of the 12
+    PUT 10, TTL renewed until 13:00      it expires                the 10, and a snapshot with the last TTL
 """
 
 from collections.abc import Callable
 
-from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.history.change_marker import decode_marker, encode_marker, marker_key
-from kvgossip.model.history.entry_versions import snapshot_of, value_ends_ms, writes_in
-from kvgossip.model.history.record import Record, Retention, Source, record_key
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, is_element, name_of
+from kvgossip.model.history.entry_versions import value_ends_ms, writes_in
+from kvgossip.model.history.record import Record, Retention
+from kvgossip.model.history.snapshot import snapshot_of
+from kvgossip.model.ids import Key
+from kvgossip.node.history.change_markers import ChangeMarkers
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import RecordRows
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
+
+_LONG_AGO_MS = 0
+"""Stands in for an unknown end of a version. Its retention has then run out, so it is not saved."""
 
 
 class HistoryBackfill:
@@ -38,7 +42,8 @@ class HistoryBackfill:
     ) -> None:
         """``correct_skew`` adjusts a clock reading for this node's skew from the cluster."""
         self._group_commit = group_commit
-        self._rows = RecordRows(group_commit)
+        self._records = RecordRows(group_commit)
+        self._markers = ChangeMarkers(group_commit, table)
         self._table = table
         self._correct_skew = correct_skew
 
@@ -58,20 +63,17 @@ class HistoryBackfill:
         now = self._correct_skew(now)
         discarded = [write for write in old_writes if write.value is not None and write not in new_writes]
         snapshot = snapshot_of(old, now.wall_ms, retention)
-        if snapshot is None:
-            # No increment or TTL change applies, so each write ended by its own TTL or by an overwrite.
+        if snapshot is None:  # neither increments nor TTL changes
             for write in discarded:
                 self._save_if_unrecorded(key, write, _ended_ms(write, new), now)
-        elif new.last_stamp == old.last_stamp and not new.live(now.wall_ms):
-            # The value is gone although there is no newer write, so it has expired.
+        elif _has_expired(old, new, now.wall_ms):
             self._retain_expired(key, discarded, snapshot, now)
-        else:
-            # A PUT or DELETE has replaced a value that was incremented or given another TTL.
+        else:  # a PUT or DELETE has won
             if not _is_still_in_effect(snapshot, new, now.wall_ms):
                 discarded.append(snapshot)
             replaced_ms = stamp_ms(max(old.last_stamp, new.last_stamp))
-            for version in discarded:
-                self._save_if_unrecorded(key, version, replaced_ms, now)
+            for record in discarded:
+                self._save_if_unrecorded(key, record, replaced_ms, now)
 
     def on_collected(self, key: Key, entry: Entry, now: Now) -> None:
         """Save what the history needs of a row that GC is removing.
@@ -83,21 +85,19 @@ class HistoryBackfill:
         if not self.prefixes:
             return
         now = self._correct_skew(now)
-        # ``key[0]`` is the data type. Sets and maps never have history, and multi-value (MV) keys have it
-        # only under a policy for that type. Without history, only the time of the change is saved.
-        is_unrecorded_mv = key[0] == Kind.MV and self._table.policies.find(key) is None
-        if key[0] in COLLECTIONS or is_unrecorded_mv:
-            client_key = collection_of(key) if is_element(key) else key
-            self._mark_changed(client_key, stamp_ms(entry.last_stamp), now)
-        else:
+        if not self._markers.is_needed_for(key):
             self._save_collected(key, entry, now)
+        elif self._group_commit.disk_full_reason is None:
+            # For data without a history, such as a set, only the time of the change is saved.
+            self._markers.mark(key, stamp_ms(entry.last_stamp), now)
 
     def _save_collected(self, key: Key, entry: Entry, now: Now) -> None:
         retention = self._find_retention(key)
         if retention is None:
             return
         for write in writes_in(entry, retention):
-            self._save_if_unrecorded(key, write, value_ends_ms(write), now)
+            deleted_or_expired_ms = value_ends_ms(write)
+            self._save_if_unrecorded(key, write, deleted_or_expired_ms, now)
         # GC removes no live values, so any snapshot is of an expired one.
         snapshot = snapshot_of(entry, now.wall_ms, retention)
         if snapshot is not None:
@@ -110,46 +110,26 @@ class HistoryBackfill:
             return None
         return policy.retention
 
-    def _save_if_unrecorded(self, key: Key, version: Record, ended_ms: int, now: Now) -> None:
-        """Record a version that was current until ``ended_ms``, unless it has or had a record.
-
-        Nothing is stored if retention has already run out, which includes an unknown end (``ended_ms`` 0).
-        """
-        # A record made with its write (``Source.WRITE``) and one made afterwards have different row keys. A
-        # record that was trimmed to the limit on versions leaves a tombstone, which also counts as an entry.
-        original_row = self._rows.find(record_key(key, version.id, Source.WRITE))
-        backfill_row = self._rows.find(record_key(key, version.id, version.source))
-        if original_row.entry is None and backfill_row.entry is None:
-            self._rows.backfill(key, version, ended_ms + version.retention.keep_ms, now)
+    def _save_if_unrecorded(self, key: Key, record: Record, ended_ms: int, now: Now) -> None:
+        """Save a version that was current until ``ended_ms``, unless it has a record or that was trimmed."""
+        if not self._records.was_recorded(key, record):
+            self._records.save(key, record, ended_ms + record.retention.keep_ms, now)
 
     def _retain_expired(self, key: Key, writes: list[Record], snapshot: Record, now: Now) -> None:
-        """Keep the records of an expired value for one retention period, creating those that are missing.
+        """Save the missing records of an expired value, and also correct the expiry of the existing ones.
 
-        If a PUT was to expire at 12:00 and was renewed until 13:00, its retention counts from 13:00.
+        If a PUT was to expire at 12:00, the retention of its record counts from 12:00. If the snapshot shows
+        that it was renewed until 13:00, the record must be kept an hour longer.
         """
-        ended_ms = value_ends_ms(snapshot)
-        if ended_ms:
-            expires_ms = ended_ms + snapshot.retention.keep_ms
-            for version in [*writes, snapshot]:
-                # The end of the value is known exactly, so the earliest and latest expiry are the same.
-                self._rows.start_retention(key, version, expires_ms, expires_ms_max=expires_ms, now=now)
+        expired_ms = value_ends_ms(snapshot)  # 0 if it has no TTL
+        if expired_ms:
+            for record in [*writes, snapshot]:
+                self._records.keep_until(key, record, expired_ms + snapshot.retention.keep_ms, now)
 
-    def _mark_changed(self, key: Key, changed_ms: int, now: Now) -> None:
-        """Advance the change marker of a key without history, if a policy covers its name.
 
-        The *change marker* is a row with the time of the key's last change. It outlasts the tombstones, so
-        that a revert of the prefix can report the keys that have changed but that it cannot restore.
-        """
-        # The name may have one policy for plain (KV) keys and one for MV keys. Use the longer retention.
-        name = name_of(key)
-        retentions = [self._find_retention(Key(bytes([kind]) + name)) for kind in (Kind.KV, Kind.MV)]
-        periods_ms = [retention.keep_ms for retention in retentions if retention is not None]
-        if not periods_ms or len(key) > KEY_BYTES_MAX:  # the whole key must fit in the marker's name
-            return
-        expires_ms = min(changed_ms + max(periods_ms), STAMP_MS_MAX)
-        row = self._rows.find(marker_key(key))
-        if expires_ms > now.wall_ms and changed_ms > decode_marker(row.value):
-            self._rows.put(row, encode_marker(changed_ms, expires_ms=expires_ms), now)
+def _has_expired(old: Entry, new: Entry, wall_ms: int) -> bool:
+    """True if the value is gone although there is no newer write."""
+    return new.last_stamp == old.last_stamp and not new.live(wall_ms)
 
 
 def _is_still_in_effect(snapshot: Record, new: Entry, wall_ms: int) -> bool:
@@ -161,6 +141,8 @@ def _is_still_in_effect(snapshot: Record, new: Entry, wall_ms: int) -> bool:
 
 
 def _ended_ms(write: Record, successor: Entry) -> int:
-    """Return when ``write`` expired or was overwritten, or 0 if ``successor`` does not show that."""
-    overwritten_ms = stamp_ms(successor.last_stamp) if successor.last_stamp > write.id.stamp else 0
-    return min((at_ms for at_ms in (overwritten_ms, value_ends_ms(write)) if at_ms), default=0)
+    """Return when ``write`` expired or was overwritten, whichever came first."""
+    ends_ms = [value_ends_ms(write)]  # 0 if it has no TTL
+    if successor.last_stamp > write.id.stamp:
+        ends_ms.append(stamp_ms(successor.last_stamp))
+    return min((end_ms for end_ms in ends_ms if end_ms), default=_LONG_AGO_MS)

@@ -19,7 +19,7 @@ from kvgossip.model.history.record import Parent, Source, VersionId, record_boun
 from kvgossip.model.history.record_encoding import record_count_of
 from kvgossip.model.ids import Key
 from kvgossip.node.gc.horizon_state import GcHorizonState
-from kvgossip.node.history.record_rows import RecordRows
+from kvgossip.node.history.history_rows import HistoryRows
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.staging_area import SCAN_BYTES
 from kvgossip.store.interface import Store
@@ -38,37 +38,37 @@ class Ancestry(NamedTuple):
     Either their tombstones and records are both gone, or the search gave up before it reached them.
     """
     record_count: int = 0
-    """The approximate number of records that the key had before the write."""
+    """The approximate number of records that the key had before the write. It tells when to trim them."""
 
 
 class CollectedParentFinder:
     def __init__(self, store: Store, group_commit: GroupCommit, horizon_state: GcHorizonState) -> None:
         self._store = store
         self._group_commit = group_commit
-        self._rows = RecordRows(group_commit)
+        self._rows = HistoryRows(group_commit)
         self._horizon_state = horizon_state
 
-    def find(self, key: Key, written: VersionId, policy: Policy, *, is_being_collected: bool) -> Ancestry:
+    def find(self, key: Key, written: VersionId, policy: Policy, *, include_staged: bool) -> Ancestry:
         """Search the records of ``key`` backwards from the new version ``written``.
 
-        ``is_being_collected`` means that GC's removal of the key's row is still *staged* (waiting for the
-        next commit). If the removed version had no record, GC has staged one too, which a store scan would
-        miss.
+        ``include_staged`` also searches the records that are waiting for the next commit. If GC's removal of
+        the key's row is still waiting, so is any record that GC has saved of that row.
         """
         start, _ = record_bounds(key)
         end = record_key(key, written, Source.WRITE)
-        staged = self._search_staged(start, end) if is_being_collected else None
+        staged = self._search_staged(start, end) if include_staged else None
         stored, gave_up_at = self._search_stored(start, end)
         unknown_until = self._vanished_until(written, policy) if gave_up_at is None else gave_up_at
         candidates = [row_key for row_key in (staged, stored) if row_key is not None]
         if not candidates:
             return Ancestry(unknown_parents_until=unknown_until)
         newest = max(candidates)  # row keys sort by version
-        record = self._rows.find(newest).value  # None if the record itself has become a tombstone
-        depth = 1 if record is None else record_count_of(record.body)
+        stored_record = self._rows.find(newest).value
+        # If the record has itself become a tombstone, its count is lost, and counting restarts with it.
+        record_count = 1 if stored_record is None else record_count_of(stored_record.body)
         version, _ = version_of(newest)
         parent = Parent(version, had_value=False)  # it was deleted or expired, or GC would have kept it
-        return Ancestry((parent,), unknown_until, depth)
+        return Ancestry((parent,), unknown_until, record_count)
 
     def _vanished_until(self, written: VersionId, policy: Policy) -> Stamp:
         """Return the timestamp up to which a version may have lost both its tombstone and its record."""

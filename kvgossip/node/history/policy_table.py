@@ -23,7 +23,7 @@ from kvgossip.model.history.policy import (
 )
 from kvgossip.model.history.record import record_bounds, version_of
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.history.record_rows import RecordRows, as_register
+from kvgossip.node.history.history_rows import HistoryRows, as_register
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, Written
@@ -42,7 +42,7 @@ class PolicyTable:
     def __init__(self, store: Store, group_commit: GroupCommit, effects: EffectQueue) -> None:
         self._store = store
         self._group_commit = group_commit
-        self._rows = RecordRows(group_commit)
+        self._rows = HistoryRows(group_commit)
         self._effects = effects
         self.policies = Policies()
         try:
@@ -79,32 +79,26 @@ class PolicyTable:
         )
 
     def _encode_change(self, change: SetPolicy, now: Now) -> bytes | None:
-        """Encode the policy row, or return None if the row should be deleted.
-
-        A ``keep_ms`` of 0 disables history. If ``app/`` has history, disabling it for ``app/tmp/`` requires
-        an explicit row, because those keys would otherwise inherit the policy of ``app/``.
-
-        The third argument of ``encode_policy`` is the time since which history has been on. It carries over
-        from the policy that has applied to the prefix so far (``old``), even one inherited from a shorter
-        prefix.
-        """
-        if not change.keep_ms:
-            # ``change.key`` is the prefix. Without its last byte, only shorter prefixes can match.
-            is_covered = self.policies.find(Key(change.key[:-1])) is not None
-            return encode_policy(0, change.versions_max, now.wall_ms) if is_covered else None
-        old = self.policies.find(change.key)
+        """Encode the policy row, or return None if the row should be deleted."""
+        prefix, keep_ms, versions_max = change.key, change.keep_ms, change.versions_max
+        if not keep_ms:
+            # History is switched off. For ``app/tmp/``, that takes an explicit row only if its keys would
+            # otherwise inherit the policy of a shorter prefix, such as ``app/``.
+            inherited = self.policies.find(Key(prefix[:-1]))
+            return None if inherited is None else encode_policy(keep_ms, versions_max, since_ms=now.wall_ms)
+        old = self.policies.find(prefix)
         if old is None:
-            return encode_policy(change.keep_ms, change.versions_max, now.wall_ms)
-        # If retention grows from a day to a week, versions that were already replaced still expire after a
-        # day. The policy stores the shorter period and the time of the change, so that readers can tell how
-        # far back the history is complete. Both are 0 if retention has never grown.
-        extended_at_ms, previous_keep_ms = old.extended_at_ms, old.previous_keep_ms
-        old_keep_ms = old.retention.keep_ms
-        if change.keep_ms > old_keep_ms:
-            extended_at_ms = now.wall_ms
-            previous_keep_ms = min(previous_keep_ms, old_keep_ms) if previous_keep_ms else old_keep_ms
+            return encode_policy(keep_ms, versions_max, since_ms=now.wall_ms)
+        # History was already on, perhaps through a shorter prefix. Carry over the times that tell readers how
+        # far back it is complete. A longer period does not apply to the versions that were already replaced.
+        if keep_ms > old.retention.keep_ms:
+            old = old.extended_at(now.wall_ms)
         return encode_policy(
-            change.keep_ms, change.versions_max, old.since_ms, extended_at_ms, previous_keep_ms
+            keep_ms,
+            versions_max,
+            since_ms=old.since_ms,
+            extended_at_ms=old.extended_at_ms,
+            previous_keep_ms=old.previous_keep_ms,
         )
 
     def _newest_stamp(self, key: Key) -> Stamp:

@@ -18,12 +18,13 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
-from kvgossip.model.history.entry_versions import snapshot_of, writes_in
+from kvgossip.model.history.entry_versions import writes_in
 from kvgossip.model.history.policy import VERSIONS_MAX, Policy, purge_key
 from kvgossip.model.history.record import Record, Retention, VersionId, record_key
 from kvgossip.model.history.record_encoding import decode_record
+from kvgossip.model.history.snapshot import snapshot_of
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.node.history.record_rows import as_register
+from kvgossip.node.history.history_rows import as_register
 from kvgossip.node.history.record_scan import RecordScan
 from kvgossip.node.history.version_state import VersionClassifier, VersionState
 from kvgossip.node.read_path.view import RowSource, View, read_view
@@ -92,9 +93,7 @@ class HistoryReader:
 
     def _add(self, record: Record) -> None:
         """Keep a record, without its value if that was purged, or with only a digest if it is large."""
-        # ``value_stamp`` is when the bytes were written: the timestamp of the version or, for a snapshot, of
-        # the PUT that it is based on. A TTL change after a purge thus cannot expose the purged value.
-        if record.value_stamp < self._purged_before:
+        if record.is_covered_by_purge(self._purged_before):
             record = record.purged()
         value = record.value
         self._sizes[record.id] = 0 if value is None else len(value.body)
@@ -115,7 +114,7 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
     Return None for a delete, and for a value that was purged or is no longer stored.
     """
     record = version.record
-    if record.value is None or record.is_purged or record.value_stamp < purged_before(rows, key):
+    if record.value is None or record.is_purged or record.is_covered_by_purge(purged_before(rows, key)):
         return None
     if version.size <= INLINE_BYTES_MAX:
         return record.value

@@ -15,20 +15,15 @@ from kvgossip.model.encoding.fields import TOMBSTONE_FLAG
 from kvgossip.model.encoding.registers import TOUCH_FLAG
 from kvgossip.model.history.entry_versions import initial_expiry_ms
 from kvgossip.model.history.record import Record
-from kvgossip.node.history.record_rows import HistoryRow
+from kvgossip.node.history.history_rows import HistoryRow
 
 _FLAGS_OFFSET = 1
 """The position of the flags byte in an encoded row."""
 
 
 def needs_purge(record: Record, purged_before: Stamp) -> bool:
-    """Return True if ``record`` still holds a value that was written before the purge.
-
-    ``value_stamp`` is when the bytes were written: for a snapshot, the time of the underlying PUT, so that a
-    later TTL change cannot save a secret from the purge. ``purged()`` leaves a record unchanged if it is a
-    delete or was already purged.
-    """
-    return record.value_stamp < purged_before and record.purged() != record
+    """Return True if ``record`` still holds a value that was written before the purge."""
+    return record.is_covered_by_purge(purged_before) and record.purged() != record
 
 
 def has_retention_begun(row: HistoryRow, record: Record) -> bool:
@@ -38,10 +33,10 @@ def has_retention_begun(row: HistoryRow, record: Record) -> bool:
     is the latest expiry time that a row can store.
     """
     assert row.value is not None
-    return is_touched(row.data) or row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)
+    return has_updated_ttl(row.data) or row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)
 
 
-def is_touched(encoded_row: bytes) -> bool:
+def has_updated_ttl(encoded_row: bytes) -> bool:
     return bool(encoded_row[_FLAGS_OFFSET] & TOUCH_FLAG)
 
 

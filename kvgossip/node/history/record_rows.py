@@ -1,174 +1,96 @@
-"""Reads and writes history rows (records, policies and purge markers), including uncommitted ones.
+"""Stores history records, and sets how long they are kept.
 
-All three are LWW registers (``model/history/``). A *record* is one version of a key, a *policy* enables
-history for a prefix, and a *purge marker* erases the values of all versions of a key that are older than the
-marker.
+A *record* is one version of a key, in a row of its own. The row's TTL implements the retention period. A
+record's ``Source`` is part of its row key, so one version can have several rows:
 
-A record's ``Source`` says how it was made:
+* ``WRITE``: the original, committed with its PUT or DELETE.
+* ``LATE``: reconstructed from the key's entry, because no original was found.
+* ``SNAPSHOT``: the value that resulted from increments or changes of the TTL.
 
-* ``WRITE``: committed with its PUT or DELETE, as is normal.
-* ``LATE``: *backfilled*, that is, reconstructed from the key's entry because no ``WRITE`` record was found.
-* ``SNAPSHOT``: the value that resulted from increments or *touches* (changes of the TTL alone).
-
-The source is part of the row's key, so one version can have several rows. *Retention*, the time for which a
-replaced version is kept, is implemented as a TTL on the row.
+An operator can *purge* a key, which erases the values of all its versions so far.
 """
 
-from typing import NamedTuple
-
 from kvgossip.config import STAMP_MS_MAX
-from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
-from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.encoding.registers import encode_kv
 from kvgossip.model.history.policy import purge_key
 from kvgossip.model.history.record import Record, Source, VersionId, record_key
-from kvgossip.model.history.record_encoding import decode_record, encode_record, record_count_of
+from kvgossip.model.history.record_encoding import decode_record, encode_record
 from kvgossip.model.ids import Key
+from kvgossip.node.history.history_rows import HistoryRow, HistoryRows
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
 
 
-class HistoryRow(NamedTuple):
-    """A history row, including staged changes. ``entry`` is None if the row does not exist."""
-
-    key: Key
-    entry: LwwRegister | None = None
-    data: bytes = b""
-    """The encoding of ``entry``."""
-
-    @property
-    def value(self) -> Value | None:
-        return None if self.entry is None else self.entry.value
-
-
 class RecordRows:
-    """Accesses history rows. Each change gets its own dot, so it replicates like a client write."""
+    """Stages changes for the next commit. Its methods raise ``CorruptRowError`` or ``EncodingError``."""
 
     def __init__(self, group_commit: GroupCommit) -> None:
-        self._group_commit = group_commit
+        self._rows = HistoryRows(group_commit)
 
-    def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> HistoryRow:
-        """Read a row. Raises ``CorruptRowError`` or ``EncodingError``."""
-        data = self._group_commit.find(key, prefetched)
-        return (
-            HistoryRow(key) if data is None else HistoryRow(key, as_register(decode_entry(key, data)), data)
-        )
+    def find(
+        self, key: Key, version: VersionId, source: Source, prefetched: PrefetchedRows = NO_PREFETCH
+    ) -> Record | None:
+        row = self._rows.find(record_key(key, version, source), prefetched)
+        return None if row.value is None else decode_record(row.key, row.value.body)
+
+    def was_recorded(self, key: Key, record: Record) -> bool:
+        """True if ``record`` or its original has a row, even if that is a tombstone by now."""
+        rows = [
+            self._rows.find(record_key(key, record.id, source)) for source in (Source.WRITE, record.source)
+        ]
+        return any(row.entry is not None for row in rows)
 
     def purged_before(self, key: Key) -> Stamp:
         """Return the timestamp before which the versions of ``key`` were purged."""
-        marker = self.find(purge_key(key)).entry
+        marker = self._rows.find(purge_key(key)).entry
         return STAMP_ZERO if marker is None else marker.stamp
 
-    def put(
-        self, row: HistoryRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
-    ) -> LwwRegister | None:
-        """Replace a row, or delete it if ``value`` is None. Return None if timestamps are exhausted.
-
-        The new timestamp is later than both the row's and ``above``.
-        """
-        stamp = self._next_stamp(row, now, above)
-        return self._stage(row, LwwRegister(self._group_commit.writer.next_dot(), stamp, value), now)
-
-    def put_record(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
+    def put(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
         """Store ``record`` in ``row``, which then expires at ``expires_ms`` (0 for never)."""
-        self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
+        self._rows.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
-    def expire_at(self, row: HistoryRow, expires_ms: int, now: Now) -> None:
-        """Change a record's expiry with a touch: a change of the TTL without rewriting the value.
-
-        Rewriting the record could win against a concurrent purge or removal on another node, and bring the
-        value back.
-        """
-        assert row.entry is not None
-        dot, stamp = self._group_commit.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
-        self._stage(row, row.entry.with_touch(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
-
-    def start_retention(
-        self, key: Key, version: Record, expires_ms: int, expires_ms_max: int, now: Now
-    ) -> int:
-        """Set the expiry of a replaced version's record, backfilling it if needed. Return its depth.
-
-        A backfilled record expires at ``expires_ms``. An existing record has its expiry clamped to the range
-        from ``expires_ms`` to ``expires_ms_max``, where "never" becomes ``expires_ms_max``.
-
-        The caller passes a range because it may not know when the version ended. Suppose that a value is
-        written at 1:00, expires at 5:00, and is overwritten at 6:00. By then, GC has left only a tombstone
-        dated 1:00. With a day of retention, the range is 1:00 to 6:00 tomorrow, so the existing record keeps
-        its correct expiry of 5:00 tomorrow.
-
-        The *depth* is the approximate number of records that the key has had, up to this one. It tells the
-        writer when to trim old versions without counting rows.
-        """
-        # A reconstructed PUT or DELETE is marked ``LATE`` (backfilled), but its original record may exist.
-        sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
-        for source in sources:
-            row = self.find(record_key(key, version.id, source))
-            value = row.value
-            if value is not None and not value.is_expired(now.wall_ms):
-                stored_expires_ms = (
-                    min(value.expires_ms, expires_ms_max) if value.expires_ms else expires_ms_max
-                )
-                expires_ms = max(expires_ms, stored_expires_ms)
-                if value.expires_ms != expires_ms:
-                    self.expire_at(row, expires_ms, now)
-                return record_count_of(value.body)
-        self.backfill(key, version, expires_ms, now)
-        return 1  # without a stored depth, this version counts as the first
-
-    def backfill(self, key: Key, version: Record, expires_ms: int, now: Now) -> None:
-        """Store a record that was derived from an entry, without its value if a purge covers that."""
+    def save(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
+        """Create or overwrite a record, unless ``expires_ms`` has passed. A purged value is left out."""
         if expires_ms > now.wall_ms:
-            row = self.find(record_key(key, version.id, version.source))
-            # ``value_stamp`` is the time of the PUT that wrote the bytes, even if the record is of a later
-            # touch or increment. A touch after the purge therefore cannot preserve the value.
-            is_purged = version.value_stamp < self.purged_before(key)
-            self.put_record(row, version.purged() if is_purged else version, expires_ms, now)
+            row = self._rows.find(record_key(key, record.id, record.source))
+            if record.is_covered_by_purge(self.purged_before(key)):
+                record = record.purged()
+            self.put(row, record, expires_ms, now)
 
-    def find_record(
-        self, key: Key, version: VersionId, source: Source, prefetched: PrefetchedRows = NO_PREFETCH
-    ) -> Record | None:
-        row = self.find(record_key(key, version, source), prefetched)
-        return None if row.value is None else decode_record(row.key, row.value.body)
+    def keep_until(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
+        """Set the expiry of a version's stored record. If there is none, save ``record``."""
+        row = self.find_live_row(key, record, now)
+        if row is None:
+            self.save(key, record, expires_ms, now)
+        else:
+            self.clamp_expiry(row, now, earliest_ms=expires_ms, latest_ms=expires_ms)
 
-    def _next_stamp(self, row: HistoryRow, now: Now, above: Stamp) -> Stamp:
-        return self._group_commit.hlc.next(
-            now, above=max(above, row.entry.last_stamp) if row.entry else above
-        )
+    def find_live_row(self, key: Key, record: Record, now: Now) -> HistoryRow | None:
+        """Return the unexpired row that stores the same version as ``record``, preferably the original."""
+        sources = (Source.WRITE, Source.LATE) if record.source is Source.LATE else (record.source,)
+        for source in sources:
+            row = self._rows.find(record_key(key, record.id, source))
+            if row.value is not None and not row.value.is_expired(now.wall_ms):
+                return row
+        return None
 
-    def _stage(self, row: HistoryRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
-        """Add ``entry`` to the next commit as a local write. Return None if its timestamp is out of range."""
-        group_commit = self._group_commit
-        stamp = entry.last_stamp
-        if stamp > STAMP_MAX:
-            return None
-        summary = None
-        if row.entry is not None:
-            # The store needs the old row's digest and GC deadline to update its Merkle tree and GC index.
-            summary = group_commit.summary_of(row.key, row.entry, group_commit.digest_of(row.key, row.data))
-        # The last dot is the new one: that of the touch if there is one, and otherwise that of the write.
-        group_commit.stage_own_dot(entry.dots()[-1])
-        group_commit.stage_entry(
-            row.key,
-            entry,
-            encode_kv(entry),
-            replaced=summary,
-            source=None,  # no peer sent this entry
-            is_local_write=True,
-            old_size=len(row.data),
-        )
-        group_commit.hlc.use(stamp, now)
-        group_commit.formats.mark_history()  # flags the data directory as containing history rows
-        group_commit.writer.history_count += 1  # keeps this dot out of the count of client writes
-        return entry
+    def clamp_expiry(self, row: HistoryRow, now: Now, *, earliest_ms: int, latest_ms: int) -> None:
+        """Move the expiry of a live row into the given range. A row without a TTL gets the latest time."""
+        assert row.value is not None
+        stored_ms = row.value.expires_ms
+        expires_ms = max(earliest_ms, min(stored_ms or latest_ms, latest_ms))
+        if expires_ms != stored_ms:
+            self._rows.expire_at(row, expires_ms, now)
 
+    def update_for_late_increments(self, key: Key, snapshot: Record, expires_ms: int, now: Now) -> None:
+        """Overwrite the stored snapshot of a live counter if earlier increments have arrived since.
 
-def as_register(entry: Entry) -> LwwRegister:
-    """Narrow the type of a history entry. Raises ``EncodingError`` unless it is an LWW register."""
-    if not isinstance(entry, LwwRegister):
-        raise EncodingError("a history row is not a last-write-wins register")
-    return entry
+        A snapshot has the ID of its latest change, so a delayed increment alters its value but not its ID.
+        """
+        if not snapshot.has_increments or not snapshot.is_live(now.wall_ms):
+            return
+        stored = self.find(key, snapshot.id, Source.SNAPSHOT)
+        if stored is not None and not stored.is_purged and stored.value != snapshot.value:
+            self.save(key, snapshot, expires_ms, now)

@@ -22,8 +22,10 @@ from kvgossip.model.history.record import (
     record_bounds,
 )
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.node.history.key_cleaner import FollowUp, KeyCleaner, KeyCursor
+from kvgossip.node.history.cleanup_cost import CleanupCost
+from kvgossip.node.history.key_cleaner import KeyCleaner, KeyCursor
 from kvgossip.node.history.policy_table import PolicyTable
+from kvgossip.node.history.record_cleaner import FollowUp, RecordCleaner
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.admission import Admission
@@ -35,7 +37,7 @@ from kvgossip.store.interface import Store
 
 STEP_MS = 10
 STEP_COST = 256
-"""The work budget of a step, in the units of ``KeyCleaner.cost``. It amounts to a few milliseconds."""
+"""The work budget of a step, in the units of ``CleanupCost``. It amounts to a few milliseconds."""
 QUEUE_MAX = 20_000
 ARRIVAL_DELAY_MS_MIN, ARRIVAL_DELAY_MS_MAX = 1_000, 5_000
 """The range from which each node derives its delay for checking records from peers."""
@@ -68,7 +70,9 @@ class HistoryCleaner:
         now_ms: int,
     ) -> None:
         self._store = store
-        self._key_cleaner = KeyCleaner(store, group_commit, table, effects)
+        self._step_cost = CleanupCost()
+        self._key_cleaner = KeyCleaner(store, group_commit, table, effects, self._step_cost)
+        self._record_cleaner = RecordCleaner(group_commit, self._step_cost)
         self._admission = admission
         self._effects = effects
         self._interval_ms = tuning.history_walk_interval_ms
@@ -145,9 +149,9 @@ class HistoryCleaner:
             self._scan_position = _RECORDS_START
             self._next_scan_ms = now_ms + self._interval_ms
         self._next_step_ms = now_ms + STEP_MS
-        self._key_cleaner.cost = 0
+        self._step_cost.reset()
         try:
-            while self._key_cleaner.cost < STEP_COST and self._step(now):
+            while self._step_cost.total < STEP_COST and self._step(now):
                 pass
         except (CorruptRowError, EncodingError) as error:  # the next scan retries
             self._effects.log_corrupt_row(CorruptRowError(str(error)))
@@ -190,7 +194,7 @@ class HistoryCleaner:
         return True
 
     def _check_arrival(self, row_key: Key, now: Now) -> None:
-        follow_up = self._key_cleaner.check_arrival(row_key, now)
+        follow_up = self._record_cleaner.check_arrival(row_key, now)
         if follow_up is not FollowUp.NONE:
             self.request(key_of(row_key), is_thorough=follow_up is FollowUp.PURGE)
 

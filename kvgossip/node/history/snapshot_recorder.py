@@ -23,14 +23,11 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.history.entry_versions import (
-    is_renewal,
-    snapshot_of,
-    ttl_stamp,
-    writes_in,
-)
+from kvgossip.model.history.entry_versions import writes_in
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Parent, Record, Retention, Source, VersionId
+from kvgossip.model.history.renewal import is_renewal
+from kvgossip.model.history.snapshot import snapshot_of, ttl_set_at
 from kvgossip.model.ids import Key
 from kvgossip.node.history.collected_parent import CollectedParentFinder
 from kvgossip.node.history.record_rows import RecordRows
@@ -53,7 +50,7 @@ class SnapshotRecorder:
         request_cleanup: Callable[[Key], None],
     ) -> None:
         self._group_commit = group_commit
-        self._rows = RecordRows(group_commit)
+        self._records = RecordRows(group_commit)
         self._collected_parents = collected_parents
         self._effects = effects
         self._node = node
@@ -70,32 +67,25 @@ class SnapshotRecorder:
         old_value = old.live(now.wall_ms)
         if old_value is None:
             return
-        value = old_value._replace(expires_ms=touch.expires_ms)
-        # ``ttl_stamp`` is when the old TTL was set, which gives its length for the comparison.
-        if is_renewal(old_value, ttl_stamp(old), value, version.stamp):
+        new_value = old_value._replace(expires_ms=touch.expires_ms)
+        if is_renewal(old_value, ttl_set_at(old), new_value, version.stamp):
             return
-        expires_ms = stamp_ms(version.stamp) + retention.keep_ms
-        # The parents are the last PUT and, if there were increments or touches since, their result.
-        earlier = writes_in(old, retention)
-        snapshot = snapshot_of(old, now.wall_ms, retention)
-        if snapshot is not None:
-            # Update or create the record of that result, and expire it at exactly ``expires_ms``.
-            self.correct(touch.key, snapshot, expires_ms, now)
-            self._rows.start_retention(touch.key, snapshot, expires_ms, expires_ms_max=expires_ms, now=now)
-            earlier.append(snapshot)
-        parents = tuple(Parent(parent.id, had_value=parent.value is not None) for parent in earlier)
-        record = Record(
+        keep_until_ms = stamp_ms(version.stamp) + retention.keep_ms
+        parents = writes_in(old, retention)  # the 10 in the example
+        before_touch = snapshot_of(old, now.wall_ms, retention)  # the 12; None if nothing followed the PUT
+        if before_touch is not None:
+            self._upsert(touch.key, before_touch, keep_until_ms, now)
+            parents.append(before_touch)
+        after_touch = Record(
             version,
             Source.SNAPSHOT,
-            value,
+            new_value,
             retention,
             self._node,
-            parents=parents,
-            last_increment_stamp=earlier[
-                -1
-            ].last_increment_stamp,  # the time of the last increment carries over
+            parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
+            last_increment_stamp=parents[-1].last_increment_stamp,
         )
-        self._save(touch.key, record, expires_ms, now)
+        self._insert(touch.key, after_touch, keep_until_ms, now)
 
     def record_new_counter(self, key: Key, policy: Policy, now: Now) -> None:
         """Save a snapshot of the counter that was just staged."""
@@ -106,26 +96,18 @@ class SnapshotRecorder:
         parents = snapshot.parents
         if not parents:
             # GC may have removed the tombstone of an earlier value, so look for the parent in the history.
-            # ``is_being_collected=False`` limits that search to committed records.
-            parents = self._collected_parents.find(key, snapshot.id, policy, is_being_collected=False).parents
-        expires_ms = stamp_ms(snapshot.id.stamp) + policy.retention.keep_ms
-        self._save(key, snapshot._replace(node=self._node, parents=parents), expires_ms, now)
+            parents = self._collected_parents.find(key, snapshot.id, policy, include_staged=False).parents
+        keep_until_ms = stamp_ms(snapshot.id.stamp) + policy.retention.keep_ms
+        self._insert(key, snapshot._replace(node=self._node, parents=parents), keep_until_ms, now)
 
-    def correct(self, key: Key, snapshot: Record, expires_ms: int, now: Now) -> None:
-        """Update the stored snapshot of a live counter if earlier increments have arrived since.
+    def _upsert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
+        """Store the snapshot of earlier operations. If it is already stored, update its value and expiry."""
+        self._records.update_for_late_increments(key, snapshot, keep_until_ms, now)
+        self._records.keep_until(key, snapshot, keep_until_ms, now)
 
-        A snapshot has the ID of its latest change, so a delayed increment alters its value but not its ID.
-        """
-        is_live = snapshot.value is not None and not snapshot.value.is_expired(now.wall_ms)
-        if not snapshot.last_increment_stamp or not is_live:
-            return
-        stored = self._rows.find_record(key, snapshot.id, Source.SNAPSHOT)
-        if stored is not None and not stored.is_purged and stored.value != snapshot.value:
-            self._rows.backfill(key, snapshot, expires_ms, now)
-
-    def _save(self, key: Key, snapshot: Record, expires_ms: int, now: Now) -> None:
-        # ``backfill`` stores the record, without its value if an operator has purged (erased) that.
-        self._rows.backfill(key, snapshot, expires_ms, now)
+    def _insert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
+        """Store the snapshot of the operation that was just staged."""
+        self._records.save(key, snapshot, keep_until_ms, now)
         self._effects.count("history_records")
         # Unlike a PUT, a snapshot does not know how many records the key has, so the cleaner must count them.
         self._request_cleanup(key)

@@ -19,9 +19,10 @@ from typing import NamedTuple
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.history.point_in_time import UnknownReason, versions_at
+from kvgossip.model.history.point_in_time import versions_at
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Record, Source
+from kvgossip.model.history.timeline import UnknownReason
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.reader import Version, read_value
 from kvgossip.node.history.version_state import VersionState
@@ -136,8 +137,7 @@ def _records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record]
         {version.record.id: version.record for version in history.versions},
         cutoff,
         is_multi_value=reader.key[0] == Kind.MV,
-        is_complete=policy.is_complete(at_ms, wall_ms),
-        is_trimmed=reader.scan.is_full,
+        is_trimmed=reader.scan.is_limit_reached,
         complete_since=stamp_at(policy.complete_since_ms(wall_ms)),
     )
     if isinstance(records, UnknownReason):

@@ -12,7 +12,7 @@ from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.change_marker import decode_marker, marked_key
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, element_bounds, is_element
-from kvgossip.node.history.record_rows import as_register
+from kvgossip.node.history.history_rows import as_register
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller

@@ -24,9 +24,9 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "retention-counts-from-the-write",
-        "node/history/recorder.py",
-        "value_ends_ms(final) if had_ended else written_ms",
-        "value_ends_ms(final) if had_ended else stamp_ms(version.id.stamp)",
+        "node/history/write_recorder.py",
+        "stamp_ms(new.id.stamp) if was_live",
+        "stamp_ms(version.id.stamp) if was_live",
         "HistoryIsComplete",
     ),
     _mutant(
@@ -38,8 +38,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "different-value-recorded-as-a-repeat",
-        "node/history/recorder.py",
-        " or not is_renewal(old_value, parent.stamp, record.value, record.id.stamp)",
+        "node/history/write_recorder.py",
+        " or not is_renewal(old_value, parent.stamp, new.value, new.id.stamp)",
         "",
         "HistoryIsComplete",
     ),
@@ -69,7 +69,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "write-after-a-collected-tombstone-has-no-parent",
-        "node/history/recorder.py",
+        "node/history/write_recorder.py",
         "list(ancestry.parents)",
         "[]",
         "ConflictsAreExact",
@@ -102,7 +102,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "purge-not-applied-to-reads",
         "node/history/reader.py",
-        "if record.value_stamp < self._purged_before:",
+        "if record.is_covered_by_purge(self._purged_before):",
         "if False:",
         "PurgedValuesStayGone",
         first_seed=9,

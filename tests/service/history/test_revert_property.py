@@ -11,8 +11,9 @@ import pytest
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, collection_of, make_collection_key, make_element_key
 from kvgossip.node.history.backfill import HistoryBackfill
-from kvgossip.node.history.recorder import HistoryRecorder
+from kvgossip.node.history.change_markers import ChangeMarkers
 from kvgossip.node.history.snapshot_recorder import SnapshotRecorder
+from kvgossip.node.history.write_recorder import WriteRecorder
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
 from tests.node.history.recorded import apply, set_policy
@@ -185,9 +186,9 @@ def test_a_revert_restores_or_names_every_key():
     ("owner", "method"),
     [
         (SnapshotRecorder, "record_touch"),
-        (HistoryRecorder, "_find_repeated"),
+        (WriteRecorder, "_find_repeated"),
         (HistoryBackfill, "on_replaced"),
-        (HistoryBackfill, "_mark_changed"),
+        (ChangeMarkers, "mark"),
     ],
 )
 def test_the_property_catches_a_mutant_that_omits_one_step(monkeypatch, owner, method):
