@@ -6,6 +6,9 @@ logarithmic time. If ``a`` to ``y`` were removed from a set and ``z`` remains, a
 
 Reads build an index one page at a time, and commits keep it up to date. It is only a cache: a lookup may
 return None at any time, and the reader then scans the rows.
+
+A transaction must also see its uncommitted (*staged*) rows. Its lookup applies them to the shared index, and
+the next lookup by another reader takes them out again.
 """
 
 from collections import OrderedDict
@@ -59,8 +62,11 @@ class ElementIndex:
         self._cutoff = cutoff
         """Writes before this timestamp have expired with the whole collection."""
         self._latest_stamp = STAMP_ZERO
+        """No live element was written after this timestamp."""
         self.has_counters = False
+        """True if any row was a counter. Deleting the map must then also find the expired ones, by a scan."""
         self._wall_ms = 0
+        """The time of the latest lookup."""
         self.valid_from_ms = 0
         """Before this time, an element that was left out as expired may still have been live."""
         self._expires_ms: dict[Key, int] = {}
@@ -85,8 +91,8 @@ class ElementIndex:
         first = self.keys.bisect_left(start)
         return list(self.keys[first : min(first + count_max, self.keys.bisect_left(end))])
 
-    def try_reuse(self, cutoff: Stamp, wall_ms: int) -> bool:
-        """Return False if the index must be rebuilt for a reader with this cutoff and time."""
+    def clear_if_all_expired(self, cutoff: Stamp) -> None:
+        """Adopt a later ``cutoff`` if it hides every element, which saves rebuilding an empty index."""
         has_all_expired = cutoff > max(self._cutoff, self._latest_stamp)
         if has_all_expired:
             self._cutoff = cutoff
@@ -94,6 +100,9 @@ class ElementIndex:
             self._expires_ms.clear()
             self._expiry_queue.clear()
             self.memory_bytes = _INDEX_BYTES
+
+    def is_valid_for(self, cutoff: Stamp, wall_ms: int) -> bool:
+        """Return False if the index must be rebuilt for a reader with this cutoff and time."""
         return cutoff == self._cutoff and wall_ms >= self.valid_from_ms
 
     def catch_up(self, position: Key, wall_ms: int, staged_rows: StagedRows | None) -> bool:
@@ -104,7 +113,8 @@ class ElementIndex:
         if position >= self.end and self.memory_bytes < 0.9 * self._memory_bytes_max:
             self._add_page()
         staged = {} if staged_rows is None else staged_rows(self._start, self.end, PAGE_ROWS)
-        if len(staged) == PAGE_ROWS:
+        has_too_many_staged_rows = len(staged) == PAGE_ROWS  # the result may have been cut off
+        if has_too_many_staged_rows:
             return False
         self._replace_staged(staged)
         return self._remove_expired() and position < self.end
@@ -217,7 +227,9 @@ class ElementIndexes:
             return None
         try:
             cutoff = self._read_cutoff(collection, wall_ms, staged_rows)
-            if index is None or not index.try_reuse(cutoff, wall_ms):
+            if index is not None:
+                index.clear_if_all_expired(cutoff)
+            if index is None or not index.is_valid_for(cutoff, wall_ms):
                 index = ElementIndex(self._store, collection, cutoff, self._memory_bytes_max)
             is_usable = index.catch_up(position, wall_ms, staged_rows)
         except (CorruptRowError, EncodingError):

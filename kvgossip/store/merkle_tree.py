@@ -95,9 +95,6 @@ class LeafCorrection(NamedTuple):
 _HashDelta = tuple[int, int, int]
 """A key hash, and the changes to the digest sum and row count at that hash."""
 
-_LeafTotals = dict[int, tuple[int, int]]
-"""The digest sum and row count of some leaves, by leaf index."""
-
 ReadFingerprints = Callable[[Sequence[tuple[int, int]]], list[Fingerprint]]
 """Computes the fingerprint of each (first, last) hash range from the published rows. The ranges ascend."""
 
@@ -161,7 +158,12 @@ class MerkleTree:
     def children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
         """Return the fingerprints of the ``child_bits``-bit subranges of (``prefix``, ``bits``), in order.
 
-        The cost is linear in the leaves of the range, or in its rows if a child is below the leaf level.
+        The cost depends on the level of the children:
+
+            the cached top level           a lookup
+            at or above the leaves         adding up the leaves of the range
+            one level below the leaves     reading half of its rows
+            further below                  reading all of its rows
         """
         assert 0 <= bits <= child_bits <= HASH_BITS
         first, end = _descendants(prefix, bits, child_bits)
@@ -170,12 +172,12 @@ class MerkleTree:
             return [
                 Fingerprint(total & DIGEST_MASK, rows) if rows or total else EMPTY for total, rows in tops
             ]
-        if self.is_at_or_above_leaves(
-            end - 1, child_bits
-        ):  # leaves split in order, so this holds for all children
+        # Leaves split from left to right, so what holds for the last child holds for all.
+        last_child = end - 1
+        if self.is_at_or_above_leaves(last_child, child_bits):
             return [self._node_fingerprint(child, child_bits) for child in range(first, end)]
         are_halves_of_leaves = bits < child_bits and self.is_at_or_above_leaves(
-            (end - 1) // 2, child_bits - 1
+            last_child // 2, child_bits - 1
         )
         if are_halves_of_leaves:
             return self._read_halves(range(first // 2, end // 2), child_bits - 1)
@@ -224,6 +226,7 @@ class MerkleTree:
         deep_bits = header.depth + 1
         # Coalesce per deep leaf, so that the two halves of a leaf stay separate if this batch splits it.
         hash_deltas = _coalesce_deltas(changes, deep_bits)
+        # Assign each delta to its leaf. A ``LeafDelta`` has the index of a leaf in place of the hash.
         shallow_deltas: list[LeafDelta] = []
         deep_deltas: list[LeafDelta] = []
         root_sum, row_count = header.sum, header.row_count
@@ -239,8 +242,11 @@ class MerkleTree:
         new_splits = self._splits_needed(row_count)
         if new_splits:
             splitting = range(header.split_count, header.split_count + new_splits)
-            totals, shallow_deltas = self._totals_after(splitting, shallow_deltas)
-            deep_deltas += self._split(totals, hash_deltas)
+            # The changes to a leaf that is being split go to its two halves instead.
+            shallow_deltas = [
+                (leaf, sums, rows) for leaf, sums, rows in shallow_deltas if leaf not in splitting
+            ]
+            deep_deltas += self._split(splitting, chain(corrections, hash_deltas))
         return self._records(header.grown(root_sum, row_count, new_splits), shallow_deltas, deep_deltas)
 
     def publish(
@@ -373,47 +379,29 @@ class MerkleTree:
         splits_left_in_level = (1 << header.depth) - header.split_count
         return min(splits_wanted, splits_left_in_level)
 
-    def _totals_after(
-        self, leaves: range, deltas: Sequence[LeafDelta]
-    ) -> tuple[_LeafTotals, list[LeafDelta]]:
-        """Return the totals of the shallow ``leaves`` after ``deltas``, and the deltas of other leaves."""
-        totals = {leaf: self._shallow[leaf] for leaf in leaves}
-        other_deltas = []
-        for delta in deltas:
-            leaf, sum_delta, row_delta = delta
-            if leaf in totals:
-                digest_sum, row_count = totals[leaf]
-                totals[leaf] = digest_sum + sum_delta, row_count + row_delta
-            else:
-                other_deltas.append(delta)
-        return totals, other_deltas
+    def _split(self, shallow_leaves: range, hash_deltas: Iterable[_HashDelta]) -> list[LeafDelta]:
+        """Return the two deep leaves that replace each of ``shallow_leaves``, with the batch applied.
 
-    def _split(self, parents: _LeafTotals, hash_deltas: Sequence[_HashDelta]) -> list[LeafDelta]:
-        """Return the two deep halves of each shallow leaf in ``parents``, whose totals include the batch.
-
-        The batch is not stored yet, so a lower half is the sum of its stored rows and its part of the batch's
-        ``hash_deltas``. The upper half needs no read, because it is the parent minus the lower half. New deep
-        leaves start at zero, so their totals also serve as their deltas.
+        New leaves start at zero, so their totals also serve as their deltas.
         """
-        deep_bits = self._header.depth + 1
-        lower_half_deltas = {2 * parent: (0, 0) for parent in parents}
-        for hash_, sum_delta, row_delta in hash_deltas:
-            deep_leaf = hash_ >> (HASH_BITS - deep_bits)
-            if deep_leaf in lower_half_deltas:
-                digest_sum, row_count = lower_half_deltas[deep_leaf]
-                lower_half_deltas[deep_leaf] = digest_sum + sum_delta, row_count + row_delta
-
-        stored = self._read_lower_halves(
-            {parent: self._shallow[parent] for parent in parents}, self._header.depth
-        )
-        halves: list[LeafDelta] = []
+        depth = self._header.depth
+        # Split each leaf as it is stored. Only the lower half is read, because the upper half is the rest.
+        parents = {leaf: self._shallow[leaf] for leaf in shallow_leaves}
+        lower_halves = self._read_lower_halves(parents, depth)
+        sums: dict[int, int] = {}
+        row_counts: dict[int, int] = {}
         for parent, (parent_sum, parent_rows) in parents.items():
             lower, upper = 2 * parent, 2 * parent + 1
-            sum_delta, row_delta = lower_half_deltas[lower]
-            lower_sum, lower_rows = stored[parent].sum + sum_delta, stored[parent].row_count + row_delta
-            halves.append((lower, lower_sum, lower_rows))
-            halves.append((upper, parent_sum - lower_sum, parent_rows - lower_rows))
-        return halves
+            sums[lower], row_counts[lower] = lower_halves[parent]
+            sums[upper] = parent_sum - sums[lower]
+            row_counts[upper] = parent_rows - row_counts[lower]
+        # Add the batch, which is not stored yet.
+        for hash_, sum_delta, row_delta in hash_deltas:
+            deep_leaf = hash_ >> (HASH_BITS - (depth + 1))
+            if deep_leaf in sums:
+                sums[deep_leaf] += sum_delta
+                row_counts[deep_leaf] += row_delta
+        return [(deep_leaf, sums[deep_leaf], row_counts[deep_leaf]) for deep_leaf in sums]
 
     def _records(
         self, header: TreeHeader, shallow: Sequence[LeafDelta], deep: Sequence[LeafDelta]

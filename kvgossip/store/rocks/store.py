@@ -3,14 +3,19 @@
 ``store/interface.py`` documents the methods and the phases of a commit. ``write`` *pins* a view of the
 committed rows (RocksDB snapshots and iterators that predate the batch), passes the batch to RocksDB, and
 syncs the WAL. Reads use the pinned view until ``publish`` drops it, so no data is visible before it is
-durable. If the RocksDB write fails, nothing was stored. If the sync fails, or any call returns EIO, the
-outcome is unknown (``errors.py``). The view then stays pinned, and the store rejects all batches until the
-node restarts.
+durable.
 
-After any other file system error, or a start on a full disk, RocksDB must be reopened before it accepts
-writes. The next ``write`` does this if there is space and the directory is writable. Until then, readers use
-a read-only instance with the same rows. (rocksdict holds the GIL while it opens a database: for about 10 ms,
-or 0.3 s with a full WAL.)
+If the RocksDB write fails, nothing was stored. If the sync fails, or any call returns EIO, the outcome is
+unknown (``errors.py``), and the view stays pinned. Reads continue in each of the following states::
+
+    state              after                           ``write``
+    healthy                                            commits the batch, if it fits on the disk
+    _must_reopen       a start on a full disk, or a    first reopens RocksDB, which needs free space and a
+                       recoverable file system error   writable directory
+    _fatal_reason      an unknown outcome              rejects all batches until the node restarts
+
+Until a reopen succeeds, readers use a read-only instance with the same rows (``is_read_only``). rocksdict
+holds the GIL while it opens a database: for about 10 ms, or 0.3 s with a full WAL.
 
 See ``schema.py`` for the key layout, ``database.py`` for crash recovery, and ``disk_space.py`` for the
 behavior on a nearly full disk.
@@ -133,7 +138,7 @@ class RocksStore:
 
         If set, the node must take a new writer ID, or it could reuse the dots (write IDs) of lost writes.
         """
-        self._failure: str | None = None
+        self._fatal_reason: str | None = None
         """Why all batches are rejected until the node restarts, or None."""
         self._space = DiskSpace(path)
         self._pinned: PinnedView | None = None
@@ -141,7 +146,7 @@ class RocksStore:
         """The batch that has been written but not yet published."""
         self._snapshots: list[RocksSnapshot] = []
         self._compaction_bytes_needed = 0
-        """The free space that the last compaction needed to continue, or 0 if it completed.
+        """The free space to wait for after a compaction has skipped a step for lack of it.
 
         This is in addition to the space reserved for the WAL and flushes (``limits.py``).
         """
@@ -278,16 +283,16 @@ class RocksStore:
         self._ensure_writable(batch_bytes_max(batch))
         with self._lock:
             self._pinned = PinnedView(self._database, batch)
-        # The batch also persists the new garbage estimate. ``garbage`` is None if that has barely changed.
         replaced_bytes = measure_replaced(batch.changes, self._database.get_many)
-        garbage = self._compaction_policy.next_record(replaced_bytes)
+        # The batch also persists how much a compaction could free, unless that has barely changed.
+        garbage_record = self._compaction_policy.next_record(replaced_bytes)
         try:
-            self._commit(lambda: encode_batch(batch, self._format, self._database.handles, garbage))
+            self._commit(lambda: encode_batch(batch, self._format, self._database.handles, garbage_record))
         except CommitRefusedError:
             with self._lock:
                 self._pinned = None
             raise
-        self._compaction_policy.handle_written(replaced_bytes, garbage)
+        self._compaction_policy.handle_written(replaced_bytes, garbage_record)
         self._sequence = self._database.sequence
         self._format = format_after(self._format, batch.meta)
         if not self._keeps_data_loss_marker:
@@ -311,7 +316,9 @@ class RocksStore:
         try:
             self._rebuild_indexes()
         except StoreError as error:
-            self._failure = self._failure or f"digests could not be recomputed ({error}); restart this node"
+            self._fatal_reason = (
+                self._fatal_reason or f"digests could not be recomputed ({error}); restart this node"
+            )
             raise
         self._sequence = self._database.sequence
 
@@ -328,7 +335,7 @@ class RocksStore:
         ``quiet_s`` is how long the garbage must have stayed nearly constant, unless space is low. Raises
         ``StoreError``.
         """
-        if self._failure is not None or self.is_read_only:
+        if self._fatal_reason is not None or self.is_read_only:
             return False
         with self._lock:  # so that the database is not closed meanwhile
             data_bytes = self._database.compactor.file_bytes
@@ -348,19 +355,20 @@ class RocksStore:
         Raises ``StoreError`` if it fails, if there is no space for it, or if the store is not writable.
         """
         database = self._database
-        if self._failure is not None or database.is_read_only:
-            raise StoreError(self._failure or f"the database in {database.path} is not accepting writes")
+        if self._fatal_reason is not None or database.is_read_only:
+            raise StoreError(self._fatal_reason or f"the database in {database.path} is not accepting writes")
         self._space.check(0, database)
         started_s, replaced_bytes_at_start = time.monotonic(), self._compaction_policy.replaced_bytes
         before_bytes = used_bytes(database.path)
         try:
-            self._compaction_bytes_needed = database.compact()
+            skipped_step_bytes = database.compact()
         except StoreError as error:
             if not is_fatal(str(error)):
                 self._must_reopen = True  # RocksDB may have stopped; do not let a batch fail first
             raise
+        self._compaction_bytes_needed = skipped_step_bytes
         # Only a complete compaction has reclaimed all the garbage that existed when it started.
-        is_complete = self._compaction_bytes_needed == 0
+        is_complete = skipped_step_bytes == 0
         reclaimed = replaced_bytes_at_start if is_complete else None
         self._compaction_policy.handle_compacted(reclaimed, started_s=started_s, now_s=time.monotonic())
         disk_bytes = used_bytes(database.path)
@@ -370,7 +378,7 @@ class RocksStore:
         with self._lock:
             self._pinned = None
             self._close_snapshots("the database was closed")
-            self._failure = self._failure or "the store is closed"
+            self._fatal_reason = self._fatal_reason or "the store is closed"
             self._database.is_closed = True
         self._database.close()  # outside the lock, so that readers do not wait for the disk
 
@@ -451,8 +459,8 @@ class RocksStore:
 
         On a full disk, snapshots are closed first, because they pin files that RocksDB could delete.
         """
-        if self._failure is not None:
-            raise CommitRefusedError(self._failure)
+        if self._fatal_reason is not None:
+            raise CommitRefusedError(self._fatal_reason)
         try:
             free = self._space.check(batch_bytes, self._database)
         except StoreFullError:
@@ -488,8 +496,8 @@ class RocksStore:
         self._switch_database(database)
         self._must_reopen = False
         if data_loss_reason is not None:
-            self._failure = f"the log of {path} was damaged while it was in use: restart this node"
-            raise CommitRefusedError(self._failure)
+            self._fatal_reason = f"the log of {path} was damaged while it was in use: restart this node"
+            raise CommitRefusedError(self._fatal_reason)
 
     def _switch_database(self, database: Database) -> None:
         """Switch readers to ``database``. Raises ``StoreError`` if its contents have changed."""
@@ -537,7 +545,7 @@ class RocksStore:
 
     def _fail(self, reason: str) -> OutcomeUnknownError:
         """Reject all further batches, and return the error to raise."""
-        self._failure = f"{reason}. This node accepts no writes until it is restarted"
+        self._fatal_reason = f"{reason}. This node accepts no writes until it is restarted"
         return OutcomeUnknownError(reason)
 
     # -- private: startup
