@@ -3,8 +3,8 @@
 Inputs are method calls that carry the current time. Outputs are effect values, which the driver collects with
 ``take_effects``. ``Replica`` is a facade over the state machines in ``node/components.py``.
 ``node/inbound.py`` routes each peer message to one of them. Writes and merges are batched by ``GroupCommit``,
-and ``node/commit_handler.py`` responds once they are durable. After each input the components react to each
-other (``node/component_registry.py``). The read-only methods are in ``node/replica_queries.py``.
+and ``node/commit_handler.py`` responds once they are durable. The read-only methods are in
+``node/replica_queries.py``.
 
 The driver is ``runtime/`` in production and ``sim/`` in the simulator. An operation that cannot finish at
 once returns a ``Ticket``, and a later ``Done`` effect carries that ticket with the result. A write takes
@@ -14,9 +14,10 @@ these steps:
 * ``take_effects`` returns a ``Commit`` of that batch, which the driver writes to disk.
 * The driver calls ``handle_committed``, which produces the ``Done`` and starts the gossip.
 
-A *long transaction*, such as a slow Lua script, is one that the driver suspends to serve other inputs. It
-holds the write lock, so entries from peers and timers that write are deferred. After it ends,
-``handle_timer`` catches up on those in steps, and *announces* the committed rows to gossip and the watches.
+An input to one component can create work for others, and move their timer deadlines, which the registry
+caches. An input therefore normally ends with ``_react``, which lets all components react and drops all cached
+deadlines. Frequent inputs take a shortcut if they affect only a few known components: they drop just those
+deadlines, with ``_react_to_gossip`` if there may be messages to send, or else with ``invalidate_deadlines``.
 
 The first commit persists the node's new generation (restart count). Until it is durable
 (``Admission.is_started``), the node ignores its peers.
@@ -114,8 +115,6 @@ class Replica(ReplicaQueries):
         self._announcer = CommitAnnouncer(components)
         self._commit_handler = CommitHandler(components, self._announcer)
         self._write_lock = WriteLock(components)
-        self._is_catching_up = False
-        """True after a long transaction, until the timers and messages that waited for it have run."""
         self._inbound = InboundDispatcher(components)
         self._outbound = OutboundSender(components)
         self._local_member.stage()  # this node's identity, with the new generation
@@ -136,57 +135,6 @@ class Replica(ReplicaQueries):
         # ``corrected`` adjusts the wall time for this node's clock skew against its peers.
         outcomes = stage_changes(self._components, writes, prefetched, self._clock.corrected(now))
         return self._respond_after_commit(ticket, outcomes, now)
-
-    def begin_transaction(self, now: Now) -> Transaction:
-        """Open a local transaction, which must be ended or suspended before the next input.
-
-        It reads staged rows, including its own writes. If the node is rejecting writes, it reads committed
-        rows and has each write rejected. ``node/write_lock.py`` has an example.
-        """
-        return open_transaction(self._components, self._clock.corrected(now))
-
-    def suspend_transaction(self, transaction: Transaction) -> None:
-        """Allow inputs other than writes. Check ``transaction.failure`` before continuing it."""
-        # Add the dots so far to the batch's node clock. Adding them all at the commit could stall the node.
-        self._group_commit.merge_staged_dots()
-        self._write_lock.acquire(transaction)
-
-    def abort_transaction(self, rejection: Rejected, now: Now) -> None:
-        """Discard the suspended transaction and all other staged writes. No commit may be in flight."""
-        assert not self._group_commit.is_writing
-        failure = CommitFailure.temporary(rejection.reason, rejection.detail)
-        self._commit_handler.discard(failure, now.monotonic_ms)
-        self._write_lock.fail_holder(rejection)
-        self._react(now)
-
-    def end_transaction(self, transaction: Transaction, now: Now) -> Ticket:
-        """Close a transaction. ``Done`` carries ``WriteOutcomes`` once it is durable.
-
-        The first outcome describes the commit: ``Rejected`` if it failed, and otherwise ``NoChange``. The
-        outcome of each write follows.
-        """
-        ticket = self._take_ticket()
-        outcomes = [NoChange(), *transaction.outcomes]
-        if transaction.failure is not None:  # it was discarded while suspended
-            self._effects.add(Done(ticket, WriteOutcomes.all_rejected(transaction.failure, len(outcomes))))
-        elif transaction.write_rejection is not None:  # it could only read, so there is nothing to commit
-            self._effects.add(Done(ticket, WriteOutcomes(tuple(outcomes))))
-        else:
-            self._respond_after_commit(ticket, outcomes, now)
-        if self._group_commit.is_locked:  # it was a long transaction
-            self._write_lock.release()
-            self._is_catching_up = True
-            self._react(now)
-        return ticket
-
-    @property
-    def is_finishing_transaction(self) -> bool:
-        """True while ``handle_timer`` announces a long transaction's rows, or runs the deferred work.
-
-        The driver holds back further writes meanwhile, so that transactions cannot starve replication.
-        """
-        can_catch_up = self._is_catching_up and not self._group_commit.is_locked
-        return can_catch_up or self._announcer.is_announcing
 
     def check_convergence(self, now: Now) -> Ticket:
         """Compare the Merkle roots of all members. ``Done`` carries a ``ConvergenceReport`` within 2 s.
@@ -260,6 +208,73 @@ class Replica(ReplicaQueries):
         """Unregister a watch."""
         self._components.watches.unregister(watch)
         self._registry.invalidate_deadlines(self._components.watches)
+
+    # -- inputs: transactions
+    #
+    # A *long* transaction, such as a slow Lua script, is one that the driver suspends to serve other inputs.
+    # It goes through three phases. ``handle_timer`` runs the last two in small steps, and they may overlap.
+    #
+    #   locked       Until it ends, no commit begins, and entries from peers and timers that write must wait.
+    #   draining     After it ends, that deferred work runs.
+    #   announcing   After its commit, its rows are passed to gossip and to the watches.
+
+    def begin_transaction(self, now: Now) -> Transaction:
+        """Open a local transaction, which must be ended or suspended before the next input.
+
+        It reads staged rows, including its own writes. If the node is rejecting writes, it reads committed
+        rows and has each write rejected. ``node/write_lock.py`` has an example.
+        """
+        return open_transaction(self._components, self._clock.corrected(now))
+
+    def suspend_transaction(self, transaction: Transaction) -> None:
+        """Allow inputs other than writes. Check ``transaction.failure`` before continuing it."""
+        # Add the dots so far to the batch's node clock. Adding them all at the commit could stall the node.
+        self._group_commit.merge_staged_dots()
+        self._write_lock.acquire(transaction)
+
+    def abort_transaction(self, rejection: Rejected, now: Now) -> None:
+        """Discard the suspended transaction and all other staged writes. No commit may be in flight."""
+        assert not self._group_commit.is_writing
+        failure = CommitFailure.temporary(rejection.reason, rejection.detail)
+        self._commit_handler.discard(failure, now.monotonic_ms)
+        self._write_lock.fail_holder(rejection)
+        self._react(now)
+
+    def end_transaction(self, transaction: Transaction, now: Now) -> Ticket:
+        """Close a transaction. ``Done`` carries ``WriteOutcomes`` once it is durable.
+
+        The first outcome describes the commit: ``Rejected`` if it failed, and otherwise ``NoChange``. The
+        outcome of each write follows.
+        """
+        ticket = self._take_ticket()
+        outcomes = [NoChange(), *transaction.outcomes]
+        if transaction.failure is not None:  # it was discarded while suspended
+            self._effects.add(Done(ticket, WriteOutcomes.all_rejected(transaction.failure, len(outcomes))))
+        elif transaction.write_rejection is not None:  # it could only read, so there is nothing to commit
+            self._effects.add(Done(ticket, WriteOutcomes(tuple(outcomes))))
+        else:
+            self._respond_after_commit(ticket, outcomes, now)
+        if self._group_commit.is_locked:  # it was a long transaction
+            self._write_lock.release()
+            self._react(now)
+        return ticket
+
+    @property
+    def is_finishing_transaction(self) -> bool:
+        """True while ``handle_timer`` has draining or announcing left to do after a long transaction.
+
+        The driver holds back further writes meanwhile, so that transactions cannot starve replication.
+        """
+        return self._write_lock.is_draining or self._announcer.is_announcing
+
+    def _continue_after_transaction(self, now: Now) -> None:
+        if self._announcer.is_announcing:
+            self._announcer.announce_next_rows(now)
+        else:
+            self._inbound.receive_deferred(now)
+            if not self._inbound.has_deferred_messages:
+                self._write_lock.finish_draining()
+        self._registry.invalidate_all_deadlines()
 
     # -- inputs: operators
 
@@ -477,14 +492,6 @@ class Replica(ReplicaQueries):
     def _take_ticket(self) -> Ticket:
         self._next_ticket += 1
         return Ticket(self._next_ticket - 1)
-
-    def _continue_after_transaction(self, now: Now) -> None:
-        if self._announcer.is_announcing:
-            self._announcer.announce_next_rows(now)
-        else:
-            self._inbound.receive_deferred(now)
-            self._is_catching_up = self._inbound.has_deferred_messages
-        self._registry.invalidate_all_deadlines()
 
     def _respond_after_commit(self, ticket: Ticket, outcomes: list[WriteOutcome], now: Now) -> Ticket:
         """Attach ``outcomes`` to the open batch, so that their ``Done`` follows its commit.

@@ -11,7 +11,8 @@ suspended from time to time, so that the node can serve reads and answer failure
 
 While the lock is held, no commit begins, so readers and the disk get all of the transaction or none of it.
 Nothing else changes a row: the runtime queues client writes, ``node/inbound.py`` defers entries from peers,
-and the TTL sweep, garbage collection and anti-entropy are paused.
+and the TTL sweep, garbage collection and anti-entropy are paused. After the release, the replica works off
+the deferred entries in steps.
 """
 
 from kvgossip.node.components import Components
@@ -27,12 +28,15 @@ class WriteLock:
         self._admission = components.admission
         self._registry = components.registry
         self._holder: Transaction | None = None
+        self.is_draining = False
+        """True from a release until the work that waited for the lock has run, or the lock is taken again."""
 
     def acquire(self, transaction: Transaction) -> None:
         """Take the lock, unless ``transaction`` already holds it."""
         if self._holder is transaction:
             return
         self._holder = transaction
+        self.is_draining = False
         self._group_commit.lock()
         self._registry.pause_writers()
         self._keep_admitting_writes()
@@ -40,9 +44,14 @@ class WriteLock:
 
     def release(self) -> None:
         self._holder = None
+        self.is_draining = True
         self._group_commit.unlock()
+        self._group_commit.mark_long_transaction()
         self._admission.ignores_full_disk = False
         self._registry.resume_writers()
+
+    def finish_draining(self) -> None:
+        self.is_draining = False
 
     def fail_holder(self, rejection: Rejected) -> None:
         """Fail the suspended transaction, if any. If it has staged writes, discard those first."""

@@ -1,15 +1,20 @@
-"""Distinguishes a delete that removes a value from a *redundant* one, which finds none.
+"""Works out whether a delete has removed a value, which decides whether Redis clients see it as a change.
 
-Both write the same tombstone, because either must win over an earlier write that has not arrived yet. But
-for a Redis client, ``DEL`` of a missing key is not a change: it sends no notification and does not abort a
-transaction. The difference is known only when the tombstone is staged, from the row that it replaces.
+A delete writes a tombstone even if the key is missing, because it must win over an earlier write that has not
+arrived yet. But in Redis, ``DEL`` of a missing key sends no notification and does not abort a transaction.
+The difference is known only when the tombstone is added to a commit, from the row that it replaces.
 
-An expired value counts as missing too, so a delete is described by when its value would have expired:
+An expired value counts as missing too, so this module reports *until when the deleted value would have
+lived*. Each consumer compares that time with its own. For example, for a transaction that ran WATCH at
+12:00::
 
-    the key had           reported as      the delete is redundant
-    no value              NO_VALUE         always
-    a TTL until 12:00     12:00            for a client that has been told of the expiries up to 12:00
-    no TTL                NEVER_EXPIRES    never
+    the key had           expiry_ms        is a change (expiry_ms > 12:00)
+    no value              NO_VALUE         no
+    a TTL until 11:00     11:00            no, the key was already missing
+    a TTL until 13:00     13:00            yes
+    no TTL                END_OF_TIME      yes
+
+Notifications compare it with the time up to which they have announced expired keys.
 """
 
 from dataclasses import dataclass
@@ -25,7 +30,7 @@ from kvgossip.node.write_path.staged_row import StagedRow
 from kvgossip.store.interface import RowSummary
 
 NO_VALUE = 0
-NEVER_EXPIRES = STAMP_MS_MAX
+END_OF_TIME = STAMP_MS_MAX
 
 
 @dataclass
@@ -51,46 +56,48 @@ class Deletions:
     def observe(self, key: Key) -> DeleteObserver:
         return self._observers.setdefault(key, DeleteObserver())
 
-    def record(
-        self, key: Key, tombstone: Entry, replaced: RowSummary | None, previous: StagedRow | None
-    ) -> int:
-        """Report a tombstone. Return when the deleted value would have expired, or ``NO_VALUE``.
+    def record(self, row: StagedRow, replaced: RowSummary | None, previous: StagedRow | None) -> None:
+        """Report the tombstone in ``row`` to the key's observer, and set ``row.deleted_expiry_ms``.
 
-        The caller keeps the result as the row's ``deleted_expiry_ms``. ``replaced`` summarizes the key's old
-        row. ``previous`` is set if that row was staged in the same commit. If it was a delete too, the later
-        time is returned, so that a redundant second delete does not hide the first.
+        ``replaced`` summarizes the key's old row. ``previous`` is that row if it belongs to the same commit.
         """
-        expiry_ms = _deleted_expiry_of(tombstone, replaced)
-        observer = None if expiry_ms == NO_VALUE else self._observers.get(key)
+        assert row.entry is not None
+        expiry_ms = _deleted_expiry_of(row.entry, replaced)
+        observer = None if expiry_ms == NO_VALUE else self._observers.get(row.key)
         if observer is not None:
             observer.count += 1
             observer.last_expiry_ms = expiry_ms
+        # Two deletes in one commit become one row. The second finds no value, but must not hide the first.
         if previous is not None and previous.deleted_expiry_ms is not None:
-            return max(expiry_ms, previous.deleted_expiry_ms)
-        return expiry_ms
+            expiry_ms = max(expiry_ms, previous.deleted_expiry_ms)
+        row.deleted_expiry_ms = expiry_ms
 
 
 def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
     """Return when the value that a tombstone replaces would have expired, without reading that value.
 
-    The time comes from the old row's *GC deadline*: when the garbage collector must next examine it, with two
-    flag bits that say why (``model/gc/deadline.py``). For a live value, that is its expiry time.
+    The time comes from the old row's *GC deadline*, at which the garbage collector must next examine it. For
+    a value, that is its expiry time. Flag bits mark the other cases (``model/gc/deadline.py``).
     """
     if replaced is None:
         return NO_VALUE
     deadline = replaced.gc_deadline
-    if deadline & TOMBSTONE_BIT:  # it was already deleted
+    was_already_deleted = deadline & TOMBSTONE_BIT
+    if was_already_deleted:
         return NO_VALUE
-    if deadline & SHARED_EXPIRY_BIT:  # a counter that consists only of increments
+    was_counter_with_ttl = deadline & SHARED_EXPIRY_BIT
+    if was_counter_with_ttl:
         return deadline & ~SHARED_EXPIRY_BIT
-    if deadline == NEVER:
-        return NEVER_EXPIRES
-    # If a key was PUT and then incremented, the deadline is when the PUT's value expires. An increment after
-    # that time has revived the key with an unknown TTL, so assume that the key was live when it was deleted.
+    had_no_ttl = deadline == NEVER
+    if had_no_ttl:
+        return END_OF_TIME
+    # Suppose that a value was PUT with a TTL until 12:00, and the key was incremented at 12:05. The deadline
+    # is still 12:00, but the increment has revived the key with an unknown TTL. Assume that it was live.
     if isinstance(tombstone, CounterEntry) and _was_incremented_since(tombstone, deadline):
-        return NEVER_EXPIRES
+        return END_OF_TIME
     return deadline
 
 
 def _was_incremented_since(counter: CounterEntry, wall_ms: int) -> bool:
+    """Even a deleted counter keeps one *shard* per writer, with the time of its last increment."""
     return any(stamp_ms(shard.stamp) >= wall_ms for shard in counter.shards)

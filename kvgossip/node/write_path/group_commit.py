@@ -1,8 +1,8 @@
 """Group commit: while one batch is in flight to the disk, new writes collect in the next, *open* batch.
 
-A batch is committed atomically with the node clock (the dots of all writes applied here) and the last HLC
-timestamp. Readers and peers see only committed rows. A result that depends on staged rows, even a
-rejection, waits for their batch::
+To *stage* a change is to add it to the open batch. A batch is committed atomically with the node clock (the
+dots, or IDs, of all writes applied here) and the last HLC timestamp. Readers and peers see only committed
+rows. A result that depends on staged rows, even a rejection, waits for their batch::
 
     stage_entry, stage_own_dot, stage_result    for each write
     begin_commit                                hands the open batch to the disk
@@ -10,12 +10,6 @@ rejection, waits for their batch::
 
 A failure discards both batches, because later rows were built on earlier ones. If the outcome is unknown,
 the node accepts no more writes.
-
-A *dot* is the ID of a write. Node clocks are immutable and costly to rebuild for each write, so the open
-batch collects new dots in a set, and merges them into its clock when ``clock`` is read.
-
-A long transaction is *suspended* at times, so that the node can do other work. It locks the open batch, which
-keeps a part of the transaction from being committed alone.
 
 Invariants: at most one batch is in flight. ``committed_clock`` covers only committed rows, and ``clock`` also
 covers staged rows.
@@ -47,7 +41,11 @@ META_STAMP = "stamp"
 
 
 class GroupCommit(StagingArea):
-    """Adds the clocks and the commit cycle to ``StagingArea``, which reads and stages the rows."""
+    """Adds the clocks and the commit cycle to ``StagingArea``, which reads and stages the rows.
+
+    The base class holds the ``_store``, the two batches (``_open_batch`` and ``_in_flight``), and the current
+    transaction's ``_savepoint``, if any.
+    """
 
     def __init__(
         self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning
@@ -65,11 +63,9 @@ class GroupCommit(StagingArea):
         self.is_locked = False
         """True while the open batch has only a part of a transaction (``node/write_lock.py``)."""
         self.formats = FormatMarkers(store, self.stage_meta)
+        """Records which newer row formats the data directory contains."""
         self.can_use_ttl_history: Callable[[], bool] = lambda: True
-        """Tells the code that stages TTLs whether all members can read a TTL history.
-
-        ``node/components.py`` replaces this placeholder once the member table exists.
-        """
+        """Tells writers whether all members can read the newest TTL format. Set by ``node/components.py``."""
         self.hlc = HlcSource(
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
             drift_ms_max=tuning.clock_drift_ms_max,
@@ -78,175 +74,7 @@ class GroupCommit(StagingArea):
         """Issues the dots of local writes under this node's *writer ID*, its actor in version vectors."""
         self.stage_writer()
 
-    # -- reading the node clock
-
-    @property
-    def clock(self) -> NodeClock:
-        """The node clock including all staged dots. ``has_applied`` is cheaper for checking a few dots."""
-        self.merge_staged_dots()
-        return self._open_batch.clock
-
-    @property
-    def committed_clock_hash(self) -> int:
-        """The hash of the committed node clock, with which peers compare clocks without sending them.
-
-        It is computed lazily, as a clock may list thousands of writers.
-        """
-        if self._hashed_clock is not self.committed_clock:
-            self._clock_hash = bytes_digest(self.digest_seed, encode_clock(self.committed_clock))
-            self._hashed_clock = self.committed_clock
-        return self._clock_hash
-
-    def has_applied(self, dots: Iterable[Dot]) -> bool:
-        """True if the effect of every dot is staged or committed."""
-        pending = self._open_batch
-        return pending.dots.issuperset(pending.clock.uncovered(dots))
-
-    def missing_dots(self, dots: Iterable[Dot]) -> set[Dot]:
-        """Return the dots whose effect is neither staged nor committed."""
-        pending = self._open_batch
-        return set(pending.clock.uncovered(dots)) - pending.dots
-
-    # -- changing the clocks
-
-    def merge_staged_dots(self) -> None:
-        """Move the staged dots into the node clock of the open batch."""
-        pending = self._open_batch
-        if pending.dots:
-            pending.changed_writers.update([writer for writer, _ in pending.dots])
-            pending.clock = pending.clock.with_dots(pending.dots)
-            pending.dots = set()
-
-    def reset_node_clock(self) -> None:
-        """Reset the node clock after data loss, because it may cover dots whose rows are gone.
-
-        The caller must then stage the dots of all surviving rows.
-        """
-        self.committed_clock = self._open_batch.clock = NodeClock()
-        self._clock_record.force_full_write()
-        self._is_clock_reset = True
-
-    def advance_hlc(self, stamp: Stamp) -> None:
-        """Raise the HLC to ``stamp`` and persist it, so that all later writes get a higher timestamp."""
-        self.hlc.raise_to(stamp)
-        self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
-
-    def stage_own_dot(self, dot: Dot) -> None:
-        """Add a dot that this node has just issued to the node clock."""
-        self._open_batch.dots.add(dot)
-        self.writer.record_issued(dot)
-
-    def stage_dots(self, dots: Iterable[Dot]) -> None:
-        """Add dots to the node clock. Their effects must be stored by the time the open batch is durable."""
-        pending = self._open_batch
-        for dot in pending.clock.uncovered(dots):
-            # An unknown dot under this node's writer ID comes from a copy of its data directory, or from
-            # before a restore. Keeping the ID could give two writes the same dot.
-            if self.writer.is_own(dot.writer) and dot not in pending.dots:
-                self.renew_writer(f"another node has issued {dot} under this ID")
-            pending.dots.add(dot)
-
-    def stage_many_dots(self, dots: list[Dot]) -> None:
-        """Like ``stage_dots``, but faster for many dots that arrive out of order, as during a bootstrap.
-
-        The node clock keeps a bounded number of counter ranges per writer, and drops dots that do not fit.
-        This method skips those dots up front.
-        """
-        self.stage_dots(self._open_batch.clock.recordable_dots(dots))
-
-    def stage_clock(self, clock: NodeClock) -> None:
-        """Merge a peer's node clock into the local one.
-
-        This node must have the effect of every dot in ``clock``, as it does after a complete anti-entropy
-        exchange with that peer.
-        """
-        self.detect_writer_conflict(clock.max_counter)
-        if self._savepoint is not None:  # an exchange can end while a transaction is suspended
-            self._savepoint.join_clock(clock)
-        previous, pending = self.clock, self._open_batch
-        pending.clock = previous.join(clock)
-        pending.changed_writers.update(
-            replica
-            for replica in clock.ranges
-            if pending.clock.ranges[replica] is not previous.ranges.get(replica)
-        )
-
-    # -- the writer ID
-
-    def detect_writer_conflict(self, max_counter_seen: Callable[[ReplicaId], int]) -> None:
-        """Switch to a new writer ID if a client or peer has seen dots that this node never issued.
-
-        ``max_counter_seen`` returns the highest dot counter that the client or peer has seen from a writer.
-        """
-        if self.writer.has_conflict(max_counter_seen):
-            self.renew_writer("a client or peer has seen later writes under this ID")
-
-    def renew_writer(self, reason: str) -> None:
-        """Switch to a new writer ID, because another node has issued dots under the current one."""
-        self.writer.renew(reason)
-        self.stage_writer()
-
-    def stage_writer(self) -> None:
-        """Stage the writer ID that the node may reuse after a restart (``node/write_path/writer_id.py``)."""
-        self.stage_meta(META_WRITER, self.writer.record())
-
-    # -- the Merkle tree
-
-    def handle_reseeded(self) -> None:
-        """Rehash the open batch after the store has changed its digest seed. No batch may be in flight.
-
-        The seed keys all hashes and digests, and changes when two clusters merge.
-        """
-        self.digest_seed = self._store.digest_seed
-        self._hashed_clock = None
-        for key, row in self._open_batch.rows.items():
-            row.hash = self.hash_of(key)
-            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
-            (summary,) = self._store.get_summaries([self._tree_position(key)])
-            row.old_digest, row.old_gc_deadline = old_fields(summary)
-
-    def stage_leaf_correction(self, correction: LeafCorrection) -> None:
-        """Stage a correction for a Merkle leaf that does not match its rows."""
-        self._open_batch.leaf_corrections.append(correction)
-
-    @property
-    def has_leaf_corrections(self) -> bool:
-        """True while a correction of the tree waits for the disk."""
-        return bool(
-            self._open_batch.leaf_corrections
-            or (self._in_flight is not None and self._in_flight.leaf_corrections)
-        )
-
-    # -- savepoints (``node/write_path/savepoint.py``)
-
-    def set_savepoint(self) -> None:
-        batch = self._open_batch
-        self._savepoint = Savepoint(len(batch.rows), batch.bytes_count, self.clock, enclosing=self._savepoint)
-
-    def memory_since_savepoint(self) -> int:
-        assert self._savepoint is not None
-        return self._savepoint.added_memory(self._open_batch)
-
-    def roll_back_some(self) -> bool:
-        """Undo a bounded number of the writes since the savepoint. Return True once all are undone.
-
-        The bound lets the node do other work during a large rollback.
-        """
-        savepoint, pending = self._savepoint, self._open_batch
-        assert savepoint is not None
-        if not savepoint.undo_rows(pending):
-            return False
-        pending.clock, pending.dots = savepoint.clock, set()
-        # The commit looks up each changed writer in the clock, so drop those that are no longer in it.
-        pending.changed_writers.intersection_update(savepoint.clock.ranges)
-        self.writer.rollback(savepoint.clock)
-        return True
-
-    def release_savepoint(self) -> None:
-        if self._savepoint is not None:  # ``discard`` drops all savepoints
-            self._savepoint = self._savepoint.release()
-
-    # -- the commit
+    # -- the commit cycle
 
     def stage_result(self, ticket: Ticket, result: Result) -> None:
         """Deliver ``result`` once the open batch is durable, since it may depend on staged rows."""
@@ -260,15 +88,6 @@ class GroupCommit(StagingArea):
     def is_writing(self) -> bool:
         """True while a batch is in flight."""
         return self._in_flight is not None
-
-    def lock(self) -> None:
-        """Keep the open batch from being committed until ``unlock``."""
-        self.is_locked = True
-
-    def unlock(self) -> None:
-        """Allow commits again. Only long transactions lock, so flag the batch as possibly very large."""
-        self.is_locked = False
-        self._open_batch.has_long_transaction = bool(self._open_batch.rows)
 
     def begin_commit(self) -> Batch | None:
         """Close the open batch and return it, unless it is empty or locked, or another is in flight."""
@@ -334,25 +153,6 @@ class GroupCommit(StagingArea):
         self.writer.rollback(self.committed_clock)
         return dropped
 
-    def check_invariants(self) -> None:
-        self.committed_clock.check_invariants()
-        self.clock.check_invariants()
-        writer = self.writer
-        writer.check_invariants()
-        assert writer.counter == self.clock.max_counter(writer.id)
-        # After a restart, the node writes under a temporary ID until it has verified that no other node uses
-        # its stored (persistent) one. Until then, the stored ID must gain no dots.
-        if not writer.is_verified:
-            is_sole_writer = self.clock.max_counter(writer.persistent_id) == writer.persistent_counter
-            assert is_sole_writer, "a conflict on the persistent writer ID was missed"
-        assert self.digest_seed == self._store.digest_seed, "digests of another seed are staged"
-        for pending in (self._in_flight, self._open_batch):
-            if pending is not None:
-                size = sum(len(row.data or b"") for row in pending.rows.values())
-                assert pending.bytes_count == size, "the count of staged bytes is wrong"
-
-    # -- private
-
     def _has_changes(self, pending: PendingBatch) -> bool:
         return bool(
             pending.rows
@@ -361,3 +161,191 @@ class GroupCommit(StagingArea):
             or pending.dots
             or pending.clock is not self.committed_clock
         )
+
+    # -- reading the node clock
+
+    @property
+    def clock(self) -> NodeClock:
+        """The node clock including all staged dots. ``has_applied`` is cheaper for checking a few dots."""
+        self.merge_staged_dots()
+        return self._open_batch.clock
+
+    @property
+    def committed_clock_hash(self) -> int:
+        """The hash of the committed node clock, with which peers compare clocks without sending them.
+
+        It is computed lazily, as a clock may list thousands of writers.
+        """
+        if self._hashed_clock is not self.committed_clock:
+            self._clock_hash = bytes_digest(self.digest_seed, encode_clock(self.committed_clock))
+            self._hashed_clock = self.committed_clock
+        return self._clock_hash
+
+    def has_applied(self, dots: Iterable[Dot]) -> bool:
+        """True if the effect of every dot is staged or committed."""
+        pending = self._open_batch
+        return pending.dots.issuperset(pending.clock.uncovered(dots))
+
+    def missing_dots(self, dots: Iterable[Dot]) -> set[Dot]:
+        """Return the dots whose effect is neither staged nor committed."""
+        pending = self._open_batch
+        return set(pending.clock.uncovered(dots)) - pending.dots
+
+    # -- changing the clocks
+
+    def merge_staged_dots(self) -> None:
+        """Move the staged dots into the node clock of the open batch.
+
+        Node clocks are immutable and costly to rebuild for each write, so new dots collect in a set first.
+        """
+        pending = self._open_batch
+        if pending.dots:
+            pending.changed_writers.update([writer for writer, _ in pending.dots])
+            pending.clock = pending.clock.with_dots(pending.dots)
+            pending.dots = set()
+
+    def reset_node_clock(self) -> None:
+        """Reset the node clock after data loss, because it may cover dots whose rows are gone.
+
+        The caller must then stage the dots of all surviving rows.
+        """
+        self.committed_clock = self._open_batch.clock = NodeClock()
+        self._clock_record.force_full_write()
+        self._is_clock_reset = True
+
+    def advance_hlc(self, stamp: Stamp) -> None:
+        """Raise the HLC to ``stamp`` and persist it, so that all later writes get a higher timestamp."""
+        self.hlc.raise_to(stamp)
+        self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
+
+    def stage_own_dot(self, dot: Dot) -> None:
+        """Add a dot that this node has just issued to the node clock."""
+        self._open_batch.dots.add(dot)
+        self.writer.record_issued(dot)
+
+    def stage_dots(self, dots: Iterable[Dot]) -> None:
+        """Add dots to the node clock. Their effects must be stored by the time the open batch is durable."""
+        pending = self._open_batch
+        for dot in pending.clock.uncovered(dots):
+            # An unknown dot under this node's writer ID comes from a copy of its data directory, or from
+            # before a restore. Keeping the ID could give two writes the same dot.
+            if self.writer.is_own(dot.writer) and dot not in pending.dots:
+                self.renew_writer(f"another node has issued {dot} under this ID")
+            pending.dots.add(dot)
+
+    def stage_many_dots(self, dots: list[Dot]) -> None:
+        """Like ``stage_dots``, but faster for many dots that arrive out of order, as during a bootstrap.
+
+        The node clock keeps a bounded number of counter ranges per writer, and drops dots that do not fit.
+        This method skips those dots up front.
+        """
+        self.stage_dots(self._open_batch.clock.recordable_dots(dots))
+
+    def stage_clock(self, clock: NodeClock) -> None:
+        """Merge a peer's node clock into the local one.
+
+        This node must have the effect of every dot in ``clock``, as it does after a complete anti-entropy
+        exchange with that peer.
+        """
+        self.detect_writer_conflict(clock.max_counter)
+        if self._savepoint is not None:  # a rollback of a long transaction must keep the peer's dots
+            self._savepoint.join_clock(clock)
+        self.merge_staged_dots()
+        self._open_batch.join_clock(clock)
+
+    # -- the writer ID
+
+    def detect_writer_conflict(self, max_counter_seen: Callable[[ReplicaId], int]) -> None:
+        """Switch to a new writer ID if a client or peer has seen dots that this node never issued.
+
+        ``max_counter_seen`` returns the highest dot counter that the client or peer has seen from a writer.
+        """
+        if self.writer.has_conflict(max_counter_seen):
+            self.renew_writer("a client or peer has seen later writes under this ID")
+
+    def renew_writer(self, reason: str) -> None:
+        """Switch to a new writer ID, because another node has issued dots under the current one."""
+        self.writer.renew(reason)
+        self.stage_writer()
+
+    def stage_writer(self) -> None:
+        """Stage the writer ID that the node may reuse after a restart (``node/write_path/writer_id.py``)."""
+        self.stage_meta(META_WRITER, self.writer.record())
+
+    # -- the Merkle tree
+
+    def handle_reseeded(self) -> None:
+        """Rehash the open batch after the store has changed its digest seed. No batch may be in flight.
+
+        The seed keys all hashes and digests, and changes when two clusters merge.
+        """
+        self.digest_seed = self._store.digest_seed
+        self._hashed_clock = None
+        for key, row in self._open_batch.rows.items():
+            row.hash = self.hash_of(key)
+            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
+            (summary,) = self._store.get_summaries([self._tree_position(key)])
+            row.old_digest, row.old_gc_deadline = old_fields(summary)
+
+    def stage_leaf_correction(self, correction: LeafCorrection) -> None:
+        """Stage a correction for a Merkle leaf that does not match its rows."""
+        self._open_batch.leaf_corrections.append(correction)
+
+    @property
+    def has_leaf_corrections(self) -> bool:
+        """True while a correction of the tree waits for the disk."""
+        return bool(
+            self._open_batch.leaf_corrections
+            or (self._in_flight is not None and self._in_flight.leaf_corrections)
+        )
+
+    # -- transactions (``node/write_lock.py``, ``node/write_path/savepoint.py``)
+
+    def lock(self) -> None:
+        """Hold back the open batch until ``unlock``, so that no part of a transaction is committed alone."""
+        self.is_locked = True
+
+    def unlock(self) -> None:
+        self.is_locked = False
+
+    def mark_long_transaction(self) -> None:
+        """Note that the open batch may have too many rows to process without pausing."""
+        self._open_batch.has_long_transaction = bool(self._open_batch.rows)
+
+    def set_savepoint(self) -> None:
+        batch = self._open_batch
+        self._savepoint = Savepoint(len(batch.rows), batch.bytes_count, self.clock, enclosing=self._savepoint)
+
+    def memory_since_savepoint(self) -> int:
+        assert self._savepoint is not None
+        return self._savepoint.added_memory(self._open_batch)
+
+    def roll_back_some(self) -> bool:
+        """Undo a bounded number of the writes since the savepoint. Return True once all are undone.
+
+        The bound lets the node do other work during a large rollback.
+        """
+        savepoint, pending = self._savepoint, self._open_batch
+        assert savepoint is not None
+        if not savepoint.undo_rows(pending):
+            return False
+        pending.revert_clock(savepoint.clock)
+        self.writer.rollback(savepoint.clock)
+        return True
+
+    def release_savepoint(self) -> None:
+        if self._savepoint is not None:  # ``discard`` drops all savepoints
+            self._savepoint = self._savepoint.release()
+
+    # -- checks
+
+    def check_invariants(self) -> None:
+        self.committed_clock.check_invariants()
+        self.clock.check_invariants()
+        self.writer.check_invariants()
+        self.writer.check_against(self.clock)
+        assert self.digest_seed == self._store.digest_seed, "digests of another seed are staged"
+        for pending in (self._in_flight, self._open_batch):
+            if pending is not None:
+                size = sum(len(row.data or b"") for row in pending.rows.values())
+                assert pending.bytes_count == size, "the count of staged bytes is wrong"

@@ -38,3 +38,17 @@ class PendingBatch:
     @property
     def has_waiters(self) -> bool:
         return bool(self.results or self.jobs)
+
+    def join_clock(self, other: NodeClock) -> None:
+        """Merge ``other`` into ``clock``, and note the writers whose entries that replaces."""
+        previous = self.clock
+        self.clock = previous.join(other)
+        self.changed_writers.update(
+            writer for writer in other.ranges if self.clock.ranges[writer] is not previous.ranges.get(writer)
+        )
+
+    def revert_clock(self, earlier: NodeClock) -> None:
+        """Forget the dots that were added since the node clock was ``earlier``."""
+        self.clock, self.dots = earlier, set()
+        # The commit looks up each changed writer in the clock, so drop those that are no longer in it.
+        self.changed_writers.intersection_update(earlier.ranges)

@@ -168,32 +168,29 @@ class StagingArea:
         entry: Entry,
         data: bytes,
         *,
+        # For the store:
         replaced: RowSummary | None,
-        source: Address | None,
-        is_local_write: bool,
-        is_deadline_only: bool = False,
-        superseded: tuple[Dot, ...] = (),
+        is_deadline_only: bool = False,  # the entry is unchanged, and only needs a place in the GC index
+        old_size: int = 0,  # the bytes of the replaced entry, if known
+        # For gossip:
+        source: Address | None,  # the peer that sent the entry
+        is_local_write: bool,  # this node must push the entry to its peers
+        superseded: tuple[Dot, ...] = (),  # overwritten writes that some peers may never receive
+        # For watches:
         is_ttl_only: bool = False,
-        deleted_expiry_ms: int | None = None,
-        old_size: int = 0,
+        deleted_expiry_ms: int | None = None,  # when a deleted set or map had expired
     ) -> int:
         """Stage ``entry``, which must subsume the key's current entry, and return its digest.
 
-        ``data`` is the encoded entry, and ``replaced`` summarizes the row that ``find`` returned. The caller
-        adds the entry's dots to the node clock. The other keywords are stored in the ``StagedRow``:
-
-        * For gossip: ``source`` is the peer that sent the entry, ``is_local_write`` makes this node push it,
-          and ``superseded`` has the dots of overwritten writes that some peers may never receive.
-        * For watches: ``is_ttl_only`` marks a change of the TTL alone. ``deleted_expiry_ms`` is when a
-          deleted set or map would have expired. For a deleted ``kv`` key, this method works it out.
-        * For the store: ``is_deadline_only`` means that only the GC deadline changes, and ``old_size`` is the
-          size of the replaced entry in bytes, if known.
+        ``data`` is the encoded entry, and ``replaced`` summarizes the row that ``find`` returned. The other
+        keywords are only kept for use during and after the commit. The caller adds the entry's dots to the
+        node clock.
         """
         digest = entry_digest(self.digest_seed, key, data)
         old_digest = None if replaced is None else replaced.digest
         old_gc_deadline = NEVER if replaced is None else replaced.gc_deadline
         gc_deadline = gc_deadline_of(entry)
-        row = StagedRow(
+        row = StagedRow(  # each argument sets the field of its name; keywords would slow down every write
             key,
             key_hash(self.digest_seed, key),
             digest,
@@ -218,7 +215,7 @@ class StagingArea:
         # The bit is a cheap first test, but is also set for a counter that has expired for good.
         is_kv_delete = gc_deadline & TOMBSTONE_BIT and key[0] == _KV and entry.is_tombstone
         if is_kv_delete:  # watches need to know whether it has removed a live value
-            row.deleted_expiry_ms = self.deletions.record(key, entry, replaced, previous)
+            self.deletions.record(row, replaced, previous)
         pending.rows[key] = row
         pending.bytes_count += len(data)
         return digest

@@ -119,6 +119,13 @@ class DotIssuer:
         is_persistent = self.id == self.persistent_id
         assert self.is_verified == is_persistent, "the persistent ID must be in use exactly if it is verified"
 
+    def check_against(self, clock: NodeClock) -> None:
+        """Assert that ``clock`` has no dots under this node's IDs that the node did not issue."""
+        assert self.counter == clock.max_counter(self.id)
+        if not self.is_verified:
+            is_sole_writer = clock.max_counter(self.persistent_id) == self.persistent_counter
+            assert is_sole_writer, "a conflict on the persistent writer ID was missed"
+
     def rollback(self, clock: NodeClock) -> None:
         """Reuse the dots above ``clock``, whose writes were discarded before any other node saw them."""
         self.counter = clock.max_counter(self.id)
