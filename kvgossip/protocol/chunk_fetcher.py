@@ -5,9 +5,10 @@ value): a part with only some siblings but the full version vector would imply t
 overwritten. Pulling lets the receiver bound its own memory. An entry is identified by its digest, so chunks
 of two versions never mix.
 
-A transfer's *source* is the peer that it fetches from. All transfers from one peer share a ``ChunkSource``,
-which retransmits their requests and limits the bytes in flight with a congestion *window*. If a second peer
-offers the same version, that peer becomes the *alternate*, and the two swap roles after each timeout.
+Each entry is one ``Transfer``. All transfers from one peer share a ``ChunkSource``, which retransmits their
+requests and limits the bytes in flight with a congestion window. Suppose that peer A offers an entry, and B
+then offers the same version. The transfer keeps fetching from A, and remembers B as its *alternate*. After a
+timeout the two swap roles, so the missing chunks are requested from B.
 
 After too many timeouts, a transfer is *suspended*: it is reported as failed, but keeps its chunks for a
 while, and resumes when any peer offers that version again. A transfer that receives invalid data is
@@ -47,7 +48,7 @@ DigestOf = Callable[[Key, bytes], int]
 class TransferOutcome:
     """The result of a finished transfer. ``data`` is None if the entry was not received.
 
-    ``failure`` then gives the reason, or is empty if the version was merely overwritten at its source.
+    ``failure`` then gives the reason, or is empty if the version was merely overwritten on the peer.
     """
 
     key: Key
@@ -70,7 +71,7 @@ class ChunkFetcher:
         self._memory = TransferMemory(tuning.transfer_bytes_max)
 
     def begin(
-        self, offer: Offer, source: Address, now_ms: int, bandwidth: BandwidthLimit | None = None
+        self, offer: Offer, peer: Address, now_ms: int, bandwidth: BandwidthLimit | None = None
     ) -> bool:
         """Start fetching an offered entry, or join its transfer.
 
@@ -82,19 +83,19 @@ class ChunkFetcher:
         version_id = (offer.key, offer.digest)
         existing = self._active.get(version_id)
         if existing is not None:
-            if source != existing.source:
-                existing.alternate = source
+            if peer != existing.peer:
+                existing.alternate = peer
             if bandwidth is None and existing.bandwidth is not None:
-                self._lift_limit(existing, source, now_ms)
+                self._lift_limit(existing, peer, now_ms)
             return True
         if not 0 < offer.size <= min(MERGED_ENTRY_BYTES_MAX, self._tuning.transfer_bytes_max):
             return False
         # Taking the chunks of a suspended transfer frees its reservation, so resuming always finds room.
-        transfer = Transfer(offer, source, bandwidth, chunks=self._memory.take_saved_chunks(offer))
+        transfer = Transfer(offer, peer, bandwidth, chunks=self._memory.take_saved_chunks(offer))
         if not self._memory.try_reserve(offer):
             return False
         self._active[version_id] = transfer
-        self._fill_window(self._attach(transfer, now_ms), now_ms)
+        self._request_or_retire(self._attach(transfer, now_ms), now_ms)
         return True
 
     def handle_chunk(self, sender: Address, chunk: Chunk, now_ms: int) -> TransferOutcome | None:
@@ -104,16 +105,16 @@ class ChunkFetcher:
             return None
         is_missing = chunk.offset in transfer.offsets and chunk.offset not in transfer.chunks
         # The alternate may still answer a request from before the two swapped roles. Its data is welcome, but
-        # its empty chunk ("this version is gone") says nothing about the current source.
+        # its empty chunk ("this version is gone") says nothing about the current peer.
         is_data_from_alternate = sender == transfer.alternate and bool(chunk.data)
-        is_expected_sender = sender == transfer.source or is_data_from_alternate
+        is_expected_sender = sender == transfer.peer or is_data_from_alternate
         if not is_missing or not is_expected_sender:
             return None
-        source = self._sources[transfer.source]
+        source = self._sources[transfer.peer]
         if sender == source.address:
             source.record_progress(transfer, chunk, now_ms)
         outcome = self._store_chunk(source, transfer, chunk, now_ms)
-        self._fill_window(source, now_ms)
+        self._request_or_retire(source, now_ms)
         return outcome
 
     def handle_connected(self, peer: Address, now_ms: int) -> None:
@@ -128,7 +129,7 @@ class ChunkFetcher:
         for source in list(self._sources.values()):
             # ``resume_at_ms`` is when the bandwidth limit allows a throttled source's next request.
             if source.resume_at_ms is not None and source.resume_at_ms <= now_ms:
-                self._fill_window(source, now_ms)
+                self._request_or_retire(source, now_ms)
         overdue = [
             source
             for source in self._sources.values()
@@ -140,7 +141,7 @@ class ChunkFetcher:
         for source in overdue:
             outcomes += self._time_out(source, now_ms)
         for source in list(self._sources.values()):  # transfers may have moved to any of them
-            self._fill_window(source, now_ms)
+            self._request_or_retire(source, now_ms)
         return outcomes
 
     def is_active(self, key: Key, digest: int) -> bool:
@@ -169,17 +170,17 @@ class ChunkFetcher:
         for source in self._sources.values():
             source.check_invariants()
         for transfer in self._active.values():
-            self._sources[transfer.source].check_transfer(transfer)
+            self._sources[transfer.peer].check_transfer(transfer)
 
     # -- chunks
 
     def _store_chunk(
         self, source: ChunkSource, transfer: Transfer, chunk: Chunk, now_ms: int
     ) -> TransferOutcome | None:
-        if not chunk.data:  # the source no longer holds this version
+        if not chunk.data:  # the peer no longer holds this version
             if transfer.alternate is None:
                 return self._finish(transfer, None)
-            self._switch_source(transfer, transfer.alternate, now_ms)
+            self._switch_peer(transfer, transfer.alternate, now_ms)
             return None
         expected = transfer.size_at(chunk.offset)
         if len(chunk.data) != expected:
@@ -198,16 +199,16 @@ class ChunkFetcher:
     def _finish(self, transfer: Transfer, data: bytes | None, failure: str = "") -> TransferOutcome:
         offer = transfer.offer
         if data is None:
-            self._sources[transfer.source].remove({transfer})
+            self._sources[transfer.peer].remove({transfer})
         del self._active[offer.key, offer.digest]
         self._memory.release(offer)
-        return TransferOutcome(offer.key, offer.digest, transfer.source, data, failure)
+        return TransferOutcome(offer.key, offer.digest, transfer.peer, data, failure)
 
     # -- requests
 
     def _attach(self, transfer: Transfer, now_ms: int) -> ChunkSource:
-        """Queue the missing chunks of ``transfer`` at its source."""
-        address = transfer.source
+        """Queue the missing chunks of ``transfer`` at its peer's source, which is created if necessary."""
+        address = transfer.peer
         source = self._sources.get(address)
         if source is None:
             bytes_max = self._tuning.chunks_in_flight_max * CHUNK_BYTES
@@ -216,37 +217,41 @@ class ChunkFetcher:
         source.add(transfer)
         return source
 
-    def _fill_window(self, source: ChunkSource, now_ms: int) -> None:
+    def _request_or_retire(self, source: ChunkSource, now_ms: int) -> None:
         """Request as many chunks as the window allows, and retire the source if nothing is left to fetch."""
         source.fill_window(now_ms)
         if source.is_idle:
-            del self._sources[source.address]
-            self._idle_windows[source.address] = source.window
-            if len(self._idle_windows) > IDLE_SOURCES_MAX:
-                del self._idle_windows[next(iter(self._idle_windows))]
+            self._retire(source)
 
-    def _switch_source(self, transfer: Transfer, address: Address, now_ms: int) -> None:
-        """Fetch the rest from ``address``, without keeping the previous source as the alternate."""
-        self._sources[transfer.source].remove({transfer})
-        transfer.source, transfer.alternate = address, None
-        self._fill_window(self._attach(transfer, now_ms), now_ms)
+    def _retire(self, source: ChunkSource) -> None:
+        """Remove a source without transfers, but keep its window for the next transfer from that peer."""
+        del self._sources[source.address]
+        self._idle_windows[source.address] = source.window
+        if len(self._idle_windows) > IDLE_SOURCES_MAX:
+            del self._idle_windows[next(iter(self._idle_windows))]
+
+    def _switch_peer(self, transfer: Transfer, address: Address, now_ms: int) -> None:
+        """Fetch the rest from ``address``, without keeping the previous peer as the alternate."""
+        self._sources[transfer.peer].remove({transfer})
+        transfer.peer, transfer.alternate = address, None
+        self._request_or_retire(self._attach(transfer, now_ms), now_ms)
 
     def _lift_limit(self, transfer: Transfer, offered_by: Address, now_ms: int) -> None:
         """Stop throttling a transfer, because its version was offered again without a bandwidth limit."""
-        source = self._sources[transfer.source]
+        source = self._sources[transfer.peer]
         transfer.bandwidth = None
-        if offered_by != source.address:  # the limit still applies to the first source
-            self._switch_source(transfer, offered_by, now_ms)
+        if offered_by != source.address:  # the limit still applies to the first peer
+            self._switch_peer(transfer, offered_by, now_ms)
         else:
             source.handle_limit_lifted(transfer)
-        self._fill_window(source, now_ms)
+        self._request_or_retire(source, now_ms)  # a switch may have taken its last transfer
 
     # -- timeouts
 
     def _time_out(self, source: ChunkSource, now_ms: int) -> list[TransferOutcome]:
         """Handle a stalled source: suspend its transfers, move them to their alternates, or retransmit."""
         is_busy = self._outbox.backlog.is_busy(source.address, now_ms)
-        transfers = [transfer for transfer in self._active.values() if transfer.source == source.address]
+        transfers = [transfer for transfer in self._active.values() if transfer.peer == source.address]
         source.count_failed_try(transfers)
         tries_max = BUSY_TRIES_MAX if is_busy else TRIES_MAX
         failed = {transfer for transfer in transfers if transfer.tries >= tries_max}
@@ -258,7 +263,7 @@ class ChunkFetcher:
             if transfer in failed:
                 outcomes.append(self._suspend(transfer, now_ms))
             elif transfer.alternate is not None:
-                transfer.source, transfer.alternate = transfer.alternate, transfer.source
+                transfer.peer, transfer.alternate = transfer.alternate, transfer.peer
                 self._attach(transfer, now_ms)
         return outcomes
 
@@ -270,4 +275,4 @@ class ChunkFetcher:
             f"the peer stopped sending after {transfer.received_bytes:,} of {offer.size:,}"
             " bytes; anti-entropy will resume the transfer"
         )
-        return TransferOutcome(offer.key, offer.digest, transfer.source, None, failure)
+        return TransferOutcome(offer.key, offer.digest, transfer.peer, None, failure)

@@ -38,16 +38,16 @@ class Transfer:
     """The download of one entry. ``offer`` is the peer's announcement of its key, digest and size."""
 
     offer: Offer
-    source: Address
+    peer: Address
     bandwidth: BandwidthLimit | None
     """The limit that paces it, if any."""
     chunks: dict[int, bytes] = field(default_factory=dict)
     unrequested: deque[int] = field(default_factory=deque)
-    """The offsets of missing chunks that have not been requested from ``source``."""
+    """The offsets of missing chunks that have not been requested from ``peer``."""
     alternate: Address | None = None
     """Another peer that offered this version.
 
-    It swaps roles with ``source`` after each timeout, because either of them may be down.
+    It swaps roles with ``peer`` after each timeout, because either of them may be down.
     """
     tries: int = 0
     """Timeouts since its source last delivered a chunk of any entry. Too many fail the transfer."""

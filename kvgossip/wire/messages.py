@@ -83,21 +83,26 @@ class DiscoveryState(IntEnum):
 class Hello:
     """The handshake message. Peers exchange it until each has learned what the other knows about it.
 
-    Suppose that node A sends it to node B. ``sender`` describes A. ``receiver`` is what A knows about B, or
-    None if A has not heard from B. B uses this to detect that it runs on a cloned data directory
-    (``protocol/swim/address_book.py``). ``has_receiver_report`` is True once B has in turn told A what B
-    knows about A, so that B need not respond.
-
-    ``receiver_start`` is the start number of B's process (``NO_START`` if unknown). If B has restarted since,
-    it ignores ``receiver`` and ``has_receiver_report``.
-
-    The handshake builds only the first four fields. The node fills in the others as it sends the message.
+    The handshake builds only the first group of fields. The node fills in the others as it sends the message.
     """
 
+    # Which two processes are talking.
     sender: ReplicaInfo
     receiver: ReplicaInfo | None
+    """The sender's *report*: what it knows about the receiver, or None if it has not heard from it.
+
+    The receiver uses it to detect that it runs on a cloned data directory
+    (``protocol/swim/address_book.py``).
+    """
     has_receiver_report: bool
+    """The sender already has the receiver's report, so the receiver need not respond."""
     receiver_start: StartNumber
+    """The process that the previous two fields refer to, or ``NO_START`` if it is unknown.
+
+    A receiver that has restarted since then ignores those fields.
+    """
+
+    # Whether they belong to one cluster.
     cluster: bytes = b""
     """The sender's cluster ID."""
     digest_seed: int = 0
@@ -112,6 +117,8 @@ class Hello:
 
     The sender sets this if the receiver is a known member, or if an operator requested the join.
     """
+
+    # The sender's name, release and limits.
     name: str = ""
     """The sender's node name."""
     features: int = 0
@@ -122,6 +129,8 @@ class Hello:
     """
     repair_bytes_per_s: int = 0
     """The sender's bandwidth limit for anti-entropy, or 0 for none."""
+
+    # How much of the cluster's data the sender has.
     entry_count: int = 0
     """The sender's row count, or 0 while it is *incomplete*: it has yet to copy its cluster's data."""
     incomplete_version: int = 0
@@ -300,6 +309,12 @@ on, a nonzero ``wait_ms`` announces more such writes within that time.
 class RumorPush:
     """Gossiped updates, which the receiver acknowledges with ``RumorAnswer`` once they are durable.
 
+    ``confirmation`` tells the receiver whether to gossip the updates in turn:
+
+    * None: yes, they are ordinary rumors.
+    * ``REPLAY_MARKER``: no, they are earlier writes that the receiver has missed.
+    * Any other value: only if the sender fails to confirm that it has delivered them to every node.
+
     A push that carries only a ``confirmation`` is not acknowledged. ``relay_to`` lists the zones to which the
     receiver should forward the updates on the sender's behalf (from feature level ``RELAYS_SINCE`` on).
     """
@@ -438,9 +453,8 @@ class Compared:
     children. Ranges that do not fit are only listed in ``undescribed`` (prefix and bits, 9 bytes each).
 
     For a range sent as rows, it contains the responder's differing or additional entries. ``wanted`` (8 bytes
-    each) lists the key hashes of the rows that the responder needs. For the last ``outdated_count`` of these
-    hashes, the responder does have a row, but with an older timestamp. The initiator pushes its newer rows
-    for those hashes, and counts them in ``Give.newer_count``.
+    each) lists the key hashes of the rows that the responder needs: first those that it lacks, and then
+    ``outdated_count`` at which its own row has an older timestamp.
     """
 
     session: int
@@ -491,8 +505,11 @@ class Give:
     """Pushes entries for the peer to merge.
 
     The first ``newer_count`` items, counting entries before offers, are newer than the peer's rows at the
-    same key hashes. ``RangeRows`` lists no keys, so the initiator has only assumed that each such row has the
-    same key as its own. The peer checks this, and reports the exceptions in ``Given.collisions``.
+    same key hashes. The peer checks these for hash collisions, because ``RangeRows`` lists no keys.
+
+    For example, the initiator has key X, and the peer has an older key Y with the same hash. The two look
+    like versions of one key, so only X is sent. The peer finds Y beside it and reports the hash in
+    ``Given.collisions``, and the initiator then fetches Y.
     """
 
     session: int

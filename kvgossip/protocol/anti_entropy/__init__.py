@@ -8,7 +8,8 @@ nodes is called an exchange. In reading order:
 * ``responder``, ``session_table``, ``response_builder``: the other side, which is almost stateless.
 * ``hash_ranges``, ``local_ranges``: encode and compare ranges of the tree.
 * ``merkle_diff``, ``repair_queue``, ``push_queue``: turn responses into repair work, and that into requests.
-* ``in_flight``, ``session_timeout``: loss detection, and giving up.
+* ``fetch_follow_up``, ``hash_collisions``: further work after a partial response or a key hash collision.
+* ``in_flight``, ``pending_request``, ``session_timeout``: loss detection, and giving up.
 * ``request_window``, ``window_size``: congestion control.
 * ``clock_swap``: merges the version vectors after a complete repair.
 * ``stale_rows``: drops rows that the peer knows to be deleted.

@@ -18,12 +18,11 @@ The peer's entry is merged first, and the result is pushed back only if it diffe
 an entry crosses the wire once. A range that is empty on one side is streamed without descending.
 
 Both nodes normally have the same *GC horizon*, the agreed set of writes whose tombstones may be removed
-(``model/gc/horizon.py``). Otherwise a collected row would look like a missing one. A node is *behind* if
-another node uses a horizon that this one has yet to reach. It may then still store keys whose tombstones the
-other has removed, so the entries that it sends are checked for deleted values.
-
-The node that is behind must be the initiator: a responder with an older horizon declines the exchange. So the
-peer can be behind only if this node is too, after each side of a partition has advanced its own horizon.
+(``model/gc/horizon.py``). Otherwise a collected row would look like a missing one. A node is *behind* if it
+lacks writes of another node's horizon. For example, A is cut off while B deletes a key and collects the
+tombstone. A still has the value, so B must check A's entries for deleted values. For that, A must be the
+initiator: as the responder, it would decline. If A has also collected a delete that B has missed, both nodes
+are behind, and A checks B's entries too (``is_peer_behind``).
 
 This module moves the session through its phases. ``MerkleDiff`` finds the differences in each response,
 ``RepairQueue`` turns them into requests, ``InFlightRequests`` sends and retransmits those, and ``ClockSwap``
@@ -36,7 +35,7 @@ the bandwidth limit.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, RemoteError
@@ -45,10 +44,13 @@ from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Address, Key
 from kvgossip.protocol.anti_entropy.clock_swap import ClockSwap
+from kvgossip.protocol.anti_entropy.fetch_follow_up import FetchFollowUp
 from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter
-from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests, KeysByHash, PendingRequest
+from kvgossip.protocol.anti_entropy.hash_collisions import CollisionRepair, HashKey
+from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests
 from kvgossip.protocol.anti_entropy.local_ranges import RangeView
-from kvgossip.protocol.anti_entropy.merkle_diff import HashKey, MerkleDiff
+from kvgossip.protocol.anti_entropy.merkle_diff import MerkleDiff
+from kvgossip.protocol.anti_entropy.pending_request import KeysByHash, PendingRequest
 from kvgossip.protocol.anti_entropy.push_queue import ReadRows
 from kvgossip.protocol.anti_entropy.repair_queue import RepairQueue
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
@@ -74,17 +76,14 @@ from kvgossip.wire.messages import (
 
 
 class ExchangePhase(Enum):
-    """The state of a session: the three phases in order, and then the three ways to end.
+    """The state of a session: the three phases in order, and then the three ways to end."""
 
-    The string values are only labels. The code goes by the member names.
-    """
-
-    OPENING = "opening"
-    REPAIRING = "settling"
-    SHARING_CLOCKS = "sharing"
-    COMPLETE = "complete"
-    FAILED = "broken"
-    POSTPONED = "put off"
+    OPENING = auto()
+    REPAIRING = auto()
+    SHARING_CLOCKS = auto()
+    COMPLETE = auto()
+    FAILED = auto()
+    POSTPONED = auto()
     """One side is busy with another exchange. The scheduler retries soon."""
 
 
@@ -103,7 +102,7 @@ class ExchangeSnapshot:
     gc_horizon: GcHorizon = INITIAL_HORIZON
     """The GC horizon in effect."""
     is_behind: bool = False
-    """True if this node is behind, which it can tell because it has heard of a later horizon than its own."""
+    """True if this node has heard of another node's horizon, and lacks some of the writes in it."""
 
 
 ReceivedEntries = tuple[tuple[InlineEntry, ...], tuple[Offer, ...]]
@@ -152,7 +151,9 @@ class Exchange:
         self._outbox = outbox
         view = RangeView(store, snapshot.salt, rows_listed_max=tuning.rows_listed_max)
         self._repair_queue = RepairQueue(snapshot.session, store=store, load=load, view=view, tuning=tuning)
-        self._diff = MerkleDiff(view, self._repair_queue, hash_key, tuning)
+        self._diff = MerkleDiff(view, self._repair_queue, tuning)
+        self._collisions = CollisionRepair(self._repair_queue, hash_key)
+        self._fetch_follow_up = FetchFollowUp(self._repair_queue, hash_key)
         self._stale_rows = StaleRowCleaner(drop, self._repair_queue, hash_key)
         self._in_flight = InFlightRequests(
             peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms
@@ -335,10 +336,9 @@ class Exchange:
 
     def _start_repair(self, opened: ExchangeOpened) -> None:
         self._clocks_differ = opened.clock_hash != self._snapshot.clock_hash
-        # If this node has declared itself behind, the peer sends its clock so that the opposite direction can
-        # be checked: the peer is behind too if it lacks any write of this node's horizon (``seen``).
-        if opened.clock:
-            self.is_peer_behind = not decode_clock(opened.clock).includes(self._snapshot.gc_horizon.seen)
+        if opened.clock:  # the peer sends its clock only to an initiator that is behind
+            writes_in_horizon = self._snapshot.gc_horizon.seen
+            self.is_peer_behind = not decode_clock(opened.clock).includes(writes_in_horizon)
         self.phase = ExchangePhase.REPAIRING
         if self.found_difference:
             stream_count = self._in_flight.window.requests_max
@@ -353,7 +353,8 @@ class Exchange:
             )
         match response:
             case Compared():
-                self._diff.handle_compared(response, request.local_keys)
+                self._diff.handle_compared(response, listed_keys=request.local_keys)
+                self._collisions.check_received(response, request.local_keys)
             case Fetched():
                 assert isinstance(request.message, Fetch)
                 self._handle_fetched(request.message, response, request.local_keys)
@@ -373,19 +374,18 @@ class Exchange:
 
     def _handle_fetched(self, fetch: Fetch, response: Fetched, local_keys: KeysByHash) -> None:
         """``local_keys`` has the keys that this node already stores at the fetched hashes."""
-        # While this node's disk is full, the peer may withhold values, which affects both clocks:
-        # * Without the peer's versions of ``local_keys``, this node cannot tell which of its own to push
-        #   back. The peer may thus miss writes, and must not get this node's clock. That is recorded here.
-        # * This node misses the withheld writes. The peer knows that, and refuses to share its own clock.
-        is_filtered = bool(local_keys) and self._is_self_full()
-        if is_filtered:
+        self._collisions.check_received(response, local_keys)
+        if local_keys and self._is_self_full():
+            # Peers withhold values from a node with a full disk, so an absent row may still exist there.
             self._clock_swap.record_withheld_fetch()
-        self._diff.handle_fetched(fetch, response, local_keys, is_filtered=is_filtered)
+        else:
+            self._fetch_follow_up.push_vanished(fetch, response, local_keys)
+        self._fetch_follow_up.fetch_remainder(fetch, response, local_keys)
 
     def _handle_given(self, give: Give, response: Given) -> None:
         if response.rejected_count:
             self._clock_swap.record_undelivered_push()
-        self._diff.handle_given(response)
+        self._collisions.fetch_reported(response)
         self._stale_rows.apply_decisions(give, response.stale_decisions)
 
     def _handle_clock_part(self, response: ClockShared, now_ms: int) -> NodeClock | None:
@@ -447,7 +447,7 @@ class Exchange:
             request = self._repair_queue.next_request(
                 self._in_flight.next_sequence,
                 is_comparing=self._in_flight.is_comparing,
-                batch_bytes=window.message_bytes_max,
+                message_bytes_max=window.message_bytes_max,
                 may_push=window.may_push(now_ms),
                 may_pull=window.may_pull(now_ms),
             )

@@ -1,60 +1,48 @@
-"""Finds the differences in a peer's anti-entropy responses and adds them to the repair queue.
+"""Descends two Merkle trees to find the rows in which this node and a peer differ.
 
-This is part of the initiator (``initiator.py``). ``Compared``, ``Fetched`` and ``Given`` are the responses to
-its requests to compare hash ranges, pull entries and push entries. The peer describes a range either by the
-fingerprints of its children or by listing its rows. Entries arrive inline or, if large, as *offers* that are
-fetched separately.
+This runs on the initiator of an anti-entropy exchange (``initiator.py``). The nodes take turns describing the
+ranges of key hashes that still differ: this node in a ``Compare`` request, and the peer in the response,
+``Compared``. A large range is described by the *fingerprints* (hashes) of its children. A small range is
+described by a *listing*, which has the key hash, digest and timestamp of each row.
 
-The queue takes inclusive hash bounds: ``add_range(h, h)`` pushes all rows at the hash ``h``.
+Either node may be the first to find a range small enough to list, and the other then compares the rows.
+Suppose that key K is newer here, and key L exists only on the peer:
 
-**Hash collisions.** A listing has key hashes, not keys. If each side has one row at a hash, they are assumed
-to be versions of one key, and only one entry is sent. Suppose that they are really this node's key X and the
-peer's key Y. The receiver notices, so both sides still end up with both rows:
+* If the peer lists the range, this node queues a push of K and a fetch of L (``_diff_rows``).
+* If this node lists it, the peer's response carries L and asks for K (``_push_wanted``).
 
-* If X has the later timestamp, this node pushes it with ``add_newer``, which asks the peer to compare the
-  keys. The peer reports the collision, and ``handle_given`` fetches Y.
-* Otherwise the peer sends Y. ``_push_collisions`` finds X at that hash in ``local_keys``, and pushes X.
-
-``local_keys`` is saved with each request, and maps hashes to this node's keys: for a ``Compare``, those of
-the listed rows, and for a ``Fetch``, those at the hashes that are requested singly.
-
-A node that lists fewer rows at a hash than the other is always sent all of the other's rows there.
+This module only adds work to the ``RepairQueue``, which sends it later. The queue takes inclusive hash
+bounds, so the range ``(h, h)`` means the rows at the hash ``h``. That is one row unless keys collide
+(``hash_collisions.py``).
 
 The comparison reflects the moment at which the peer responded. Later changes are spread by gossip or found by
 the next exchange. A response that violates the protocol raises ``RemoteError``.
 """
 
-from collections.abc import Callable
 from itertools import pairwise
 
 from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
-from kvgossip.model.ids import Key
 from kvgossip.protocol.anti_entropy.hash_ranges import (
     FULL_RANGE,
     HashRange,
     checked_range,
     is_newer,
-    unpack_bounds,
     unpack_hashes,
     unpack_ranges,
 )
-from kvgossip.protocol.anti_entropy.in_flight import KeysByHash
 from kvgossip.protocol.anti_entropy.local_ranges import RangeComparison, RangeView
+from kvgossip.protocol.anti_entropy.pending_request import KeysByHash
 from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, RepairQueue
 from kvgossip.store.interface import HASH_MAX
-from kvgossip.wire.messages import Compared, ExchangeOpened, Fetch, Fetched, Given
-
-HashKey = Callable[[Key], int]
-"""Returns the hash of a key, which is its position in the Merkle tree."""
+from kvgossip.wire.messages import Compared, ExchangeOpened
 
 
 class MerkleDiff:
     """Compares the peer's fingerprints and row listings with the committed local rows."""
 
-    def __init__(self, view: RangeView, repair_queue: RepairQueue, hash_key: HashKey, tuning: Tuning) -> None:
+    def __init__(self, view: RangeView, repair_queue: RepairQueue, tuning: Tuning) -> None:
         self._view = view
-        self._hash_key = hash_key
         self._repair_queue = repair_queue
         self._pushes = repair_queue.pushes
         self._tuning = tuning
@@ -73,8 +61,11 @@ class MerkleDiff:
         else:
             self._descend(FULL_RANGE, opened.fingerprints)
 
-    def handle_compared(self, response: Compared, local_keys: KeysByHash) -> None:
-        """Descend into the ranges that the peer has described, and push the rows that it asks for."""
+    def handle_compared(self, response: Compared, listed_keys: KeysByHash) -> None:
+        """Descend into the ranges that the peer has described, and push the rows that it asks for.
+
+        ``listed_keys`` has the keys of the rows that this node listed in its request.
+        """
         if len(response.children) + len(response.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges described in one response")
         for described in response.children:
@@ -88,81 +79,19 @@ class MerkleDiff:
             self._diff_rows(comparison)
         # These ranges differ too, but their descriptions did not fit in the response.
         self._repair_queue.compare(unpack_ranges(response.undescribed))
-        # ``wanted`` lists the hashes whose rows the peer asks for. At the last ``outdated_count`` of them,
-        # the peer has an older row. At the others, it lacks a row.
+        self._push_wanted(response, listed_keys)
+
+    def _push_wanted(self, response: Compared, listed_keys: KeysByHash) -> None:
+        """Push the rows that the peer asks for after reading this node's listings."""
+        # ``wanted`` has the hashes at which the peer lacks a row, and then those at which its row is older.
         wanted = unpack_hashes(response.wanted)
         missing_count = max(len(wanted) - response.outdated_count, 0)
         for key_hash in wanted[:missing_count]:
             self._pushes.add_range(key_hash, key_hash)
         for key_hash in wanted[missing_count:]:
-            if key_hash not in local_keys:
+            if key_hash not in listed_keys:
                 raise RemoteError("an earlier row at a hash at which none was listed")
-            self._pushes.add_newer(local_keys[key_hash])
-        self._push_collisions(response, local_keys)
-
-    def handle_given(self, response: Given) -> None:
-        """Fetch the peer's keys whose hashes collide with those of the entries pushed as newer.
-
-        The peer looks for other keys among its committed rows, after the merge. Its report is therefore right
-        despite concurrent updates, a rejected entry or a retransmitted push.
-        """
-        for key_hash in unpack_hashes(response.collisions):
-            self._repair_queue.fetch(key_hash, key_hash)
-
-    def handle_fetched(
-        self, request: Fetch, response: Fetched, local_keys: KeysByHash, *, is_filtered: bool
-    ) -> None:
-        """Queue the remainder of a truncated fetch, and push the rows that the peer turns out to lack.
-
-        The response covers the first ``done_count`` ranges in full, and the next range up to the hash
-        ``next_hash`` and the key ``next_after``. ``is_filtered`` means that this node's disk is full. The
-        peer may then have withheld values, so an absent row may still exist there.
-        """
-        self._push_collisions(response, local_keys)
-        if not is_filtered:
-            self._push_vanished(request, response, local_keys)
-        remaining = unpack_bounds(request.ranges)[response.done_count :]
-        if not remaining:
-            return
-        first, last = remaining[0]
-        if not first <= response.next_hash <= last:
-            raise RemoteError("the response to a fetch ends outside the requested range")
-        requested_from = (first, request.after)
-        if response.done_count == 0 and (response.next_hash, response.next_after) <= requested_from:
-            raise RemoteError("the response to a fetch does not continue from the requested position")
-        self._repair_queue.resume_fetch(
-            remaining, from_hash=response.next_hash, after=response.next_after, local_keys=local_keys
-        )
-
-    def _push_collisions(self, response: Compared | Fetched, local_keys: KeysByHash) -> None:
-        """Push the local rows at hashes where the peer returned a different key, since it may lack ours."""
-        if not local_keys:
-            return
-        keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
-        positions = [(self._hash_key(key), key) for key in keys]
-        colliding = {
-            key_hash for key_hash, key in positions if key_hash in local_keys and local_keys[key_hash] != key
-        }
-        for key_hash in sorted(colliding):
-            self._pushes.add_range(key_hash, key_hash)
-
-    def _push_vanished(self, request: Fetch, response: Fetched, local_keys: KeysByHash) -> None:
-        """Push the local rows at hashes whose remote row was garbage collected after the comparison.
-
-        When both nodes have a row, this node fetches the peer's, merges it, and pushes the result back if it
-        differs. If the peer's row has vanished, nothing is merged, and the local row would never be pushed.
-        """
-        if not local_keys:
-            return
-        done = unpack_bounds(request.ranges)[: response.done_count]
-        if request.after:  # an earlier response returned rows of the first range
-            done = done[1:]
-        keys = [entry.key for entry in response.entries] + [offer.key for offer in response.offers]
-        received = {self._hash_key(key) for key in keys}
-        # Only a range of a single hash has an entry in ``local_keys``, so its first bound identifies it.
-        for key_hash, _ in done:
-            if key_hash in local_keys and key_hash not in received:
-                self._pushes.add_range(key_hash, key_hash)
+            self._pushes.add_newer(listed_keys[key_hash])
 
     def _descend(self, hash_range: HashRange, remote: bytes) -> None:
         """Queue the children of a range whose fingerprints differ from the peer's (``remote``)."""
@@ -190,8 +119,9 @@ class MerkleDiff:
                 self._repair_queue.fetch(key_hash, key_hash, local_key=unmatched_keys.get(key_hash))
             if len(local_rows) > len(remote_rows):  # a hash collision, and the peer lacks a key
                 self._pushes.add_range(key_hash, key_hash)
-        # Push the rows at hashes that the peer did not list. The local scan stops once it exceeds
-        # ``rows_listed_max`` rows, so a larger range may have such rows even if ``local`` shows none.
+
+        # Push the rows that exist only here. ``local`` may not show them all, because the scan of a large
+        # range stops once it exceeds ``rows_listed_max`` rows.
         may_have_unread_rows = comparison.row_count > self._tuning.rows_listed_max
         peer_listed_all = local.keys() <= remote.keys()
         if may_have_unread_rows or not peer_listed_all:

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
 from kvgossip.protocol.anti_entropy.hash_ranges import HashRange, pack_bounds
-from kvgossip.protocol.anti_entropy.in_flight import NO_KEYS, KeysByHash
 from kvgossip.protocol.anti_entropy.local_ranges import RangeView
+from kvgossip.protocol.anti_entropy.pending_request import NO_KEYS, KeysByHash
 from kvgossip.protocol.anti_entropy.push_queue import PushQueue, ReadRows
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Compare, Fetch, Give
@@ -30,6 +30,8 @@ A single hash weighs 1, a wider range 32, and a range queued by ``stream`` the w
 
 Comparison pauses while the queued fetches weigh this much.
 """
+FETCHED_RANGES_MAX = FETCH_WEIGHT_MAX
+"""The most ranges in one ``Fetch``, since each weighs at least 1."""
 _PUSH_BACKLOG_MAX = FETCH_WEIGHT_MAX
 """Comparison also pauses while this many pushes are queued."""
 COMPARED_RANGE_BYTES = 256
@@ -108,26 +110,26 @@ class RepairQueue:
     # -- requests
 
     def next_request(
-        self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_push: bool, may_pull: bool
+        self, sequence: int, *, is_comparing: bool, message_bytes_max: int, may_push: bool, may_pull: bool
     ) -> tuple[Compare | Fetch | Give, KeysByHash] | None:
         """Return the next request, or None if nothing can be sent now.
 
         The request comes with the local keys at its hashes, to detect hash collisions in the response.
 
-        ``batch_bytes`` is the message size that congestion control allows. ``is_comparing`` means that an
-        outstanding response may reveal more rows to push. ``may_push`` and ``may_pull`` say which directions
-        the bandwidth limit allows. Raises ``CorruptRowError``.
+        ``message_bytes_max`` comes from congestion control. ``is_comparing`` means that an outstanding
+        response may reveal more rows to push. ``may_push`` and ``may_pull`` say which directions the
+        bandwidth limit allows. Raises ``CorruptRowError``.
         """
         if may_push and len(self.pushes) > 0 and not self._should_defer_push(is_comparing):
-            give = self.pushes.build_give(sequence, batch_bytes)
+            give = self.pushes.build_give(sequence, message_bytes_max)
             if give is not None:
                 return give, NO_KEYS
         if not may_pull:
             return None
         if self._to_compare and not self._has_backlog:
-            return self._build_compare(sequence, batch_bytes)
+            return self._build_compare(sequence, message_bytes_max)
         if self._to_fetch:
-            return self._build_fetch(sequence, batch_bytes)
+            return self._build_fetch(sequence, message_bytes_max)
         return None
 
     @property
@@ -135,9 +137,9 @@ class RepairQueue:
         fetch_weight = sum(fetch.weight for fetch in self._to_fetch)
         return fetch_weight >= FETCH_WEIGHT_MAX or len(self.pushes) >= _PUSH_BACKLOG_MAX
 
-    def _size_limit(self, batch_bytes: int) -> int:
+    def _size_limit(self, message_bytes_max: int) -> int:
         """Return the size limit to put in a request."""
-        return batch_bytes if batch_bytes < self._tuning.batch_bytes_max else _FULL_BATCH
+        return message_bytes_max if message_bytes_max < self._tuning.batch_bytes_max else _FULL_BATCH
 
     def _should_defer_push(self, is_comparing: bool) -> bool:
         """Return True while comparisons may still add rows to a small push.
@@ -148,8 +150,8 @@ class RepairQueue:
             return False
         return is_comparing or bool(self._to_compare)
 
-    def _build_compare(self, sequence: int, batch_bytes: int) -> tuple[Compare, KeysByHash]:
-        bytes_max = self._size_limit(batch_bytes)
+    def _build_compare(self, sequence: int, message_bytes_max: int) -> tuple[Compare, KeysByHash]:
+        bytes_max = self._size_limit(message_bytes_max)
         count = _count_that_fits(bytes_max, item_bytes=COMPARED_RANGE_BYTES, at_most=COMPARED_RANGES_MAX)
         ranges = self._to_compare[-count:]
         del self._to_compare[-count:]
@@ -158,8 +160,8 @@ class RepairQueue:
         local_keys = {row.hash: row.key for listing in listings for row in listing}
         return Compare(self._session, sequence, fingerprints, encoded_listings, bytes_max), local_keys
 
-    def _build_fetch(self, sequence: int, batch_bytes: int) -> tuple[Fetch, KeysByHash]:
-        bytes_max = self._size_limit(batch_bytes)
+    def _build_fetch(self, sequence: int, message_bytes_max: int) -> tuple[Fetch, KeysByHash]:
+        bytes_max = self._size_limit(message_bytes_max)
         weight_max = _count_that_fits(bytes_max, item_bytes=FETCHED_HASH_BYTES, at_most=FETCH_WEIGHT_MAX)
         head = self._to_fetch.popleft()
         batch = [head]

@@ -5,7 +5,7 @@ entries (``Give``), and finally swaps *node clocks* (``ClockShare``), the versio
 each side has applied. ``session_table.py`` tracks the sessions, and ``response_builder.py`` reads the rows.
 
 Several peers should not push the same missing entries here. A session that may push therefore takes this
-node's one *push slot*, and other such sessions are told to retry. A session that gets no request for
+node's one *transfer slot*, and other such sessions are told to retry. A session that gets no request for
 ``ACTIVE_MS`` stops blocking the slot and may be evicted. After ``SESSION_IDLE_MS`` it expires.
 
 An initiator is *behind* if it has missed a round of tombstone GC (``model/gc/horizon.py``). It may then push
@@ -88,61 +88,47 @@ class ExchangeResponder:
         is_limited: bool = False,
         uses_own_limit: bool = False,
     ) -> None:
-        """Open a session, or respond "busy" if it could push entries while another exchange is doing so.
+        """Open a session, or respond "busy" if it needs the transfer slot and cannot have it.
 
         ``may_receive`` is False while an exchange that this node initiated is receiving entries.
-
-        An operator can limit the bandwidth of repair on either node:
-
-        * ``is_limited``: either node's limit applies. The session may take hours, so its hold on the push
-          slot blocks only other limited sessions.
-        * ``uses_own_limit``: this node's limit applies. Two initiators would each use the whole limit, so the
-          session takes the push slot even if it only fetches.
+        ``is_limited`` means that a bandwidth limit applies to the session, and ``uses_own_limit`` that the
+        limit is configured on this node.
         """
         session = self.sessions.find(sender, message.session)
         if session is not None:
             self._outbox.send(sender, session.opened)
             return
-        root = self._store.tree.root
         clock, clock_hash = self._read_clock()
-        roots_match = (root.sum, root.row_count) == (message.root, message.row_count)
         view = RangeView(self._store, message.salt, rows_listed_max=self._tuning.rows_listed_max)
-        # Sending the first level below the root saves the initiator one ``Compare``.
-        fingerprints = b"" if roots_match else view.children(FULL_RANGE)
-        # An initiator that is behind uses this clock to tell whether this node has missed a GC round too.
-        encoded_clock = encode_clock(clock) if message.is_behind else b""
-        opened = ExchangeOpened(
-            message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
-        )
+        opened = self._build_opened(message, view, clock, clock_hash)
+        roots_match = (opened.root, opened.row_count) == (message.root, message.row_count)
         clocks_differ = clock_hash != message.clock_hash
         if roots_match and not clocks_differ:  # no request follows, so no session is stored
             self._outbox.send(sender, opened)
             return
 
-        # An initiator without rows has nothing to push.
-        needs_push_slot = not roots_match and (message.row_count > 0 or uses_own_limit)
         # A peer initiates one exchange at a time, so its earlier sessions are over.
-        self.sessions.release_push_slot_of(sender)
-        is_slot_taken = not may_receive or self.sessions.is_receiving(now_ms, include_limited=is_limited)
-        rejection = self._try_to_admit(sender, message, now_ms, is_blocked=needs_push_slot and is_slot_taken)
+        self.sessions.release_transfer_slot_of(sender)
+        needs_slot = not roots_match and _needs_transfer_slot(message, uses_own_limit=uses_own_limit)
+        is_slot_free = may_receive and self._is_transfer_slot_free(now_ms, is_limited=is_limited)
+        if needs_slot and not is_slot_free:
+            self._outbox.send(sender, ExchangeOver(message.session, is_busy=True))
+            return
+        rejection = self._make_room(sender, message, now_ms)
         if rejection is not None:
             self._outbox.send(sender, rejection)
             return
 
-        # An initiator with a full disk would discard values, so this node withholds them, and refuses the
-        # ``ClockShare`` to show that the repair is incomplete. With equal clocks there is no ``ClockShare``
-        # to refuse, so nothing may be withheld.
-        full_disk_filter = FullDiskFilter(lambda: clocks_differ and self._has_full_disk(sender))
         session = Session(
             opened=opened,
             view=view,
             clock=clock,
             expires_at_ms=now_ms + SESSION_IDLE_MS,
-            holds_push_slot=needs_push_slot,
+            holds_transfer_slot=needs_slot,
             active_until_ms=now_ms + ACTIVE_MS,
             opened_ms=now_ms,
             is_behind=message.is_behind,
-            full_disk_filter=full_disk_filter,
+            full_disk_filter=self._new_full_disk_filter(sender, clocks_differ=clocks_differ),
             is_limited=is_limited,
         )
         self.sessions.add(sender, message.session, session)
@@ -205,12 +191,33 @@ class ExchangeResponder:
         session.repaired_count += changed_count
         return session.repaired_count
 
-    def _try_to_admit(
-        self, sender: Address, message: ExchangeOpen, now_ms: int, *, is_blocked: bool
-    ) -> ExchangeOver | None:
+    def _build_opened(
+        self, message: ExchangeOpen, view: RangeView, clock: NodeClock, clock_hash: int
+    ) -> ExchangeOpened:
+        root = self._store.tree.root
+        roots_match = (root.sum, root.row_count) == (message.root, message.row_count)
+        # Sending the first level below the root saves the initiator one ``Compare``.
+        fingerprints = b"" if roots_match else view.children(FULL_RANGE)
+        # An initiator that is behind uses this clock to tell whether this node has missed a GC round too.
+        encoded_clock = encode_clock(clock) if message.is_behind else b""
+        return ExchangeOpened(
+            message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
+        )
+
+    def _is_transfer_slot_free(self, now_ms: int, *, is_limited: bool) -> bool:
+        """A session under a bandwidth limit may take hours, so it blocks only other limited sessions."""
+        return not self.sessions.is_receiving(now_ms, include_limited=is_limited)
+
+    def _new_full_disk_filter(self, initiator: Address, *, clocks_differ: bool) -> FullDiskFilter:
+        """Withhold values while the initiator's disk is full, because it would discard them.
+
+        This node then refuses the final ``ClockShare``, to show that the repair is incomplete. With equal
+        clocks there is no ``ClockShare`` to refuse, so nothing may be withheld.
+        """
+        return FullDiskFilter(lambda: clocks_differ and self._has_full_disk(initiator))
+
+    def _make_room(self, sender: Address, message: ExchangeOpen, now_ms: int) -> ExchangeOver | None:
         """Make room for a session, or return its rejection. ``is_busy`` asks the initiator to retry soon."""
-        if is_blocked:
-            return ExchangeOver(message.session, is_busy=True)
         if self.sessions.was_evicted(sender, message.session):  # it must not reopen with a fresh clock
             return ExchangeOver(message.session, is_busy=False)
         if not self.sessions.make_room(now_ms):
@@ -227,11 +234,11 @@ class ExchangeResponder:
         """
         if session.full_disk_filter.has_withheld:
             # The initiator lacks the values that were withheld, so it must not adopt this node's clock.
-            session.holds_push_slot = False
+            session.holds_transfer_slot = False
             self._outbox.send(sender, ExchangeOver(request.session, is_busy=False))
             return None
         clock = decode_clock(request.clock) if request.clock else None
-        session.holds_push_slot = False  # every difference is repaired
+        session.holds_transfer_slot = False  # every difference is repaired
         shared = self._share_clock(session, request)
         is_only_part = request.index == 0 and shared.part_count <= 1
         if is_only_part:  # further requests are unlikely, so the session may be evicted
@@ -243,3 +250,13 @@ class ExchangeResponder:
         parts = session.clock.split(CLOCK_PART_REPLICAS)
         clock = encode_clock(parts[request.index]) if request.index < len(parts) else b""
         return ClockShared(request.session, request.sequence, len(parts), clock, self._store.tree.root.sum)
+
+
+def _needs_transfer_slot(message: ExchangeOpen, *, uses_own_limit: bool) -> bool:
+    """Return True if a session that has differences to repair must not run beside another.
+
+    An initiator without rows only fetches, which several can do at once. The exception is a bandwidth limit
+    on this node, because each of them would use the whole limit.
+    """
+    may_push = message.row_count > 0
+    return may_push or uses_own_limit

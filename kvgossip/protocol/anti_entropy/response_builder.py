@@ -31,7 +31,7 @@ from kvgossip.protocol.anti_entropy.local_ranges import RangeComparison, RangeVi
 from kvgossip.protocol.anti_entropy.push_queue import INITIAL_READ_COUNT, ReadRows
 from kvgossip.protocol.anti_entropy.repair_queue import (
     COMPARED_RANGES_MAX,
-    FETCH_WEIGHT_MAX,
+    FETCHED_RANGES_MAX,
 )
 from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
 from kvgossip.protocol.gossip.log_replay import bytes_of
@@ -165,36 +165,41 @@ class ResponseBuilder:
 
         A position is a hash and the last key sent at that hash (``after``), since keys may share a hash.
         """
-        # A response carries only a part of ``batch_rows_max``, so that clients are served between the parts.
+        # The row limit keeps each response short, so that clients are served between responses.
         batch = self._new_batch(request, rows_max=exchange_message_limits(self._tuning).rows_max)
         after: Key | None = Key(request.after) if request.after else None
         ranges = unpack_bounds(request.ranges)
-        # Each range uses at least 1 of the initiator's budget for a request, ``FETCH_WEIGHT_MAX``.
-        if len(ranges) > FETCH_WEIGHT_MAX:
-            raise RemoteError(f"more than {FETCH_WEIGHT_MAX} ranges to fetch")
-        # Scan the rows that are likely to fit, one that may cross the byte limit, and one to see whether more
-        # remain. If they all fit, the inner loop scans on.
-        scan_rows_max = batch.bytes_max // SCANNED_ROW_BYTES + 2
+        if len(ranges) > FETCHED_RANGES_MAX:
+            raise RemoteError(f"more than {FETCHED_RANGES_MAX} ranges to fetch")
         for index, (first, last) in enumerate(ranges):
-            next_hash = first
-            while True:
-                free_count = batch.rows_max - len(batch.entries)
-                rows_max = min(free_count + 1, scan_rows_max)  # the extra row shows whether more remain
-                rows = self._store.scan_positions(next_hash, last, rows_max=rows_max, after=after)
-                added_count = self._fill(batch, rows)
-                if added_count:
-                    next_hash, after = rows[added_count - 1]
-                has_rows_left_over = added_count < len(rows)
-                if has_rows_left_over:
-                    return self._build_fetched(request, batch, index, next_hash, after)
-                is_range_exhausted = len(rows) < rows_max
-                if is_range_exhausted:
-                    break
-            after = None
+            resume_at = self._add_range(batch, first, last, after)
+            if resume_at is not None:
+                next_hash, after = resume_at
+                return self._build_fetched(request, batch, index, next_hash, after)
+            after = None  # only the first range can resume after a key
             if batch.is_full and index + 1 < len(ranges):
                 next_range_start, _ = ranges[index + 1]
                 return self._build_fetched(request, batch, index + 1, next_range_start, after=None)
         return self._build_fetched(request, batch, done_count=len(ranges), next_hash=0, after=None)
+
+    def _add_range(
+        self, batch: _ResponseBatch, first: int, last: int, after: Key | None
+    ) -> tuple[int, Key | None] | None:
+        """Add the rows of one range. Return the position at which to resume, or None if they all fit."""
+        likely_to_fit = batch.bytes_max // SCANNED_ROW_BYTES + 1  # the last row may cross the byte limit
+        next_hash = first
+        while True:
+            free_count = batch.rows_max - len(batch.entries)
+            scan_count = min(free_count, likely_to_fit) + 1  # the extra row shows whether more remain
+            rows = self._store.scan_positions(next_hash, last, rows_max=scan_count, after=after)
+            added_count = self._fill(batch, rows)
+            if added_count:
+                next_hash, after = rows[added_count - 1]
+            found_count = len(rows)
+            if added_count < found_count:  # the batch is full
+                return next_hash, after
+            if found_count < scan_count:  # the range is exhausted
+                return None
 
     def _new_batch(self, request: Compare | Fetch, *, rows_max: int) -> _ResponseBatch:
         bytes_max = self._tuning.batch_bytes_max

@@ -7,7 +7,7 @@ The state of a session depends on the time since its initiator's last request:
     from SESSION_IDLE_MS    removed
 
 Several peers should not send this node the same data. A session that is expected to push entries therefore
-takes the node's *push slot*, and other such sessions are told to retry until the slot is free.
+takes the node's *transfer slot*, and other such sessions are told to retry until the slot is free.
 
 Invariant: there are at most ``exchange_sessions_max`` sessions.
 """
@@ -28,7 +28,7 @@ SESSION_IDLE_MS = 30_000
 ACTIVE_MS = 3_000
 """After this long without a request, a session stops blocking others and may be evicted.
 
-With two timeouts, a dead initiator frees the push slot quickly, while a slow one can still continue.
+With two timeouts, a dead initiator frees the transfer slot quickly, while a slow one can still continue.
 """
 
 
@@ -43,7 +43,7 @@ class Session:
     clock: NodeClock
     """The node clock (the set of writes applied here) when the session opened."""
     expires_at_ms: int
-    holds_push_slot: bool
+    holds_transfer_slot: bool
     """True while the session is expected to push entries here, and so blocks others that would too.
 
     The flag only affects the admission of sessions. Pushed entries are accepted either way.
@@ -63,7 +63,7 @@ class Session:
     @property
     def eviction_rank(self) -> tuple[bool, int]:
         """The lowest goes first: a session that expects no pushes, and among those the longest silent."""
-        return self.holds_push_slot, self.active_until_ms
+        return self.holds_transfer_slot, self.active_until_ms
 
 
 class SessionTable:
@@ -91,7 +91,7 @@ class SessionTable:
         Without ``include_limited``, sessions under a bandwidth limit are ignored.
         """
         return any(
-            session.holds_push_slot and now_ms < session.active_until_ms
+            session.holds_transfer_slot and now_ms < session.active_until_ms
             for session in self._sessions.values()
             if include_limited or not session.is_limited
         )
@@ -122,11 +122,11 @@ class SessionTable:
         self._evicted[session_key] = now_ms + SESSION_IDLE_MS
         return True
 
-    def release_push_slot_of(self, sender: Address) -> None:
+    def release_transfer_slot_of(self, sender: Address) -> None:
         """Stop expecting pushes in a peer's earlier sessions, since it runs one exchange at a time."""
         for (initiator, _), session in self._sessions.items():
             if initiator == sender:
-                session.holds_push_slot = False
+                session.holds_transfer_slot = False
 
     def handle_closed(self, sender: Address, session_id: int) -> None:
         """Remove a session that its initiator has closed."""

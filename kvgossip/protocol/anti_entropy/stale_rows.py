@@ -17,7 +17,7 @@ from collections.abc import Callable
 from kvgossip.model.encoding.entries import peek_stamp
 from kvgossip.model.gc.resurrection import ROW_DELETED, ROW_REPLACED
 from kvgossip.model.ids import Kind, kind_of
-from kvgossip.protocol.anti_entropy.merkle_diff import HashKey
+from kvgossip.protocol.anti_entropy.hash_collisions import HashKey
 from kvgossip.protocol.anti_entropy.repair_queue import RepairQueue
 from kvgossip.wire.messages import (
     Give,

@@ -21,8 +21,8 @@ class Rumor:
     """One hot update: a version (state) of one key's entry."""
 
     key: Key
-    version: int
-    """The digest of the entry. It identifies the version, but does not order versions."""
+    digest: int
+    """The hash of the entry. It identifies the version, but does not order versions."""
     known_by: set[Address]
     """The peers that have sent or acknowledged this version."""
     useless_count: int = 0

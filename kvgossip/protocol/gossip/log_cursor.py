@@ -28,7 +28,7 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.flow_control.congestion_window import QUEUE_DELAY_MS, CongestionWindow
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.gossip.log_replay import (
-    HIGH_LATENCY_PUSHES_MAX,
+    HIGH_LATENCY_BATCHES_MAX,
     LOG_BYTES_MAX,
     WINDOW_BYTES_MAX,
     LogReplay,
@@ -36,6 +36,9 @@ from kvgossip.protocol.gossip.log_replay import (
 )
 from kvgossip.protocol.gossip.pushes import PUSHES_MAX, TIMEOUTS_MAX
 from kvgossip.wire.messages import InlineEntry, RumorAnswer
+
+HIGH_LATENCY_PUSHES_MAX = HIGH_LATENCY_BATCHES_MAX
+"""The most unacknowledged pushes on a high-latency link. Each push holds up to one batch of entries."""
 
 SLOW_MS = 500
 """A link is slow if acknowledgments take this long, whatever its base latency."""

@@ -1,17 +1,13 @@
 """Replays the local writes that a returning peer has missed (see ``replication_log.py``).
 
 This resembles hinted handoff. The *backlog* is the latest version of each key that the peer has missed, and
-is sent in messages called *pushes*. A replay has one of three modes (``replay_mode.py``):
+is sent in messages called *pushes*. For example, if a peer returns after this node has written 5,000 keys,
+this node sends it one push. Once that is acknowledged, the rest follows with several pushes in flight.
 
-* ``PLAIN``: the backlog is small, and the peer treats it like any other writes.
-* ``EXCLUSIVE``: the backlog is large, so nothing else should send the same entries. Each push has a *marker*
-  in its ``confirmation`` field, which keeps the peer from gossiping it. This node postpones anti-entropy, and
-  a *wait hint* in the marker asks the peer to do the same, if its release supports that.
-* ``DOUBTFUL``: the backlog is large, but the peer never acknowledged the previous replay, and may still be
-  unreachable. The pushes are marked, but anti-entropy is not postponed until an acknowledgment arrives.
-
-A *batch* is ``Tuning.batch_rows_max`` entries. A node serves no clients while it merges a push, so each batch
-is split into several pushes.
+A small backlog is treated like any other writes. A large one is replayed in ``EXCLUSIVE`` mode, so that
+nothing else sends the same entries: this node postpones anti-entropy, and a *marker* on each push asks the
+peer to do the same and not to gossip the entries. If the peer never acknowledged the previous replay, the
+mode is ``DOUBTFUL``, and anti-entropy keeps running until the first acknowledgment (``replay_mode.py``).
 
 A congestion window (``protocol/flow_control/congestion_window.py``) limits the number and size of the pushes.
 A peer is often marked live before it is connected, so lost pushes are resent when a frame arrives from it.
@@ -28,7 +24,7 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import replay_message_limits
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.replay_mode import ReplayMarkers, ReplayMode
+from kvgossip.protocol.gossip.replay_mode import ReplayMarkers, ReplayMode, choose_mode
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import InlineEntry, RumorAnswer, RumorPush
 
@@ -40,9 +36,13 @@ REPLAY_SEQUENCE_BASE = 1 << 63
 """Replay pushes are numbered from here up, which tells their acknowledgments from those of other pushes."""
 NO_ACK_SEQUENCE = 0
 """The sequence number of an empty push that the peer does not acknowledge."""
-PUSHES_MAX = 4
-"""The most unacknowledged pushes on a low-latency link, before multiplying by ``_pushes_per_batch``."""
-HIGH_LATENCY_PUSHES_MAX = 16
+BATCHES_IN_FLIGHT_MAX = 4
+"""The most unacknowledged batches, of ``batch_rows_max`` entries each, on a low-latency link.
+
+A node serves no clients while it merges a push, so each batch is split into several pushes. Counting batches
+keeps that split from reducing the number of entries per round trip.
+"""
+HIGH_LATENCY_BATCHES_MAX = 16
 """The same limit for a high-latency link."""
 WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
@@ -84,11 +84,7 @@ class LogReplay:
         """The sequence number of the latest probe: an empty push that tests whether earlier ones are lost."""
         self._message_limits = replay_message_limits(tuning)
         self._pushes_per_batch = 1
-        """The number of pushes into which each batch of this backlog is split.
-
-        The limit on pushes in flight is multiplied by this, so that the split does not reduce the number of
-        entries per round trip.
-        """
+        """How the current backlog is split. It is 1 if the whole backlog fits in one push."""
         self._small_backlog_max = tuning.hot_after_exchange_max
         """A backlog of more entries is large. Anti-entropy uses this setting for the same decision."""
         self._mode = ReplayMode.PLAIN
@@ -112,10 +108,9 @@ class LogReplay:
         Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy, which transfers
         from one peer at a time. Replay would have all peers send their writes at once.
         """
-        # Grant new attempts, unless an earlier replay is still waiting for its first acknowledgment.
-        # A slow link would otherwise get endless retransmissions.
-        has_unanswered_replay = self._awaits_first_ack and len(self) > 0
-        if not has_unanswered_replay:
+        was_previous_replay_ignored = self._awaits_first_ack
+        is_still_trying = was_previous_replay_ignored and len(self) > 0
+        if not is_still_trying:  # new attempts on every return would retransmit endlessly on a slow link
             self._tries_left = TRIES_MAX
 
         backlog = self._take_backlog_with(missed)
@@ -123,12 +118,8 @@ class LogReplay:
         if not backlog or self._exceeds_log_limits(backlog) or (is_large and is_limited):
             return  # anti-entropy repairs whatever is missing
 
-        if not is_large:
-            self._mode = ReplayMode.PLAIN
-        elif self._awaits_first_ack:  # the peer has acknowledged nothing since its previous return
-            self._mode = ReplayMode.DOUBTFUL
-        else:
-            self._mode = ReplayMode.EXCLUSIVE
+        self._mode = choose_mode(is_large=is_large, was_previous_replay_ignored=was_previous_replay_ignored)
+        if self._mode is ReplayMode.EXCLUSIVE:
             self.busy_until_ms = now_ms + CONNECT_GRACE_MS
         fits_one_push = len(backlog) <= self._message_limits.rows_max
         self._pushes_per_batch = 1 if fits_one_push else self._message_limits.messages_per_batch
@@ -181,7 +172,7 @@ class LogReplay:
         self._postpone_anti_entropy()
 
     def check_invariants(self) -> None:
-        assert len(self._pushes) <= HIGH_LATENCY_PUSHES_MAX * self._pushes_per_batch
+        assert len(self._pushes) <= HIGH_LATENCY_BATCHES_MAX * self._pushes_per_batch
         assert len(self) <= self._tuning.rumors_hot_max
 
     # -- the backlog
@@ -232,7 +223,7 @@ class LogReplay:
     def _has_capacity(self) -> bool:
         if self._awaits_first_ack:
             return not self._pushes
-        batches_max = HIGH_LATENCY_PUSHES_MAX if self._window.is_high_latency else PUSHES_MAX
+        batches_max = HIGH_LATENCY_BATCHES_MAX if self._window.is_high_latency else BATCHES_IN_FLIGHT_MAX
         pushes_max = batches_max * self._pushes_per_batch
         return len(self._pushes) < pushes_max and self._bytes_in_flight() < self._window.size
 

@@ -3,8 +3,7 @@
 When a node returns, every peer replays its own writes to it, in batches called *pushes*. A few duplicates do
 no harm, but a large backlog needs three measures:
 
-* Its pushes carry ``REPLAY_MARKER``, which tells the receiver not to gossip them. The marker reuses the
-  ``confirmation`` field of a gossip push, but confirms nothing.
+* Its pushes carry a *marker*, which tells the receiver not to gossip them.
 * A *wait hint* in the marker (``wait_ms``) announces another push within that time, so that the receiver
   postpones anti-entropy.
 * The sender postpones anti-entropy too.
@@ -17,6 +16,9 @@ from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.retransmission import SLOW_BYTES_PER_MS
 from kvgossip.wire.messages import REPLAY_MARKER, DeliveryConfirmation
 
+Marker = DeliveryConfirmation
+"""On the wire, a marker is a reserved value, ``REPLAY_MARKER``, in the ``confirmation`` field of a push."""
+
 
 class ReplayMode(Enum):
     PLAIN = auto()
@@ -26,9 +28,16 @@ class ReplayMode(Enum):
     DOUBTFUL = auto()
     """A large backlog for a peer that acknowledged nothing after its previous return.
 
-    It is not gossiped, but anti-entropy does not wait until an ack makes it ``EXCLUSIVE``. In an asymmetric
-    partition, a peer may seem to return again and again without ever acknowledging a push.
+    It is not gossiped, but anti-entropy keeps running. In an asymmetric partition, a peer may seem to return
+    again and again without ever acknowledging a push, which would keep postponing its repair. The first
+    acknowledgment switches the mode to ``EXCLUSIVE``.
     """
+
+
+def choose_mode(*, is_large: bool, was_previous_replay_ignored: bool) -> ReplayMode:
+    if not is_large:
+        return ReplayMode.PLAIN
+    return ReplayMode.DOUBTFUL if was_previous_replay_ignored else ReplayMode.EXCLUSIVE
 
 
 class ReplayMarkers:
@@ -43,7 +52,7 @@ class ReplayMarkers:
     def uses_wait_hints(self, mode: ReplayMode) -> bool:
         return self._supports_wait_hint and mode is ReplayMode.EXCLUSIVE
 
-    def for_push(self, mode: ReplayMode, size: int, *, is_last: bool) -> DeliveryConfirmation | None:
+    def for_push(self, mode: ReplayMode, size: int, *, is_last: bool) -> Marker | None:
         """Return a push's marker. The last push has no wait hint, so that anti-entropy can follow it."""
         if mode is ReplayMode.PLAIN:
             return None
@@ -51,7 +60,7 @@ class ReplayMarkers:
             return self.with_wait_hint(size)
         return REPLAY_MARKER
 
-    def with_wait_hint(self, size: int) -> DeliveryConfirmation:
+    def with_wait_hint(self, size: int) -> Marker:
         """Announce another push within the gossip timeout plus the transit time of ``size`` bytes."""
         # Assume a slow link, or use the delay that the congestion window has measured if that is longer.
         transit_ms = max(size // SLOW_BYTES_PER_MS, self._window.delay_ms)

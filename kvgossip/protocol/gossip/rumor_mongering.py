@@ -105,62 +105,45 @@ class RumorMonger:
     def make_hot(
         self,
         key: Key,
-        version: int,
+        digest: int,
         source: Address | None,
         now_ms: int,
         superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS,
         *,
         was_deferred: bool = False,
     ) -> None:
-        """Start spreading a version that is new to this node.
+        """Start spreading a version of ``key`` that is new to this node. ``digest`` identifies the version.
 
-        ``source`` is the peer that sent it, or None for a client or another zone. ``was_deferred`` means that
-        the version was held back while its writer sent it to all peers (``deferred_rumors.py``). If a later
-        version has become hot in the meantime, the deferred version is ignored.
-
-        ``version`` is the digest of the key's entry. ``superseded_dots`` has the dots (write IDs) of the
-        undelivered writes that this version overwrote. If write 8 overwrites write 7, a peer gets only 8, and
-        needs the dot of 7 to avoid a gap in its version vector. The object also carries this version's own
-        dots, for use when the version is overwritten in turn.
+        ``source`` is the peer that sent it, or None for a client or another zone. ``superseded_dots`` has the
+        dots (write IDs) of the version and of the undelivered writes that it overwrote. ``was_deferred``
+        means that it was held back while its writer sent it to all peers (``deferred_rumors.py``).
         """
-        # First, resolve a conflict with the rumor that is already hot for this key.
         old = self._hot.by_key.get(key)
         if old is not None:
-            if old.version == version:
-                self._hot.by_key.move_to_end(key)  # it is now the last to be evicted
-                if source is not None:
-                    self.record_known_by(key, version, source)
+            if old.digest == digest:
+                self._refresh(old, source)
                 return
             if was_deferred and old.superseded_dots.includes(superseded_dots):
-                return  # digests have no order, but the dots show that the hot version is the later one
-            del self._hot.by_key[key]
-            if old.is_unsent_local_write:
-                # The new version was merged with a local write that nobody has been sent yet. Even ``source``
-                # lacks the result, so it spreads as a local write.
-                source = None
+                return  # a later version has become hot in the meantime
+            superseded_dots = self._supersede(old, superseded_dots)
 
-        # Next, skip a version that this node need not forward.
-        targets = self._targets
-        is_from_only_peer = len(targets) == 1 and targets[0] == source
-        if is_from_only_peer and self._policy.skips_informed_peers and not self._policy.uses_pull:
-            return  # the only peer that could be sent this version already has it
-        # Only the origin sends direct mail. But if ``old`` was still being mailed, the merged version must
-        # take its place, or the remaining peers would never be sent that write.
-        if self._policy.uses_direct_mail and source is not None and old is None:
+        # If the version was merged with a local write that no peer has been sent, even ``source`` lacks it.
+        informed_peer = None if old is not None and old.is_unsent_local_write else source
+        if informed_peer is not None and not self._must_forward(informed_peer, replaced=old):
             return
 
-        # Finally, create the rumor and schedule its first round.
         self._made_hot_count += 1
-        # A peer that lacks the old version will never be sent it now, so the new version carries its dots.
-        if old is not None and any(address not in old.known_by for address in targets):
-            superseded_dots = superseded_dots.superseding(old.superseded_dots)
-        known_by = set() if source is None else {source}
+        known_by = set() if informed_peer is None else {informed_peer}
         rumor = Rumor(
-            key, version, known_by, is_unsent_local_write=source is None, superseded_dots=superseded_dots
+            key,
+            digest,
+            known_by,
+            is_unsent_local_write=informed_peer is None,
+            superseded_dots=superseded_dots,
         )
         self._hot.by_key[key] = rumor
-        origin_reaches_all = len(targets) <= self._tuning.own_fanout
-        if source is not None and not was_deferred and origin_reaches_all:
+        origin_reaches_all = len(self._targets) <= self._tuning.own_fanout
+        if informed_peer is not None and not was_deferred and origin_reaches_all:
             # The origin is sending it to every peer right now. As a backup, this node joins in a round later.
             self._hot.schedule_later_round(rumor, now_ms)
         else:
@@ -174,10 +157,10 @@ class RumorMonger:
         was_dropped, self.was_dropped = self.was_dropped, False
         return was_dropped
 
-    def record_known_by(self, key: Key, version: int, peer: Address) -> None:
+    def record_known_by(self, key: Key, digest: int, peer: Address) -> None:
         """Record that ``peer`` has this version, so that it is not sent there."""
         rumor = self._hot.by_key.get(key)
-        if rumor is not None and rumor.version == version:
+        if rumor is not None and rumor.digest == digest:
             rumor.known_by.add(peer)
             if self._policy.uses_direct_mail:
                 self._retire_finished_mail(rumor)
@@ -243,6 +226,36 @@ class RumorMonger:
                 or self._is_retained_mail(rumor)
             )
             assert can_progress, "a hot rumor that nothing will move again"
+
+    # -- new versions
+
+    def _refresh(self, rumor: Rumor, source: Address | None) -> None:
+        """Handle a version that arrives again while it is hot."""
+        self._hot.by_key.move_to_end(rumor.key)  # it is now the last to be evicted
+        if source is not None:
+            self.record_known_by(rumor.key, rumor.digest, source)
+
+    def _supersede(self, old: Rumor, new_dots: SupersededDots) -> SupersededDots:
+        """Stop spreading an overwritten version, and return the dots that its successor must carry.
+
+        If write 8 overwrites write 7, a peer that lacks 7 will get only 8. It needs the dot of 7 as well, to
+        avoid a gap in its version vector.
+        """
+        del self._hot.by_key[old.key]
+        if any(address not in old.known_by for address in self._targets):
+            return new_dots.superseding(old.superseded_dots)
+        return new_dots
+
+    def _must_forward(self, source: Address, *, replaced: Rumor | None) -> bool:
+        """Return True if this node has to spread a version that it received from ``source``."""
+        is_from_only_peer = len(self._targets) == 1 and self._targets[0] == source
+        if is_from_only_peer and self._policy.skips_informed_peers and not self._policy.uses_pull:
+            return False
+        if self._policy.uses_direct_mail:
+            # Only the origin sends direct mail. But if this node was still mailing the replaced version, the
+            # merged one must take its place, or the remaining peers would never be sent that write.
+            return replaced is not None
+        return True
 
     # -- rounds
 

@@ -1,23 +1,18 @@
 """Delivers rumors to the peers that ``rumor_mongering.py`` has chosen, and detects lost deliveries.
 
-A *rumor* is one version of a key's entry. It is *hot* while this node spreads it, to a few peers in each
-*round*, until it is retired or a newer version overwrites it.
+A rumor is one version of a key's entry, and is hot while this node spreads it. Each peer has a queue of
+rumors (``rumor_queue.py``), which is sent in batches called *pushes*. A push that is not acknowledged in time
+fails. It is not retransmitted: its rumors get another round of gossip, possibly with other peers.
 
-Each peer has a queue (``rumor_queue.py``), which is sent in batches called *pushes*. A push that is not
-acknowledged in time fails. It is not retransmitted: its rumors get another round, possibly with other peers.
-A peer whose pushes keep failing is *unresponsive* until a frame arrives from it.
+On a slow link, an overdue push may merely be queued behind other traffic. If push 7 is overdue on a busy
+link, it therefore gets more time, and this node sends an empty push 8 as a probe. If 8 is acknowledged first,
+7 was lost.
 
-How a push carries an entry depends on the entry's size:
+An entry that is too big for a push is only announced, by an *offer*. The peer fetches the entry in chunks,
+and only then acknowledges the push. Entries of a full chunk or more take long to fetch, so they are offered
+in separate, *bulky* pushes.
 
-* A small entry is sent inline.
-* Any other is only announced, by an *offer*. The peer fetches it in chunks, and only then acks the push.
-* An offered entry of at least one full chunk is *large*, and goes in a separate, large push.
-
-On a slow link, an overdue push may merely be queued behind other traffic. It then gets more time, and is
-followed by a *probe*, an empty push. If the probe's ack comes first, the push counts as lost, unless the peer
-has begun to fetch its offers or those ahead of them.
-
-Invariant: each peer has at most ``PUSHES_MAX`` ordinary and ``LARGE_PUSHES_MAX`` large pushes unacknowledged,
+Invariant: each peer has at most ``PUSHES_MAX`` ordinary and ``BULKY_PUSHES_MAX`` bulky pushes unacknowledged,
 and a rumor is in at most one of them.
 """
 
@@ -35,8 +30,8 @@ from kvgossip.protocol.gossip.rumor_queue import RumorBatch, RumorQueue
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorAnswer, RumorPush
 
-LARGE_PUSHES_MAX = 4
-"""Large pushes take long to fetch. They have their own limit, so that they do not block other rumors."""
+BULKY_PUSHES_MAX = 4
+"""Bulky pushes have their own limit, so that they do not block other rumors."""
 
 
 @dataclass(slots=True)
@@ -48,10 +43,10 @@ class _Push:
     timer: PushTimer
     offered: dict[Key, Rumor]
     """The rumors that were sent as offers, which the peer has to fetch."""
-    is_large: bool
-    """True if it offers entries of a chunk or more, and so counts toward ``LARGE_PUSHES_MAX``."""
+    is_bulky: bool
+    """True if it offers entries of a chunk or more, and so counts toward ``BULKY_PUSHES_MAX``."""
     is_being_fetched: bool = False
-    """True once the peer has requested a chunk of this push's offers, or of an offer ahead of them.
+    """True once the peer has requested a chunk of an entry that this push or an earlier one offered.
 
     The ack then waits for the transfer, so a probe that overtakes it proves no loss.
     """
@@ -62,11 +57,11 @@ class _PeerState:
     """The queued rumors and the push counters of one peer."""
 
     queue: RumorQueue
-    pushes: int = 0
-    large_pushes: int = 0
+    push_count: int = 0
+    bulky_push_count: int = 0
     last_probe: int = 0
     """The sequence number of the latest probe."""
-    timeouts: int = 0
+    failure_count: int = 0
     """How many pushes have failed, by a timeout or otherwise, since the last frame from this peer."""
 
 
@@ -87,15 +82,16 @@ class RumorSender:
         """
         self._next_sequence = 1
         self.serial_peers: Collection[Address] = ()
-        """Peers that are offered one large entry at a time, because they run release 0.3.0 or earlier.
+        """Peers that are offered one bulky entry at a time, because they run release 0.3.0 or earlier.
 
         If such a peer fetches several entries over a slow link, the later transfers time out while queued.
         """
         self.sent_count = 0
 
     def is_unresponsive(self, address: Address) -> bool:
+        """Return True if pushes to the peer keep failing, and no frame has arrived from it since."""
         peer = self._peers.get(address)
-        return peer is not None and peer.timeouts >= TIMEOUTS_MAX
+        return peer is not None and peer.failure_count >= TIMEOUTS_MAX
 
     def next_deadline_ms(self) -> int | None:
         first_due = next(iter(self._pushes.values()), None)
@@ -103,9 +99,9 @@ class RumorSender:
 
     def check_invariants(self) -> None:
         for address, peer in self._peers.items():
-            are_large = [push.is_large for push in self._pushes.values() if push.to == address]
-            assert peer.pushes == are_large.count(False) <= PUSHES_MAX
-            assert peer.large_pushes == are_large.count(True) <= LARGE_PUSHES_MAX
+            are_bulky = [push.is_bulky for push in self._pushes.values() if push.to == address]
+            assert peer.push_count == are_bulky.count(False) <= PUSHES_MAX
+            assert peer.bulky_push_count == are_bulky.count(True) <= BULKY_PUSHES_MAX
 
     # -- sending
 
@@ -124,21 +120,21 @@ class RumorSender:
         peer = self._peers.get(address)
         if peer is None:
             return
-        while peer.queue.rumors and peer.pushes < PUSHES_MAX:
+        while peer.queue.rumors and peer.push_count < PUSHES_MAX:
             self._send(address, peer.queue.take_batch(self._load, now_ms), now_ms)
-        # ``take_batch`` has set the large entries aside in ``large_offers``.
-        large_pushes_max = 1 if address in self.serial_peers else LARGE_PUSHES_MAX
-        while peer.queue.large_offers and peer.large_pushes < large_pushes_max:
-            self._send(address, peer.queue.take_large_batch(now_ms), now_ms)
+        # ``take_batch`` has set the bulky entries aside in ``bulky_offers``.
+        bulky_pushes_max = 1 if address in self.serial_peers else BULKY_PUSHES_MAX
+        while peer.queue.bulky_offers and peer.bulky_push_count < bulky_pushes_max:
+            self._send(address, peer.queue.take_bulky_batch(now_ms), now_ms)
 
     def _send(self, address: Address, batch: RumorBatch, now_ms: int) -> None:
         entries, offers = batch.entries, batch.offers
         if not entries and not offers:
             return
-        if batch.is_large:
-            self._peers[address].large_pushes += 1
+        if batch.is_bulky:
+            self._peers[address].bulky_push_count += 1
         else:
-            self._peers[address].pushes += 1
+            self._peers[address].push_count += 1
         sequence = self._next_sequence
         self._next_sequence += 1
         rumors = [rumor for rumor, _ in (*entries, *offers)]  # acks use the same order
@@ -146,7 +142,7 @@ class RumorSender:
         timer = PushTimer(address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
         timer.restart(now_ms)
         offered_rumors = {rumor.key: rumor for rumor, _ in offers}
-        self._pushes[sequence] = _Push(address, rumors, timer, offered_rumors, batch.is_large)
+        self._pushes[sequence] = _Push(address, rumors, timer, offered_rumors, batch.is_bulky)
         self.sent_count += len(rumors)
         inline = tuple(entry for _, entry in entries)
         offered = tuple(offer for _, offer in offers)
@@ -184,10 +180,10 @@ class RumorSender:
     def handle_peer_activity(self, sender: Address) -> bool:
         """Mark ``sender`` as reachable, because a frame arrived. Return True if it was unresponsive."""
         peer = self._peers.get(sender)
-        if peer is None or peer.timeouts == 0:
+        if peer is None or peer.failure_count == 0:
             return False
-        was_unresponsive = peer.timeouts >= TIMEOUTS_MAX
-        peer.timeouts = 0
+        was_unresponsive = peer.failure_count >= TIMEOUTS_MAX
+        peer.failure_count = 0
         return was_unresponsive
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
@@ -217,10 +213,10 @@ class RumorSender:
     def _remove_push(self, sequence: int, push: _Push) -> None:
         del self._pushes[sequence]
         peer = self._peers.get(push.to)
-        if peer is not None and push.is_large:
-            peer.large_pushes -= 1
+        if peer is not None and push.is_bulky:
+            peer.bulky_push_count -= 1
         elif peer is not None:
-            peer.pushes -= 1
+            peer.push_count -= 1
 
     def _time_out(self, sequence: int, push: _Push, now_ms: int) -> None:
         """Give an overdue push more time if the link is busy, and otherwise fail it.
@@ -250,12 +246,12 @@ class RumorSender:
         self.flush(sender, now_ms)
 
     def _fail_push(self, sequence: int, push: _Push, now_ms: int) -> None:
-        """Count a timeout against the peer, and reschedule the push's rumors as if it had not been sent."""
+        """Count a failure against the peer, and reschedule the push's rumors as if it had not been sent."""
         self._remove_push(sequence, push)
         peer = self._peers.get(push.to)
         if peer is not None:
-            peer.timeouts += 1
-            if peer.timeouts >= TIMEOUTS_MAX:
+            peer.failure_count += 1
+            if peer.failure_count >= TIMEOUTS_MAX:
                 peer.queue.cancel_all(now_ms)
         for rumor in push.rumors:
             self._hot.cancel_delivery(rumor, push.to, now_ms)

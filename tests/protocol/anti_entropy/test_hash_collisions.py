@@ -22,8 +22,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind
 from kvgossip.protocol.anti_entropy import responder
+from kvgossip.protocol.anti_entropy.hash_collisions import CollisionRepair
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
-from kvgossip.protocol.anti_entropy.merkle_diff import MerkleDiff
 from kvgossip.wire import codec, messages
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS
@@ -193,7 +193,7 @@ def disable_responder_check(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def disable_initiator_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MerkleDiff, "_push_collisions", lambda self, response, stored: None)
+    monkeypatch.setattr(CollisionRepair, "check_received", lambda self, response, stored: None)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.request_window import LAN_REQUESTS, PeerLink, RequestWindow
 from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits, replay_message_limits
-from kvgossip.protocol.gossip.log_replay import PUSHES_MAX, REPLAY_SEQUENCE_BASE, LogReplay
+from kvgossip.protocol.gossip.log_replay import BATCHES_IN_FLIGHT_MAX, REPLAY_SEQUENCE_BASE, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages
 from tests.protocol.stores import ExchangePeer, Wire, assert_converged, kv
@@ -50,7 +50,7 @@ def test_a_large_backlog_goes_in_small_pushes_with_whole_batches_in_flight() -> 
             arrived += push.entries
             assert replay.handle_ack(messages.RumorAnswer(push.sequence, bytes(len(push.entries))), 1)
     assert arrived == missing
-    assert max(in_flight) == PUSHES_MAX * BATCH_ROWS
+    assert max(in_flight) == BATCHES_IN_FLIGHT_MAX * BATCH_ROWS
 
 
 @pytest.mark.long

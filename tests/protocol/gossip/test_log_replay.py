@@ -6,8 +6,8 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.protocol.gossip.log_replay import (
+    BATCHES_IN_FLIGHT_MAX,
     CONNECT_GRACE_MS,
-    PUSHES_MAX,
     REPLAY_GRACE_MS,
     REPLAY_SEQUENCE_BASE,
     TRIES_MAX,
@@ -73,7 +73,7 @@ def test_acks_trigger_further_batches_until_all_are_sent(limit: dict[str, int]) 
     driver, missing = ReplayDriver(**limit), entries("abcdefghijklmnop")
     waiting, arrived = driver.begin(missing), []
     while waiting:
-        assert len(waiting) <= PUSHES_MAX
+        assert len(waiting) <= BATCHES_IN_FLIGHT_MAX
         arrived.append(waiting[0].entries)
         driver.ack(waiting.pop(0), 1)
         waiting += driver.take()

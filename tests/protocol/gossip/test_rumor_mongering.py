@@ -9,7 +9,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.protocol.gossip.pushes import PUSHES_MAX, TIMEOUTS_MAX
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
-from kvgossip.protocol.gossip.rumor_sender import LARGE_PUSHES_MAX
+from kvgossip.protocol.gossip.rumor_sender import BULKY_PUSHES_MAX
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPush
 from tests.protocol.stores import kv
@@ -482,7 +482,7 @@ def test_small_offers_share_a_push_with_entries_and_follow_them_in_the_ack() -> 
 
 def test_large_offers_travel_alone_and_other_rumors_overtake_them() -> None:
     """They are acknowledged only after a transfer, which must not delay other rumors."""
-    driver, large = GossipDriver(A), [f"large{number}" for number in range(LARGE_PUSHES_MAX + 1)]
+    driver, large = GossipDriver(A), [f"large{number}" for number in range(BULKY_PUSHES_MAX + 1)]
     driver.large = set(map(kv, large))
     driver.make_hot("a", *large, "b")
     small, *offers = (push for _, push in driver.timer(5))
