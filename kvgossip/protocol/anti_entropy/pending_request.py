@@ -29,7 +29,7 @@ class PendingRequest:
 
     message: ExchangeOpen | ExchangeRequest
     local_keys: KeysByHash
-    """This node's keys at the hashes that the request names, for ``hash_collisions.py`` among others."""
+    """This node's keys at the hashes that the request names, to compare with those in the response."""
     sent_ms: int
     """When it was first sent."""
     reservation: WindowReservation | None

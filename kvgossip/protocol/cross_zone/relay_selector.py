@@ -10,7 +10,9 @@ this node cannot reach zone B, but zone C can. The route to B then goes through 
 
 Any message from B returns the route to ``NORMAL`` (``sender.py``). So does the loss of the relay.
 
-Invariants: this node can push directly to every relay, and the queue of a relayed target is empty.
+A zone ``accepts_pushes`` unless it is relayed or all probes of its nodes have timed out.
+
+Invariants: every relay accepts pushes, and the queue of a relayed target is empty.
 """
 
 from collections.abc import Callable, Sequence
@@ -137,7 +139,7 @@ class RelaySelector:
         target.route.use_relay(relay.name, now_ms)
         target.receivers.stop_probing()  # the link is at fault, so trying its other nodes would not help
         undelivered = target.queue.take_all()
-        # Relays are not chained. If B was the relay for D, and now needs a relay itself, D needs a new one.
+        # ``target`` may itself be the relay for other zones, which it cannot remain without a direct link.
         self.stop_relaying_through(target, undelivered, now_ms)
         for update in undelivered:
             self.enqueue_by_route(target, update, now_ms)

@@ -62,18 +62,6 @@ class Update:
         """
         return Update(self.key, self.superseded_dots, frozenset([target_zone]), is_forward_only=True)
 
-    def inherit_dots(self, earlier: "Update") -> None:
-        """Take over the dots of an unacknowledged update of the same key, which this one replaces."""
-        if self.is_forward_only:  # a request to forward is not a new write, so it overwrites nothing
-            self.superseded_dots = earlier.superseded_dots
-        else:
-            self.superseded_dots = self.superseded_dots.superseding(earlier.superseded_dots)
-
-    def inherit_recipients(self, unsent: "Update") -> None:
-        """Also serve the zones that an unsent update of the same key should have reached."""
-        self.relay_to |= unsent.relay_to
-        self.is_forward_only = self.is_forward_only and unsent.is_forward_only
-
 
 @dataclass(slots=True)
 class ZonePush:

@@ -81,13 +81,21 @@ class ZoneQueue:
         key = update.key
         earlier = self.unacked.get(key)
         if earlier is not None:
-            update.inherit_dots(earlier)
+            # The receiver may never get the earlier write, and needs its dot (write ID) to avoid a gap in its
+            # version vector. A mere request to forward the entry is no new write, and keeps the same dots.
+            if update.is_forward_only:
+                update.superseded_dots = earlier.superseded_dots
+            else:
+                update.superseded_dots = update.superseded_dots.superseding(earlier.superseded_dots)
+
         # The new entry's size is unknown, so the key returns to the small window, or keeps its place there.
         unsent = self.large_window.unsent.pop(key, None)
         if unsent is None:
             unsent = self.small_window.unsent.get(key)
         if unsent is not None:
-            update.inherit_recipients(unsent)
+            # The new update must also reach every zone that the unsent one was meant for.
+            update.relay_to |= unsent.relay_to
+            update.is_forward_only = update.is_forward_only and unsent.is_forward_only
         self.unacked[key] = self.small_window.unsent[key] = update
 
     def take_batch(self, window: SendWindow) -> Batch:
