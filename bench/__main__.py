@@ -30,18 +30,40 @@ COMMANDS = {
     "watch": "bench.clients.watch",
     "workloads": "bench.comparison.applications",
 }
+REPLACEMENTS = {
+    "client": "watch",
+    "cluster": "workloads",
+    "crash": "failover",
+    "docker": "partition",
+    "forgetting": "soak",
+    "growth": "memory",
+    "latency": "workloads",
+    "members": "idle",
+    "merge": "join",
+    "page": "endpoints",
+    "serf": "watch",
+    "spread": "watch",
+    "stall": "endpoints",
+    "starts": "workloads",
+}
+"""For each benchmark that was removed after release 0.4.0, the closest current one."""
 
 
 def main() -> int:
-    if len(sys.argv) < 2 or sys.argv[1] not in COMMANDS:
+    name = sys.argv[1] if len(sys.argv) > 1 else ""
+    if name in REPLACEMENTS:
+        replacement = f"python -m bench {REPLACEMENTS[name]}"
+        print(f"{name} was removed after 0.4.0; the closest replacement is {replacement}", file=sys.stderr)
+        return 2
+    if name not in COMMANDS:
         print(f"usage: python -m bench NAME [options], NAME one of: {', '.join(COMMANDS)}", file=sys.stderr)
         return 2
-    if sys.argv[1] != "report" and not is_optimized():
+    if name != "report" and not is_optimized():
         print(unoptimized_build_message(), file=sys.stderr)  # before the runs, which may take long
         if "--report" in sys.argv:
             return 1
     write_bytecode(Path(__file__).resolve().parent.parent)
-    import_module(COMMANDS[sys.argv[1]]).main(sys.argv[2:])
+    import_module(COMMANDS[name]).main(sys.argv[2:])
     return 0
 
 

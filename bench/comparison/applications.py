@@ -4,7 +4,6 @@ The method is that of ``python -m bench peers``, except that every connection ca
 also to etcd. ``application_loads.py`` defines the requests. ``--report`` also regenerates the docs' tables.
 """
 
-import argparse
 import os
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -13,9 +12,10 @@ from functools import partial
 
 from bench.comparison.application_loads import CacheLoad, RateLimitLoad, ZipfianLoad
 from bench.comparison.clients import RedisClient
+from bench.comparison.command import parse_options, save_runs
 from bench.comparison.etcd_client import EtcdClient, grant_lease
 from bench.comparison.generator import Connect
-from bench.comparison.measuring import FILL_S_MAX, fill, in_turns, measurements, warm_caches
+from bench.comparison.measuring import fill_or_exit, in_turns, measurements, warm_caches
 from bench.comparison.redis_type_clients import RedisCounterClient, RedisHashClient
 from bench.comparison.servers import (
     ETCD,
@@ -25,11 +25,9 @@ from bench.comparison.servers import (
     choose_servers,
     running,
     start_kvgossip,
-    versions,
 )
 from bench.comparison.workload import Load
-from bench.harness.environment import Figures, write_result
-from bench.reporting.report import main as write_tables
+from bench.harness.environment import Figures
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 
 CONNECTIONS = (1, 8, 64)
@@ -39,26 +37,11 @@ WARM_UP_SHARE = 0.2
 
 
 def main(arguments: list[str]) -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench workloads")
-    parser.add_argument("--keys", type=int, default=10_000, help="default 10,000")
-    parser.add_argument("--runs", type=int, default=3, help="turns (default 3)")
-    parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement (default 1)")
-    parser.add_argument("--report", action="store_true", help="regenerate the tables of the docs")
-    options = parser.parse_args(arguments)
-    if options.keys < KEYS_PER_USER or options.runs < 1:
-        parser.error(f"--keys must be at least {KEYS_PER_USER}, and --runs at least 1")
+    options = parse_options("workloads", arguments, runs=3, seconds=1.0, keys_min=KEYS_PER_USER)
     others = choose_servers(f"{REDIS},{ETCD}")
     os.sched_setaffinity(0, {GENERATOR_CORE})
     runs = compare(others, options.keys, turns=options.runs, seconds=options.seconds)
-    parameters: dict[str, object] = {
-        "keys": options.keys,
-        "connections": CONNECTIONS,
-        "seconds": options.seconds,
-        "versions": versions(others),
-    }
-    write_result("workloads", parameters, runs)
-    if options.report:
-        write_tables([])
+    save_runs("workloads", options, runs, others, connections=CONNECTIONS)
 
 
 def compare(
@@ -86,13 +69,13 @@ def _start_servers(others: Sequence[str], keys: int, cleanup: ExitStack) -> list
     cluster = cleanup.enter_context(LocalCluster(1, flags=("--redis-listen", address)))
     http = start_kvgossip("kvgossip_http", cluster.nodes, None, is_pinned=True)
     resp = replace(http, name="kvgossip_resp", addresses=[address], connect=RedisClient)
-    _fill(http, keys)
+    fill_or_exit(http, keys)
     servers = [http, resp]
     for port in servers:
         warm_caches(port, keys)
     for name in others:
         server = cleanup.enter_context(running(name, is_pinned=True))
-        _fill(server, keys)
+        fill_or_exit(server, keys)
         if name == ETCD:
             grant_lease(server.addresses[0])
             server = replace(server, connect=partial(EtcdClient, streams=1))
@@ -107,7 +90,7 @@ def _prepare_loads(servers: list[Deployment], keys: int) -> list[tuple[Load, lis
     other_servers = [server for server in servers if server.connect is not RedisClient]
     hash_servers = _with_client(resp_servers, RedisHashClient)
     for server in hash_servers:
-        _fill(server, users)
+        fill_or_exit(server, users)
     return [
         (ZipfianLoad("ycsb_b", keys, reads=0.95), servers),
         (ZipfianLoad("ycsb_a", keys, reads=0.5), servers),
@@ -123,8 +106,3 @@ def _prepare_loads(servers: list[Deployment], keys: int) -> list[tuple[Load, lis
 
 def _with_client(servers: list[Deployment], connect: Connect) -> list[Deployment]:
     return [replace(server, connect=connect, batch_keys=1) for server in servers]
-
-
-def _fill(server: Deployment, keys: int) -> None:
-    if not fill(server, keys):
-        raise SystemExit(f"{server.name} cannot be filled within {FILL_S_MAX:.0f} s; lower --keys")

@@ -46,6 +46,11 @@ def fill(deployment: Deployment, keys: int) -> bool:
     return True
 
 
+def fill_or_exit(server: Deployment, keys: int) -> None:
+    if not fill(server, keys):
+        raise SystemExit(f"{server.name} cannot be filled within {FILL_S_MAX:.0f} s; lower --keys")
+
+
 def warm_caches(deployment: Deployment, keys: int) -> None:
     """Fill the read cache, which admits a key on its second miss, or else RocksDB's block cache."""
     reads = islice(Load("warm-up", keys, 1.0).requests(), min(6 * keys, WARM_UP_READS_MAX))

@@ -5,14 +5,14 @@ measures both servers with and without pipelining, so that every ratio is taken 
 ``--report`` also regenerates the tables of the docs.
 """
 
-import argparse
 import os
 from dataclasses import replace
 from functools import partial
 
 from bench.comparison.clients import RedisClient
+from bench.comparison.command import parse_options, save_runs
 from bench.comparison.generator import IN_FLIGHT
-from bench.comparison.measuring import FILL_S_MAX, fill, in_turns, measurements, warm_caches
+from bench.comparison.measuring import fill_or_exit, in_turns, measurements, warm_caches
 from bench.comparison.servers import (
     GENERATOR_CORE,
     REDIS,
@@ -20,39 +20,30 @@ from bench.comparison.servers import (
     choose_servers,
     running,
     start_kvgossip,
-    versions,
 )
 from bench.comparison.workload import Load
-from bench.harness.environment import Figures, write_result
+from bench.harness.environment import Figures
 from bench.harness.prefilled_store import VALUE_BYTES
-from bench.reporting.report import main as write_tables
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 
 PIPELINE_DEPTH = 16
 
 
 def main(arguments: list[str]) -> None:
-    parser = argparse.ArgumentParser(prog="python -m bench redis")
-    parser.add_argument("--keys", type=int, default=10_000, help="hot keys (default 10,000)")
-    parser.add_argument("--runs", type=int, default=7, help="turns (default 7)")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement (default 3)")
-    parser.add_argument("--report", action="store_true", help="regenerate the tables of the docs")
-    options = parser.parse_args(arguments)
+    options = parse_options("redis", arguments, runs=7, seconds=3.0)
     if not choose_servers(REDIS):
         raise SystemExit("there is nothing to compare with")
     os.sched_setaffinity(0, {GENERATOR_CORE})
     runs = compare(options.keys, turns=options.runs, seconds=options.seconds)
-    parameters: dict[str, object] = {
-        "keys": options.keys,
-        "value_bytes": VALUE_BYTES,
-        "connections": IN_FLIGHT,
-        "pipeline_depth": PIPELINE_DEPTH,
-        "seconds": options.seconds,
-        "versions": versions([REDIS]),
-    }
-    write_result("redis", parameters, runs)
-    if options.report:
-        write_tables([])
+    save_runs(
+        "redis",
+        options,
+        runs,
+        [REDIS],
+        value_bytes=VALUE_BYTES,
+        connections=IN_FLIGHT,
+        pipeline_depth=PIPELINE_DEPTH,
+    )
 
 
 def compare(keys: int, *, turns: int, seconds: float) -> list[Figures]:
@@ -65,8 +56,7 @@ def compare(keys: int, *, turns: int, seconds: float) -> list[Figures]:
         node = start_kvgossip("kvgossip", cluster.nodes, None, is_pinned=True)
         node = replace(node, addresses=[address], connect=RedisClient, batch_keys=redis.batch_keys)
         for server in (node, redis):
-            if not fill(server, keys):
-                raise SystemExit(f"{server.name} cannot be filled within {FILL_S_MAX:.0f} s; lower --keys")
+            fill_or_exit(server, keys)
         warm_caches(node, keys)
         # Each server runs next to those that it is compared with.
         servers = [redis, node, _pipelined(node), _pipelined(redis)]

@@ -59,6 +59,17 @@ def test_the_page_names_every_benchmark() -> None:
     ] == []
 
 
+@pytest.mark.parametrize("name", __main__.REPLACEMENTS)
+def test_removed_benchmark_names_its_replacement(
+    name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["bench", name])
+    assert __main__.main() == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith(f"{name} was removed")
+    assert line.split()[-1] in __main__.COMMANDS
+
+
 def test_table_has_the_selected_figures_and_their_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(report, "SELECTED_FIGURES", {"x": {"lag_ms": "delay"}})
     assert render_page("a\n<!-- bench figures -->\nold\n<!-- end -->\nb", {"x": RESULT}) == (
