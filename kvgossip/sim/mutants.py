@@ -478,6 +478,18 @@ MUTANTS: tuple[Mutant, ...] = (
         "LiveValuesStay",
         first_seed=2,
     ),
+    # A scan also removes values that have not expired yet, without leaving tombstones.
+    Mutant(
+        "unexpired-values-are-removed",
+        "node/gc/scanner.py",
+        "            self._index_scans.pop(0)\n",
+        "            self._index_scans.pop(0)\n"
+        "            unexpired = (now.wall_ms, SHARED_EXPIRY_BIT - 1)\n"
+        "            for _, key in self._store.scan_gc_deadlines(*unexpired, rows_max=STEP_ROWS):\n"
+        "                if summary := group_commit.find_summary(key, {}):\n"
+        "                    self._remove_row(key, summary)\n",
+        "LiveValuesStay",
+    ),
     # A node that has lost rows keeps the node clock that covers them.
     Mutant(
         "clock-speaks-for-lost-rows",

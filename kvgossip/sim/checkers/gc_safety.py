@@ -22,10 +22,11 @@ class LiveValuesStay(Checker):
                 value = self._oracle.expired_value(write)
                 if value is not None and not value.is_expired(self._history.wall_ms()):
                     raise self.fail(f"{durable.node} took {value} of {change.key!r} for expired")
-        for key, old in durable.removals:
-            # The row is gone, so this returns the key's collected tombstones. They must account for every
-            # write that the removed row held.
-            row = self._oracle.row(durable.node, key)
+        for key, old, collected_earlier in durable.removals:
+            # The key's collected tombstones must account for every write that the removed row held. The GC
+            # log has by now recorded this very row as expired, so only earlier ones can excuse a live value.
+            collected = self._oracle.row(durable.node, key)
             for write in writes_in(key, old.after_expiry(self._history.wall_ms())):
-                if not contains_or_supersedes(row, write.dot, write.stamp, write.value):
+                tombstones = collected if write.value is None else collected_earlier
+                if not contains_or_supersedes(tombstones, write.dot, write.stamp, write.value):
                     raise self.fail(f"{durable.node} removed {old} of {key!r}, which nothing had deleted")

@@ -57,6 +57,8 @@ class Removal(NamedTuple):
 
     key: Key
     old: Register
+    collected_earlier: Register | None
+    """The merged tombstones of this key that any node had collected before this removal."""
 
 
 class DurableBatch(NamedTuple):
@@ -142,7 +144,7 @@ class DiskOracle:
                     history.append((key, row if isinstance(row, LwwRegister) else None))
                     disk.row_digests[key] = change.digest or 0
             elif change.data is None or change.digest is None:
-                removals.append(Removal(key, disk.rows.pop(key)))
+                removals.append(Removal(key, disk.rows.pop(key), self.gc_log.with_collected(key, None)))
                 del disk.row_digests[key]
             else:
                 changes.append(self._store_register(node, key, change.data, change.digest))
