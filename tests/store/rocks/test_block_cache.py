@@ -2,9 +2,11 @@
 
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from kvgossip.store.rocks import tuning
 from kvgossip.store.rocks.database import open_database
 from kvgossip.store.rocks.schema import Family
 
@@ -26,3 +28,12 @@ def test_rewriting_the_same_rows_does_not_fill_the_cache(tmp_path: Path, family:
         del rows
     # A background thread may still be deleting the files that the last compaction replaced.
     assert 1 <= cached_copies < 3
+
+
+def test_only_io_errors_are_ignored_when_enabling_eviction() -> None:
+    family = Mock()
+    family.set_options.side_effect = Exception("IO error: Unable to persist options.")
+    tuning.evict_blocks_of_deleted_files(family)
+    family.set_options.side_effect = Exception("Invalid argument: Could not find option")
+    with pytest.raises(Exception, match="Invalid argument"):
+        tuning.evict_blocks_of_deleted_files(family)
