@@ -38,7 +38,7 @@ class KeySnapshot(NamedTuple):
     ``collection_expires_ms`` of 0 then does not prove that there was no TTL.
     """
     typed_content: Content | None = None
-    """For flat JSON, what ``apply`` stores. It matches just like ``content``, which ``import`` stores."""
+    """For a flat file, what ``apply`` stores. It matches just like ``content``, which ``import`` stores."""
 
 
 ABSENT = KeySnapshot(None, frozenset())

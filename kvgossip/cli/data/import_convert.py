@@ -44,7 +44,7 @@ class FileKeys(NamedTuple):
 class SortedExport(NamedTuple):
     lines: IO[bytes]
     typed_values: Mapping[Key, tuple[Value, ...]]
-    """If ``lines`` has flat JSON as text, the values that ``apply`` stores instead."""
+    """If ``lines`` has a flat file as text, the values that ``apply`` stores instead."""
 
 
 def read_file_keys(file: IO[bytes], name: str, prefix: str, options: ReadOptions) -> FileKeys | None:

@@ -221,13 +221,15 @@ REJECTED = {
     "section.env": ("a=1\n[b]\na=2\n", "ambiguous format"),
     "nested.env": ("a:\n  b: 1\n", "is nested at line 2"),
 }
+VALID_AS_ENV = {"space.yaml", "types.yaml", "dotted.toml", "twice.toml", "escape.properties"}
+"""Without ``--typed``, ``import`` reads these files as .env (``test_flat_files.py``)."""
 
 
 @pytest.mark.parametrize("name", REJECTED)
 def test_invalid_file_is_rejected_with_its_cause(name: str, capsys: Captured) -> None:
     content, message = REJECTED[name]
     with pytest.raises(CommandError, match=name) as raised:
-        read(name, content)
+        read(name, content, typed=name in VALID_AS_ENV)
     assert message in capsys.readouterr().err + str(raised.value)
 
 

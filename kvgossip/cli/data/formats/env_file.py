@@ -56,6 +56,8 @@ Otherwise the text falls through to ``plain``, where ``_problem`` rejects it.
 """
 _ASSIGNMENT = re.compile(rf"(?:^|(?<=\r)){_BLANK}*+{_NAME}(?P<separator>[=:])", re.MULTILINE)
 _BARE_NAME = re.compile(rf"{_BLANK}*+{_NAME}")
+_UPPER_CASE_ASSIGNMENT = re.compile(r"[A-Z_][A-Z0-9_]*+=")
+_EXPORT = re.compile(r"export[ \t]++\w++=")
 _INTERPOLATED = re.compile(r"\$[$({A-Za-z_]")
 _ESCAPE = re.compile(r"\\(0[0-3][0-7]{2}|.)", re.DOTALL)
 _ESCAPED_CHARS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
@@ -91,12 +93,19 @@ def survey_env_file(text: str) -> EnvSurvey:
 
 def is_env_file(text: str, first_line: str) -> bool:
     """Decide from the first non-comment line. A list of ordinary words is not an env file."""
-    if _ASSIGNMENT.match(first_line):
+    if not first_line or _ASSIGNMENT.match(first_line):
         return True
     bare = _BARE_NAME.fullmatch(first_line)
     if bare is None:
         return False
     return bare["name"].isupper() or any(match["separator"] == "=" for match in _ASSIGNMENT.finditer(text))
+
+
+def has_shell_style(text: str) -> bool:
+    """Return whether the file uses ``export``, or at least half of its statements are ``UPPER_CASE=``."""
+    statements = [statement[0].lstrip() for _, statement, _ in _statements(text)]
+    upper_case_count = sum(1 for statement in statements if _UPPER_CASE_ASSIGNMENT.match(statement))
+    return any(map(_EXPORT.match, statements)) or 2 * upper_case_count >= len(statements)
 
 
 def read_env_file(text: str) -> ParsedFile:

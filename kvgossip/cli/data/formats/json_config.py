@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from kvgossip.cli.data.formats.options import ReadOptions
 from kvgossip.cli.data.formats.parsed import (
     REPEATED,
+    UNTYPED,
     ParsedFile,
     ParsedKey,
     key_from_value,
@@ -47,9 +48,7 @@ def _read_as_text(document: Table) -> ParsedFile:
     }
     literals = [name for name, value in document.items() if isinstance(value, JsonLiteral)]
     notices = [
-        *notice(
-            "import stores the numbers and booleans of flat JSON as text, unless you use --typed", literals
-        ),
+        *notice(UNTYPED, literals),
         *notice(REPEATED, document.repeated),
     ]
     return ParsedFile("flat JSON", keys.values(), notices, _typed_keys(document))

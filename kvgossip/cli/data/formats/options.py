@@ -16,7 +16,7 @@ class ReadOptions(NamedTuple):
     file_format: str | None = None
     """One of ``FORMATS``, which overrides the file's extension."""
     typed: bool = False
-    """Store the numbers and booleans of flat JSON as JSON instead of text."""
+    """Store the numbers and booleans of a flat file as JSON instead of text."""
     expects_settings: bool = False
     """Read ``{"key": "a", "value": "b"}`` as two settings instead of as the exported key ``a``."""
 
@@ -33,13 +33,13 @@ def add_read_options(parser: argparse.ArgumentParser, *, is_typed_by_default: bo
         parser.add_argument(
             "--untyped",
             action="store_true",
-            help="read the numbers and booleans of flat JSON as text, as import does",
+            help="read the numbers and booleans of a flat file as text, as import does",
         )
     else:
         parser.add_argument(
             "--typed",
             action="store_true",
-            help="read the numbers and booleans of flat JSON as JSON values, as apply does, not as text",
+            help="read the numbers and booleans of a flat file as JSON values, as apply does, not as text",
         )
     parser.add_argument(
         "--qualify",

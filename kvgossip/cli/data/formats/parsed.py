@@ -11,6 +11,7 @@ from kvgossip.cli.terminal.output import value_json
 
 LONE_SURROGATE = "an unpaired surrogate is not valid Unicode"
 REPEATED = "defined more than once, and the last value is used"
+UNTYPED = "import stores the numbers and booleans of a flat file as text, unless you use --typed"
 NOTICE_NAMES_MAX = 10
 TEXT_TYPE = "text/plain; charset=utf-8"
 SECTION_HEADER = re.compile(r"\[++[ \t]*+[^\[\]{},]++\]++[ \t]*+(?:[#;].*)?")
@@ -43,7 +44,7 @@ class ParsedFile(NamedTuple):
     notices: Sequence[str] = ()
     """One-line warnings about content that is dropped or stored in an unexpected way."""
     typed_keys: Iterable[ParsedKey] = ()
-    """For flat JSON that was read as text, the same keys as ``apply`` stores them."""
+    """For a flat file that was read as text, the same keys as ``apply`` stores them."""
 
 
 class Fields(dict[str, Any]):

@@ -4,15 +4,24 @@ JSON and Kubernetes manifests are recognized under any name. Otherwise ``--input
 decides. Without either, as on stdin, the content does: sections mean INI or TOML, nesting means YAML, and
 plain assignments mean .env. If two formats are plausible and give different values, the file is rejected.
 For example, ``host = "db1"`` in a section includes the quotes in INI, but not in TOML.
+``flat_files.py`` makes an exception for files that are also valid as .env.
 """
 
 import re
+from functools import partial
 
-from kvgossip.cli.data.formats.env_file import EnvSurvey, is_env_file, read_env_file, survey_env_file
+from kvgossip.cli.data.formats.env_file import (
+    EnvSurvey,
+    has_shell_style,
+    is_env_file,
+    read_env_file,
+    survey_env_file,
+)
+from kvgossip.cli.data.formats.flat_files import read_flat_file
 from kvgossip.cli.data.formats.ini_file import read_ini
 from kvgossip.cli.data.formats.json_file import JsonSyntaxError, read_json
 from kvgossip.cli.data.formats.options import FORMATS, ReadOptions
-from kvgossip.cli.data.formats.parsed import SECTION_HEADER, ImportFormatError, ParsedFile
+from kvgossip.cli.data.formats.parsed import SECTION_HEADER, ImportFormatError, ParsedFile, notice
 from kvgossip.cli.data.formats.toml_file import read_toml
 
 _FIRST_LINE = re.compile(r"(?:^|(?<=\r))[^\S\r\n]*+([^\s#][^\r\n]*)", re.MULTILINE)
@@ -29,6 +38,7 @@ _KUBERNETES = re.compile(
     r"""\b(?:apiVersion["']?[ \t]*+:|kind["']?[ \t]*+:[\s"']*+(?:ConfigMap|Secret|List))"""
 )
 _SHELL_ASSIGNMENT = re.compile(r"(?:export )?[\w.-]+=")
+_LIST_OF_OBJECTS = re.compile(r"\s*+\[\s*+[{\]]")
 _ETCD_FIELDS_PREFIX = '"ClusterID" :'
 
 _SUPPORTED_FORMATS = (
@@ -57,15 +67,25 @@ def read_text_format(text: str, file_format: str | None, options: ReadOptions) -
     if file_format is None:
         return _read_by_content(text, first, options)
     if options.file_format is None:
-        file_format = _check_extension(file_format, text, first)
+        return _read_by_extension(file_format, text, first, options)
     return _read_as(file_format, text, options)
 
 
 def _starts_like_json(text: str, first: str, file_format: str | None) -> bool:
+    if _LIST_OF_OBJECTS.match(text):
+        return True
     opens_section = SECTION_HEADER.fullmatch(first) and first != text.strip()  # a lone ["a"] is JSON
     if opens_section or (first.startswith("[") and file_format in ("ini", "toml")):
         return False
     return text.lstrip().startswith(("{", "[")) or (file_format is None and first.startswith(("//", "/*")))
+
+
+def _read_by_extension(file_format: str, text: str, first: str, options: ReadOptions) -> ParsedFile:
+    if not options.typed and is_env_file(text, first):
+        flat = read_flat_file(text, file_format, partial(_read_as, file_format, text))
+        if flat is not None:
+            return flat
+    return _read_as(_check_extension(file_format, text, first), text, options)
 
 
 def _check_extension(file_format: str, text: str, first: str) -> str:
@@ -102,21 +122,30 @@ def _read_as(file_format: str, text: str, options: ReadOptions) -> ParsedFile:
 
 def _read_by_content(text: str, first: str, options: ReadOptions) -> ParsedFile:
     survey = survey_env_file(text)
-    is_env = not first or is_env_file(text, first)
-    if _YAML.match(first):
-        if survey.nesting or not is_env:
-            return _read_yaml(text, options)
-        if survey.yaml_value:
-            raise _ambiguous(survey.yaml_value, "env", "yaml")
+    is_env = is_env_file(text, first)
+    if _YAML.match(first) and (survey.nesting or not is_env):
+        return _read_yaml(text, options)
     if survey.section:
         return _read_ini_or_toml(text, options)
     if not is_env:
         raise ImportFormatError(f"has an unknown format: {_SUPPORTED_FORMATS}")
-    if survey.properties_value:
-        raise _ambiguous(survey.properties_value, "env", "properties")
-    if survey.toml_value:
-        raise _ambiguous(survey.toml_value, "env", "toml")
-    return read_env_file(text)
+    signs = {"yaml": survey.yaml_value, "properties": survey.properties_value, "toml": survey.toml_value}
+    for other_format, location in signs.items():
+        if location and not has_shell_style(text) and _is_valid_as(other_format, text):
+            raise _ambiguous(location, "env", other_format)
+    env = read_env_file(text)
+    doubts = [f"{name} syntax at {location}" for name, location in signs.items() if location]
+    return env._replace(
+        notices=[*env.notices, *notice("read as .env, although it may have another format", doubts)]
+    )
+
+
+def _is_valid_as(file_format: str, text: str) -> bool:
+    try:
+        parsed = _read_as(file_format, text, ReadOptions(last_wins=True))
+    except ImportFormatError:
+        return False
+    return not any(key.problem for key in parsed.keys)
 
 
 def _read_ini_or_toml(text: str, options: ReadOptions) -> ParsedFile:
