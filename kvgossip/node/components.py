@@ -203,7 +203,7 @@ class Components:
             tuning=tuning,
             request_exchange=self._request_any_exchange,
             backfill=backfill,
-            expired_ms=expired_ms,
+            sweep_cutoff_ms=expired_ms,
             now_ms=now_ms,
         )
         # Incoming entries and anti-entropy. The filter keeps garbage-collected data from returning.

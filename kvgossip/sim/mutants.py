@@ -135,7 +135,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces the local one if it is older, instead of newer.
     Mutant(
         "merge-keeps-the-older",
-        "node/replication/entry_stager.py",
+        "node/replication/row_merge.py",
         "if summary is None or remote.stamp > summary.stamp:\n",
         "if summary is None or remote.stamp < summary.stamp:\n",
         "NoUnseenLoss",
@@ -510,9 +510,9 @@ MUTANTS: tuple[Mutant, ...] = (
     # Entries from a peer that missed a GC horizon are merged without a check for deleted values.
     Mutant(
         "whoever-missed-a-frontier-is-believed",
-        "node/replication/stale_filter.py",
-        "        return _Risk.SENDER_BEHIND if origin.is_behind else _Risk.NONE\n",
-        "        return _Risk.NONE\n",
+        "node/replication/stale_policy.py",
+        "    if not origin.is_behind:\n",
+        "    if True:\n",
         "NoResurrection",
         first_seed=303,
     ),

@@ -15,7 +15,7 @@ must wait for it because it covers the writes of many nodes (``model/crdt/expiry
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 
@@ -23,6 +23,8 @@ NEVER = 0
 GC_DEADLINE_MAX = (1 << 64) - 1
 TOMBSTONE_BIT = 1 << 63
 SHARED_EXPIRY_BIT = 1 << 62
+HORIZON_DEADLINE_MIN = SHARED_EXPIRY_BIT
+"""All deadlines from this one up wait for the GC horizon."""
 
 
 def gc_deadline_of(entry: Entry) -> int:
@@ -58,7 +60,8 @@ def _collection_deadline(ttl_row: CollectionExpiry) -> int:
     has_ttl = ttl_row.expiry.at_ms != 0
     if has_ttl:
         return shared_expiry_deadline(ttl_row.expiry.at_ms)
-    # Without a TTL, the row only records a past expiry, delete or TTL removal. It is due once written.
+    # Without a TTL, the row only records a past expiry, delete or TTL removal. It can go once the horizon is
+    # strictly past its timestamp, so it is due in the next millisecond.
     return shared_expiry_deadline(stamp_ms(ttl_row.stamp) + 1)
 
 
@@ -72,16 +75,22 @@ def _counter_deadline(counter: CounterEntry) -> int:
     last_put = counter.effective_register()
     if last_put is not None and not last_put.is_tombstone:
         return gc_deadline_of(last_put)
-    expiry = counter.expiry
-    if expiry is None:
-        return NEVER
+    return NEVER if counter.expiry is None else _increments_deadline(counter, counter.expiry)
+
+
+def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
+    """The deadline depends on where the last increment falls on the counter's timeline.
+
+    deleted      |   expired, unless a renewal arrives   |   will expire   |   outlives the TTL
+          permanent_cutoff                    previously_emptied_at      at_ms
+    """
     # Each shard holds one writer's increments, and is *reset* once a PUT or DELETE has canceled them all. The
     # counter is not a tombstone, so some shard is not reset.
     last_increment = max([shard.stamp for shard in counter.shards if not shard.is_reset])
     is_gone_permanently = last_increment < expiry.permanent_cutoff
     if is_gone_permanently:
         return tombstone_deadline(counter.last_stamp)
-    has_expired_unless_renewed = last_increment < expiry.previously_emptied_at  # a renewal may still arrive
+    has_expired_unless_renewed = last_increment < expiry.previously_emptied_at
     if has_expired_unless_renewed:
         return shared_expiry_deadline(stamp_ms(expiry.previously_emptied_at))
     is_covered_by_ttl = last_increment < stamp_at(expiry.at_ms)  # ``at_ms`` is 0 without a TTL

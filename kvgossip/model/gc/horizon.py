@@ -74,6 +74,11 @@ class GcHorizon:
         content_hash = xxh3_64_intdigest(self.encode()) >> 32
         object.__setattr__(self, "id", (self.number << 32) | content_hash)
 
+    @property
+    def allows_removing_collection_ttls(self) -> bool:
+        """True if phase 2 has begun, so that members may have removed expiry rows."""
+        return self.cleared_ms != _NOT_AGREED
+
     def including(self, earlier: "GcHorizon") -> "GcHorizon":
         """Return this horizon if it has all writes of ``earlier``, or else a successor that adds them.
 

@@ -1,66 +1,75 @@
 """Keeps the TTL of a deleted counter from expiring a new counter with the same key.
 
-1. A counter is due to expire at noon. It is deleted, and GC removes its row from this node.
-2. A client creates the counter again, without a TTL.
-3. A peer that has not removed the old row yet sends it. A plain merge would expire the new counter at noon.
+A counter is the value of its last PUT (``register``) plus one *shard*, a sum of increments, per writer.
 
-The old TTL is *outdated*: all members have applied it before, and yet a merge would make it take effect here
-again. If an outdated TTL would expire any part of the local counter, it is *revoked*: merged with a "never
-expires" that wins over it. Otherwise the TTL is left alone, and expires only the peer's increments.
+1. Writer A counts to 5, with a TTL until noon. The counter is deleted, and this node collects the tombstone.
+2. At 11:00, writer B creates the counter again by adding 1, without a TTL.
+3. A peer that still has the old row sends it. A plain merge would expire B's increment at noon.
 
-A counter consists of a ``register``, the value assigned by a PUT, and one *shard* of increments per writer. A
-shard ``is_reset`` once its increments are deleted. The *GC horizon* has the writes that all members have
-applied (``seen``), and the time up to which no member can still extend a TTL (``expired_ms``).
+This node therefore *revokes* the old TTL before the merge: it overrides it with "never expires". An old TTL
+that threatens nothing here is left alone, and expires only the peer's increments.
+
+The GC horizon (``horizon.py``) supplies two facts: the writes that all members have applied (``seen``), and
+the time up to which expiries are final, because no renewal can still arrive (``expired_ms``).
 """
 
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, live_values
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, merge_expiries
+from kvgossip.model.gc.deleted_writes import counter_or_empty
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.gc.outdated_expiry import counter_or_empty, is_outdated
+from kvgossip.model.gc.outdated_expiry import is_outdated
 
 
 def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon: GcHorizon) -> CounterEntry:
-    """Return ``remote`` after revoking the outdated TTLs that threaten ``local``, or else unchanged."""
+    """Return ``remote`` after revoking the old TTLs that threaten ``local``, or else unchanged."""
     if remote.expiry is None:
         return remote
-    local_counter = counter_or_empty(local)
-    for expiry in remote.expiry.split_by_period():  # the current TTL, and the earlier ones that it remembers
-        if _must_revoke(local_counter, expiry, gc_horizon):
-            remote = _revoke(local_counter, remote, expiry, gc_horizon)
+    counter = counter_or_empty(local)
+    for ttl in remote.expiry.split_by_period():  # the current TTL, and the earlier ones that it remembers
+        if not _was_collected(counter, ttl, gc_horizon):
+            continue
+        if _threatens_increments(counter, ttl) or _threatens_put_value(counter, ttl, gc_horizon):
+            remote = _revoke(counter, remote, ttl, gc_horizon)
     return remote
 
 
-def _must_revoke(local: CounterEntry, expiry: Expiry, gc_horizon: GcHorizon) -> bool:
-    if not is_outdated(local.expiry, expiry, gc_horizon.seen.covers):
+def _was_collected(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bool:
+    """Return True if all members have applied ``ttl``, but ``local`` no longer has a trace of it."""
+    if not is_outdated(local.expiry, ttl, gc_horizon.seen.covers):
         return False
-    belongs_to_local_value = local.register is not None and expiry.dot in local.register.dots()
-    return not belongs_to_local_value and _would_affect(local, expiry, gc_horizon)
+    # A TTL that came with a PUT can be stored in the register, and be absent from ``local.expiry``.
+    is_in_register = local.register is not None and ttl.dot in local.register.dots()
+    return not is_in_register
 
 
-def _revoke(local: CounterEntry, remote: CounterEntry, expiry: Expiry, gc_horizon: GcHorizon) -> CounterEntry:
-    """Revoke ``expiry`` in ``remote``, without reviving the increments that it has expired for good.
+def _threatens_increments(local: CounterEntry, ttl: Expiry) -> bool:
+    """A TTL until noon expires every shard that was last incremented before noon, like B's."""
+    live_shards = [shard for shard in local.shards if not shard.is_reset]
+    return any(shard.stamp < stamp_at(ttl.at_ms) for shard in live_shards)
 
-    Those are the increments before ``cutoff``. They are deleted from the shards that only the peer has.
+
+def _threatens_put_value(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bool:
+    """A value that was PUT without a TTL would inherit the counter's, unless that has already run out."""
+    has_run_out = ttl.at_ms <= gc_horizon.expired_ms
+    if has_run_out or local.register is None:
+        return False
+    all_values = live_values(local.register, 0)  # at wall time 0, none has expired
+    return any(value.expires_ms == NO_TTL for value in all_values)
+
+
+def _revoke(local: CounterEntry, remote: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> CounterEntry:
+    """Revoke ``ttl`` in ``remote``, without reviving the increments that it has expired for good.
+
+    Suppose that the peer sends the shards ``A: 5`` and ``B: 1`` long after noon. Only the TTL hides A's 5, so
+    it must be reset (deleted) now. B's shard is also stored here, and a reset would delete the very increment
+    that the revocation protects.
     """
     local_writers = {shard.writer for shard in local.shards}
-    cutoff = expiry.gc_cutoff(gc_horizon.expired_ms)
+    expired_before = ttl.gc_cutoff(gc_horizon.expired_ms)  # noon, once that expiry is final
     shards = tuple(
-        shard if shard.writer in local_writers else shard.reset_before(cutoff) for shard in remote.shards
+        shard if shard.writer in local_writers else shard.reset_before(expired_before)
+        for shard in remote.shards
     )
-    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, expiry.revoked()))
-
-
-def _would_affect(counter: CounterEntry, expiry: Expiry, gc_horizon: GcHorizon) -> bool:
-    """Return True if merging ``expiry`` would expire an increment of ``counter``, or its assigned value."""
-    cutoff = stamp_at(expiry.at_ms)
-    if any(not shard.is_reset and shard.stamp < cutoff for shard in counter.shards):
-        return True
-    # That leaves the assigned value. An expiry that has passed does not apply to it, but a pending one would
-    # give a TTL to a value that was written without one.
-    has_passed_everywhere = expiry.at_ms <= gc_horizon.expired_ms
-    if has_passed_everywhere or counter.register is None:
-        return False
-    all_values = live_values(counter.register, 0)  # at wall time 0, none has expired
-    return any(value.expires_ms == NO_TTL for value in all_values)
+    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, ttl.revoked()))

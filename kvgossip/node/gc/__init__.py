@@ -3,7 +3,7 @@
 A tombstone is removed only once it is within the GC horizon: the writes that every member has seen.
 
 * ``horizon_state.py``: the horizon in effect on this node, and the latest one that it knows of.
-* ``coordinator.py``: decides when to agree on a new horizon, and which member leads.
+* ``coordinator.py``, ``leader_turn.py``: decide when to agree on a new horizon, and which member leads.
 * ``backlog.py``, ``status.py``: what is waiting for a new horizon, and which members block it.
 * ``tombstone_collector.py``: schedules the removal of expired values and tombstones.
 * ``exchange_pause.py``: pauses anti-entropy during that removal.

@@ -1,22 +1,22 @@
-"""Decides when the cluster agrees on a new GC horizon, and which member leads the round.
+"""Runs this node's part in agreeing on the GC horizon, which says what garbage may be removed.
 
-The GC horizon (``frontier`` in message and setting names) lists the writes that every member has applied, so
-that their tombstones may be removed (``model/gc/horizon.py``). It advances in three steps:
+The horizon lists the writes that every member has applied. It advances in three steps:
 
-1. Each node polls for garbage that the current horizon does not cover (``handle_timer``).
-2. The leader runs a round, in which every member reports the writes that it has applied (``_build_report``),
-   fetches those that only others have, and confirms that it has them all.
+1. Each node polls whether a round of agreement is needed, and whether it should lead it (``handle_timer``).
+2. In the round, every member reports the writes that it has applied (``_build_report``), fetches those that
+   only others have, and confirms that it has them all (``protocol/gc_agreement.py``).
 3. The leader turns the result into the next horizon, and broadcasts it (``react``).
 
-Horizons are numbered. The latest one that a node knows becomes *effective* there once the node has all its
-writes. Until then, the node is *behind*.
+A horizon also has three times (``model/gc/horizon.py``). For one that is agreed at 12:10, they might be::
 
-A round needs every *expected* member, meaning all that have not left (``protocol/gc_agreement.py``). A member
-that is down thus blocks tombstone GC until it returns or an operator removes it with ``kvgossip forget``.
-Expired values are still replaced by tombstones in the meantime.
+    stable_stamp  12:10   All future writes will be later, so older tombstones may go.
+    expired_ms    12:05   A grace period earlier. Counters, sets and maps that had expired by then may go.
+    cleared_ms    12:00   All members have emptied the sets and maps that had expired by then.
 
-The member with the lowest replica ID leads. If all members are live but the horizon does not advance, perhaps
-because the leader has no link to one of them, the member with the next higher ID starts a round too.
+A round needs all members that have not left. A member that is down thus blocks tombstone GC until it returns
+or an operator removes it with ``kvgossip forget``. Expired values still become tombstones in the meantime.
+
+In the names of messages and settings, the horizon is called the ``frontier``.
 """
 
 from collections.abc import Callable
@@ -28,6 +28,7 @@ from kvgossip.model.ids import Address
 from kvgossip.node.gc.backlog import GcBacklog
 from kvgossip.node.gc.expiry_sweeper import expiry_grace_ms
 from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.gc.leader_turn import LeaderTurn
 from kvgossip.node.gc.status import GcStatus, has_disk_problem
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -42,11 +43,6 @@ from kvgossip.wire import messages
 
 POLLS_PER_INTERVAL = 12
 """How many times per ``frontier_interval_ms`` a node checks whether it should start a round."""
-TAKEOVER_INTERVALS = 2
-"""How many round intervals a member waits for each lower replica ID before it leads a round itself."""
-LARGE_CLUSTER = 16
-LARGE_FACTOR = 5
-"""The *round interval* is ``frontier_interval_ms``, multiplied by this above ``LARGE_CLUSTER`` members."""
 
 
 class GcCoordinator:
@@ -67,9 +63,8 @@ class GcCoordinator:
         tuning: Tuning,
         now_ms: int,
     ) -> None:
-        """``read_cleared_ms`` returns ``TombstoneCollector.cleared_ms``.
+        """``read_cleared_ms`` returns this node's own ``cleared_ms``. A round takes the minimum of all.
 
-        That is the expiry time up to which this node has removed the elements of expired sets and maps.
         ``has_found_cluster`` returns False while this node is still trying to reach its seeds.
         """
         self._table = table
@@ -91,9 +86,7 @@ class GcCoordinator:
             lambda: group_commit.committed_clock_hash,
         )
         self._next_poll_ms = now_ms + self._interval_ms // POLLS_PER_INTERVAL
-        self._next_round_ms = self._next_poll_ms
-        self._last_progress_ms = now_ms
-        """When the GC horizon last advanced, or a round was last unnecessary or impossible."""
+        self._turn = LeaderTurn(table, self._interval_ms, first_round_ms=self._next_poll_ms, now_ms=now_ms)
         self._horizon_number = horizon_state.number
         """The number of the latest known horizon at the previous poll."""
         self._peers_ahead: list[Address] = []
@@ -131,8 +124,8 @@ class GcCoordinator:
         self._next_poll_ms = now.monotonic_ms + self._interval_ms // POLLS_PER_INTERVAL
         self._advance_hlc_past_tombstones(now)
         self._track_progress(now.monotonic_ms)
-        if now.monotonic_ms >= self._next_round_ms and self._should_start_round():
-            self._next_round_ms = now.monotonic_ms + self._round_interval_ms
+        if self._turn.is_round_due(now.monotonic_ms) and self._should_start_round():
+            self._turn.record_round(now.monotonic_ms)
             others = sorted(peer.member.peer for peer in self._table.expected_members())
             number = self._next_number()
             self.agreement.begin(number, others, now.monotonic_ms)
@@ -183,12 +176,12 @@ class GcCoordinator:
 
     # -- details
 
-    @property
-    def _round_interval_ms(self) -> int:
-        return self._interval_ms * (LARGE_FACTOR if self._table.present_count > LARGE_CLUSTER else 1)
-
     def _handle_peer_horizon(self, sender: Address, gc_horizon: GcHorizon) -> None:
-        """Record a peer's horizon. If this node has to add writes to it, send the result back."""
+        """Record a peer's horizon, and sync with the peer if this node lacks some of its writes.
+
+        A horizon from the other side of a partition may lack writes of this node's horizon. ``observe`` then
+        extends it, and the peer gets the result.
+        """
         state = self._horizon_state
         is_new = gc_horizon.id > state.latest_id
         state.observe(gc_horizon)
@@ -199,44 +192,25 @@ class GcCoordinator:
             self._peers_ahead.append(sender)
 
     def _track_progress(self, now_ms: int) -> None:
-        """Restart the takeover timer, unless GC is stalled.
-
-        GC is stalled if a new horizon is needed and all members are live, yet the horizon has not advanced.
-        Only such time counts toward this node's turn to lead (``_should_start_round``).
-        """
+        """Check whether GC is stalled. Only then does this node's turn to take over as leader come closer."""
         has_advanced = self._horizon_number != self._horizon_state.number
         if has_advanced:
             self._horizon_number = self._horizon_state.number
             self.agreement.handle_new_horizon()
         is_stalled = not has_advanced and self._is_round_needed_and_possible()
         if not is_stalled:
-            self._last_progress_ms = now_ms
+            self._turn.restart_takeover_timer(now_ms)
 
     def _is_round_needed_and_possible(self) -> bool:
         is_needed = self._backlog.needs_new_horizon(self._now.wall_ms)
         return is_needed and all(peer.is_live for peer in self._table.expected_members())
-
-    def _takeover_delay_ms(self) -> int:
-        """Return how long GC must be stalled before this node leads. It is 0 for the lowest replica ID."""
-        own_id = self._table.local_member.replica
-        lower_peers = [peer for peer in self._table.expected_members() if peer.member.replica < own_id]
-        return len(lower_peers) * TAKEOVER_INTERVALS * self._round_interval_ms
 
     def _blocks_gc(self, peer: TrackedMember) -> bool:
         address = peer.member.peer
         return not peer.is_live or has_disk_problem(peer) or address in self.agreement.unresponsive
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
-        """Build the GC horizon from the result of a round, adding ``expired_ms``.
-
-        A horizon has three times, from latest to earliest:
-
-        * ``stable_stamp``: all future writes will have later timestamps.
-        * ``expired_ms``: a grace period before that. A counter, set or map that had expired by then can no
-          longer have its TTL extended, so the members may delete its data.
-        * ``cleared_ms``: all members have deleted the elements of the sets and maps that had expired by then,
-          so the rows that hold those TTLs may go too.
-        """
+        """Build the GC horizon from the result of a round, adding ``expired_ms``."""
         number, seen, stable_stamp, cleared_ms = agreed
         expired_ms = self._horizon_state.effective.expired_ms
         if self._group_commit.formats.has_extended_types:  # this node has stored a counter, set or map
@@ -262,7 +236,7 @@ class GcCoordinator:
             and not self.agreement.is_running
             and self._has_found_cluster()
             and not self._is_too_new_to_lead()
-            and self._now.monotonic_ms >= self._last_progress_ms + self._takeover_delay_ms()
+            and self._turn.may_lead(self._now.monotonic_ms)
         )
 
     def _is_too_new_to_lead(self) -> bool:
@@ -305,7 +279,7 @@ class GcCoordinator:
         last = group_commit.hlc.committed
         return GcReport(
             group_commit.committed_clock,
-            STAMP_ZERO if group_commit.hlc.is_ahead(last, self._now) else last,  # a future HLC will be reset
+            STAMP_ZERO if group_commit.hlc.is_ahead(last, self._now) else last,
             self._table.expected_fingerprint(),  # shows whether all nodes wait for the same members
             self._read_cleared_ms(),
         )

@@ -1,14 +1,16 @@
 """Pauses anti-entropy while this node is removing garbage.
 
-When the cluster agrees on a new GC horizon, all nodes remove the same rows at about the same time. An
-anti-entropy exchange would report those rows as differences, so it waits until the scans have finished.
+From time to time, the cluster agrees on which tombstones and expired data may be removed. That agreement is
+called a GC horizon. All nodes then scan for the same rows at about the same time. Anti-entropy would report
+the rows that only one side has removed as differences, so it waits until the scan has finished.
+
 A scan that stalls must not block repair, so the pause has a timeout, which each step of a scan restarts.
 """
 
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 
 EXCHANGE_PAUSE_MS_MAX = 30_000
-"""How long a GC pass or sweep that makes no progress may keep anti-entropy paused."""
+"""How long a scan that makes no progress may keep anti-entropy paused."""
 
 
 class ExchangePause:
@@ -31,11 +33,11 @@ class ExchangePause:
     def must_start_early(self, horizon: GcHorizon) -> bool:
         """Return True if ``horizon`` is new, and the pause cannot wait for the next ``update``.
 
-        Suppose that a set expired while this node was excluded from the cluster (``kvgossip forget``). The
-        peers have removed both its elements and the row with its TTL. If this node synchronized before
-        deleting its own copy, they would mistake the elements for rows that they had lost, and store them
-        again.
+        An exchange can start after this node adopts a horizon, but before the collector's next timer.
+
+        That is harmful if, say, a set expired while this node was excluded from the cluster. The peers have
+        removed both its elements and its TTL. If this node sent them its copy of the elements before deleting
+        it, they would mistake those for rows that they had lost, and store them again.
         """
-        # ``cleared_ms`` is the expiry time up to which such TTL rows may be removed, or 0 if none may.
-        peers_may_have_removed_ttls = horizon.cleared_ms != 0
-        return horizon.id != self._horizon_id and peers_may_have_removed_ttls
+        is_new = horizon.id != self._horizon_id
+        return is_new and horizon.allows_removing_collection_ttls

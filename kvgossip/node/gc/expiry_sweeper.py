@@ -8,12 +8,10 @@ times, the multiples of twice that period, so that their data differs as briefly
 with a grace period of 5 minutes, the sweep at 12:10 replaces the values that had expired by 12:05, its
 *cutoff*. ``node/gc/scanner.py`` rewrites the rows.
 
-Sweeps follow *cluster time*, the median of the nodes' wall clocks (``ClusterTime.read``), so that one fast
-clock cannot destroy live values. Cluster time can lag or be unavailable, for example after a restart, and the
-node then misses a sweep that its peers have run. A periodic check detects that by the node's own clock
-(``ClusterTime.estimate``). That clock is not safe for removing data, so the node only requests anti-entropy,
-which fetches the peers' tombstones. If GC has already removed such a tombstone, the peer recreates it for the
-exchange (``LATE_ROW_DELAY_MS`` in ``node/gc/tombstone_collector.py``).
+Sweeps follow *cluster time*, the median of the nodes' wall clocks, so that one fast clock cannot destroy live
+values. Cluster time can lag or be unavailable, for example after a restart, and the node then misses a sweep
+that its peers have run. A periodic check detects that by the node's own clock. That clock is not safe for
+removing data, so the node only requests anti-entropy, which fetches the peers' tombstones.
 """
 
 from collections.abc import Callable
@@ -62,18 +60,19 @@ class ExpirySweeper:
         self._grace_ms = expiry_grace_ms(tuning)
         self._interval_ms = 2 * self._grace_ms
         self.cutoff_ms = cutoff_ms
-        """This node replaces the values that expired up to this time."""
-        self._next_sweep_ms = now_ms + self._grace_ms
-        self._next_check_ms = now_ms + MISSED_SWEEP_CHECK_MS
+        """This node replaces the values that expired up to this wall time."""
+        # The two timers are in monotonic time.
+        self._sweep_timer_ms = now_ms + self._grace_ms
+        self._check_timer_ms = now_ms + MISSED_SWEEP_CHECK_MS
 
     def handle_timer(self, now: Now) -> None:
-        if now.monotonic_ms >= self._next_sweep_ms:
+        if now.monotonic_ms >= self._sweep_timer_ms:
             self._start_sweep(now)
-        if now.monotonic_ms >= self._next_check_ms:
+        if now.monotonic_ms >= self._check_timer_ms:
             self._check_for_missed_sweep(now)
 
     def next_deadline_ms(self) -> int:
-        return min(self._next_sweep_ms, self._next_check_ms)
+        return min(self._sweep_timer_ms, self._check_timer_ms)
 
     def scheduled_cutoff_ms(self, wall_ms: int) -> int:
         """Return the cutoff of the last sweep that was due by ``wall_ms``."""
@@ -85,27 +84,36 @@ class ExpirySweeper:
         self._group_commit.stage_meta(META_EXPIRED, self.cutoff_ms.to_bytes(8, "big"))
 
     def _start_sweep(self, now: Now) -> None:
-        """Queue a scan for the values that have expired by cluster time, and schedule the next sweep."""
+        """Schedule the next sweep, and start the one that is due by cluster time."""
         cluster_ms = self._cluster_time.read(now)
         if cluster_ms is None:  # the time has jumped forward, and a second reading must confirm that
-            self._next_sweep_ms = now.monotonic_ms + self._grace_ms
+            self._sweep_timer_ms = now.monotonic_ms + self._grace_ms
             return
-        self._next_sweep_ms = now.monotonic_ms + self._interval_ms - cluster_ms % self._interval_ms
+        self._sweep_timer_ms = now.monotonic_ms + self._time_to_next_sweep_ms(cluster_ms)
         self._on_sweep()
         due_cutoff_ms = max(self.scheduled_cutoff_ms(cluster_ms), 0)
-        was_ahead = self.cutoff_ms > cluster_ms  # an earlier sweep used a fast clock
-        if due_cutoff_ms <= self.cutoff_ms and not was_ahead:
-            return
-        has_expired_rows = self._scanner.has_expired_values(due_cutoff_ms)
-        # Expired rows are found through the GC index. While that is being rebuilt, it may miss some, and the
-        # rebuild itself sweeps each row up to ``cutoff_ms``.
-        is_index_complete = self._group_commit.gc_index.is_complete
-        # Persist the cutoff only if it will be used or must move back, so that an idle node writes nothing.
-        if has_expired_rows or was_ahead or not is_index_complete:
-            self.cutoff_ms = due_cutoff_ms
-            self.stage_cutoff()
-        if has_expired_rows and is_index_complete:
-            self._scanner.queue_expired_values(due_cutoff_ms)
+        # A cutoff in the future was set by a fast clock. It must move back, or live values would be swept.
+        if self.cutoff_ms > cluster_ms or due_cutoff_ms > self.cutoff_ms:
+            self._sweep_until(due_cutoff_ms)
+
+    def _sweep_until(self, cutoff_ms: int) -> None:
+        """Sweep the values that expired by ``cutoff_ms``. An idle node has none, and writes nothing."""
+        has_expired_values = self._scanner.has_expired_values(cutoff_ms)
+        if not self._group_commit.gc_index.is_complete:
+            # The scanner's index of expiry times is being rebuilt. The rebuild sweeps each row on its way.
+            self._set_cutoff(cutoff_ms)
+        elif has_expired_values:
+            self._set_cutoff(cutoff_ms)
+            self._scanner.queue_expired_values(cutoff_ms)
+        elif cutoff_ms < self.cutoff_ms:  # a correction is saved even if there is nothing to sweep
+            self._set_cutoff(cutoff_ms)
+
+    def _set_cutoff(self, cutoff_ms: int) -> None:
+        self.cutoff_ms = cutoff_ms
+        self.stage_cutoff()
+
+    def _time_to_next_sweep_ms(self, wall_ms: int) -> int:
+        return self._interval_ms - wall_ms % self._interval_ms
 
     def _check_for_missed_sweep(self, now: Now) -> None:
         """Request anti-entropy if the local clock says that some stored value should have been swept.
@@ -113,8 +121,8 @@ class ExpirySweeper:
         A wrong local clock costs only one extra exchange.
         """
         # The subtraction places each check ``MISSED_SWEEP_CHECK_MS`` after the time of a sweep.
-        wall_ms = self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS
-        self._next_check_ms = now.monotonic_ms + self._interval_ms - wall_ms % self._interval_ms
-        due_cutoff_ms = self.scheduled_cutoff_ms(wall_ms)
+        local_wall_ms = self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS
+        self._check_timer_ms = now.monotonic_ms + self._time_to_next_sweep_ms(local_wall_ms)
+        due_cutoff_ms = self.scheduled_cutoff_ms(local_wall_ms)
         if due_cutoff_ms > max(self.cutoff_ms, 0) and self._scanner.has_expired_values(due_cutoff_ms):
             self._request_exchange(now.monotonic_ms)

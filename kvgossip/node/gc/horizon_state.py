@@ -1,6 +1,6 @@
 """Tracks the GC horizon in effect on this node, and the latest one that the node knows of.
 
-A GC horizon (``frontier`` on disk) is an agreed set of writes (``seen``) that every member has, and whose
+A GC horizon is an agreed set of writes (``seen``) that every member has, and whose
 tombstones may be removed (``model/gc/horizon.py``). A horizon becomes *effective* on a node once the node's
 committed *node clock*, the dots of all writes that it has applied, covers that set.
 
@@ -46,9 +46,7 @@ class GcHorizonState:
         if lost_rows:
             # The node clock still covers the lost writes, so they look deleted, and the node could refuse its
             # peers' copies. Start over from the initial horizon, and rebuild the clock from the rows.
-            # Both branches yield that horizon. If ``latest`` equals it, the node is not behind, and must use
-            # the same object because ``is_behind`` compares by identity.
-            self.effective = self.latest if self.latest == INITIAL_HORIZON else INITIAL_HORIZON
+            self.effective = INITIAL_HORIZON
             group_commit.reset_node_clock()
         # Peers collect tombstones with timestamps up to ``stable_stamp``. If the HLC is ever set back, it
         # should stay above them, or a new write could lose to such a tombstone on a node that still has it.
@@ -79,7 +77,7 @@ class GcHorizonState:
     @property
     def is_behind(self) -> bool:
         """True if this node may hold values whose tombstones other nodes have collected."""
-        return self.latest is not self.effective
+        return self.latest.id != self.effective.id
 
     @property
     def latest_id(self) -> int:
@@ -106,7 +104,9 @@ class GcHorizonState:
     def observe(self, gc_horizon: GcHorizon) -> None:
         """Record a horizon that was just agreed on or that a peer has announced."""
         if gc_horizon.id > self.latest.id:
-            # A peer that lacks a delete whose tombstone was collected here must still count as behind.
+            # A later horizon can lack writes of the effective one, if the two sides of a partition removed
+            # each other and went on separately. Add those writes, so that the other side counts as behind
+            # until it has this side's deletes.
             gc_horizon = gc_horizon.including(self.effective)
             self.latest = gc_horizon
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
@@ -116,7 +116,7 @@ class GcHorizonState:
             self._group_commit.hlc.raise_to(gc_horizon.stable_stamp)
             self._adopt_if_covered()
 
-    def handle_stale_row(self) -> None:
+    def start_dropping_stale_rows(self) -> None:
         """Record that a peer has identified a local row as deleted."""
         if self.is_behind and not self._has_dropped_stale_rows:
             self._has_dropped_stale_rows = True
@@ -131,7 +131,7 @@ class GcHorizonState:
     def _adopt_if_covered(self) -> None:
         """Make the latest horizon effective if the committed node clock covers it."""
         latest = self.latest
-        if latest is self.effective or not self._group_commit.committed_clock.includes(latest.seen):
+        if not self.is_behind or not self._group_commit.committed_clock.includes(latest.seen):
             return
         self.effective = latest
         self._group_commit.stage_meta(META_GC_HORIZON, latest.encode())

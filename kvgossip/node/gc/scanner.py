@@ -1,17 +1,18 @@
-"""Rewrites and removes the rows that are due for garbage collection, a few at a time.
+"""Rewrites and removes the rows that are due for garbage collection (GC), a few at a time.
 
-The store's *GC index* sorts rows by the time at which they need attention (``model/gc/deadline.py``), so no
-scan reads all data. ``node/gc/tombstone_collector.py`` queues ranges of that index and calls ``step``. In
-each row, expired values become tombstones. The row is then removed if it is a tombstone within the *GC
-horizon*, the agreed set of writes that every node has seen (``model/gc/horizon.py``).
+The store's *GC index* sorts rows by the time at which they need attention, so no scan reads all data.
+``tombstone_collector.py`` queues ranges of that index and calls ``step``. Each kind of row has a limit::
 
-A *collection* (a set or map) has a row per element, and an *expiry row* that holds its TTL. It cannot be
-removed by the clock alone, because another node may have extended the TTL. Take a set that expires at noon:
+    row                              action                 up to
+    an expired value                 becomes a tombstone    sweep_cutoff_ms, shortly before the present
+    a tombstone                      is removed             horizon.stable_stamp
+    an expired counter, set or map   loses its data         horizon.expired_ms
 
-1. Once the horizon's ``expired_ms`` reaches noon, no node can extend the TTL any more, so the elements are
-   deleted. An expired counter is removed at this point too.
-2. Once a later horizon's ``cleared_ms`` reaches noon, every node has deleted the elements, so the expiry row
-   is removed.
+The *horizon* is the cluster's agreement on what every node has seen (``model/gc/horizon.py``). Counters, sets
+and maps wait for it because another node may have extended their TTL.
+
+A *collection* (a set or map) has a row per element, and an *expiry row* that holds its TTL. When the index
+scan meets an expiry row, it starts a second scan, which deletes the elements.
 """
 
 from collections import deque
@@ -111,7 +112,7 @@ class GcScanner:
         return bool(self._store.scan_gc_deadlines(_FIRST_VALUE_DEADLINE, until_ms, rows_max=1))
 
     def has_due_tombstones(self) -> bool:
-        """Return True if some stored tombstone is within ``stable_stamp``, the horizon's timestamp limit."""
+        """Return True if some stored tombstone is old enough for the horizon in effect."""
         last = tombstone_deadline(self._horizon_state.stable_stamp)
         return bool(self._store.scan_gc_deadlines(TOMBSTONE_BIT, last, rows_max=1))
 
@@ -133,11 +134,7 @@ class GcScanner:
         self._element_scans.clear()
 
     def step(self, sweep_cutoff_ms: int, now: Now) -> None:
-        """Process up to ``STEP_ROWS`` rows. Values that expired by ``sweep_cutoff_ms`` become tombstones.
-
-        That cutoff trails the wall clock by a grace period (``node/gc/expiry_sweeper.py``).
-        Sets and maps go by the horizon's ``expired_ms`` instead, because their TTL may have been extended.
-        """
+        """Process up to ``STEP_ROWS`` rows. Values that expired by ``sweep_cutoff_ms`` become tombstones."""
         if self._element_scans:
             self._step_elements(self._element_scans[0], now)
         else:
@@ -219,6 +216,10 @@ class GcScanner:
             self._collect_expiry_row(scan.collection, now)
 
     def _collect_expiry_row(self, collection: Key, now: Now) -> None:
+        """Remove the expiry row of an emptied collection, if the horizon says that all nodes have emptied it.
+
+        Until then, the row must stay to hide the elements that a slower node may still send.
+        """
         data = self._group_commit.find(collection)
         summary = self._group_commit.find_summary(collection, prefetched={})
         if data is None or summary is None:

@@ -19,9 +19,7 @@ from collections.abc import Callable
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.gc.deadline import (
-    SHARED_EXPIRY_BIT,
-)
+from kvgossip.model.gc.deadline import HORIZON_DEADLINE_MIN
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.gc.counter_resets import CounterResets
@@ -67,10 +65,10 @@ class TombstoneCollector:
         tuning: Tuning,
         request_exchange: Callable[[int], None],
         backfill: Backfill,
-        expired_ms: int,
+        sweep_cutoff_ms: int,
         now_ms: int,
     ) -> None:
-        """Create the collector. Values that expired up to ``expired_ms`` have already been swept.
+        """Create the collector. Values that expired up to ``sweep_cutoff_ms`` have already been swept.
 
         ``admission`` says whether the node can accept changes at present. ``resets`` remembers the totals of
         collected counters, and ``backfill`` saves discarded values to their keys' history.
@@ -93,7 +91,7 @@ class TombstoneCollector:
             tuning=tuning,
             on_sweep=self._repeat_pass_if_tombstones_remain,
             request_exchange=request_exchange,
-            cutoff_ms=expired_ms,
+            cutoff_ms=sweep_cutoff_ms,
             now_ms=now_ms,
         )
         self._scanned_horizon_id = INITIAL_HORIZON.id
@@ -118,9 +116,7 @@ class TombstoneCollector:
             return False
         if self._pause.is_active:
             return True
-        # The pause normally starts in ``handle_timer``. That is too late if the new horizon has let peers
-        # remove every trace of an expired set. This node must first delete its own copy of the elements, or
-        # anti-entropy would restore them on those peers.
+        # The pause normally starts in ``handle_timer``, but some new horizons cannot wait for that.
         is_about_to_collect = self._pause.must_start_early(self._horizon_state.effective)
         return is_about_to_collect and not self._commit_failed
 
@@ -131,8 +127,10 @@ class TombstoneCollector:
         use this bound to recognize a peer's value that may have been collected here. Watches use it to detect
         that a client may have missed an expiry.
         """
-        fastest_peer_ms = self._sweeper.scheduled_cutoff_ms(wall_ms + self._drift_ms_max)
-        return max(self._sweeper.cutoff_ms, fastest_peer_ms, self._horizon_state.effective.expired_ms)
+        swept_here_ms = self._sweeper.cutoff_ms
+        swept_by_fastest_peer_ms = self._sweeper.scheduled_cutoff_ms(wall_ms + self._drift_ms_max)
+        removed_by_gc_pass_ms = self._horizon_state.effective.expired_ms
+        return max(swept_here_ms, swept_by_fastest_peer_ms, removed_by_gc_pass_ms)
 
     @property
     def cleared_ms(self) -> int:
@@ -143,7 +141,7 @@ class TombstoneCollector:
         GC pass has finished, and then 12:00. The next horizon confirms the minimum of all nodes' reports.
         """
         gc_horizon = self._horizon_state.effective
-        is_done = not self._has_work and not self.has_new_horizon and not self._commit_failed
+        is_done = not self._has_steps_left and not self.has_new_horizon and not self._commit_failed
         return gc_horizon.expired_ms if is_done else gc_horizon.cleared_ms
 
     @property
@@ -171,10 +169,7 @@ class TombstoneCollector:
         if self.has_late_rows:
             return
         for row in committed.rows.values():
-            # A GC deadline (the row's place in the GC index) is a time with two flags. The top bit marks a
-            # tombstone, and the next, ``SHARED_EXPIRY_BIT``, an expiring counter, set or map. The comparison
-            # is true if either is set.
-            waits_for_horizon = row.gc_deadline >= SHARED_EXPIRY_BIT
+            waits_for_horizon = row.gc_deadline >= HORIZON_DEADLINE_MIN
             if waits_for_horizon and row.entry is not None and self._horizon_state.can_collect(row.entry):
                 self.has_late_rows = True
                 return
@@ -196,7 +191,7 @@ class TombstoneCollector:
         self._repeat_pass()
 
     def stage(self) -> None:
-        """Resume GC. The node calls this hook when it restages the metadata that a failed commit lost."""
+        """Add the metadata that a failed commit lost to the next commit. GC can then resume."""
         self._commit_failed = False
         self._sweeper.stage_cutoff()
 
@@ -206,7 +201,7 @@ class TombstoneCollector:
         deadline_ms = self._sweeper.next_deadline_ms()
         if self._late_scan_ms is not None:
             deadline_ms = min(deadline_ms, self._late_scan_ms)
-        if self._has_work or self.has_new_horizon:
+        if self._has_steps_left or self.has_new_horizon:
             return min(deadline_ms, self._next_step_ms)
         return deadline_ms
 
@@ -223,7 +218,7 @@ class TombstoneCollector:
     # -- details
 
     @property
-    def _has_work(self) -> bool:
+    def _has_steps_left(self) -> bool:
         return self._scanner.has_scans or not self._gc_index.is_complete
 
     def _start_pass_if_due(self, now_ms: int) -> None:
@@ -246,7 +241,7 @@ class TombstoneCollector:
 
     def _step(self, now: Now) -> None:
         self._next_step_ms = now.monotonic_ms + STEP_MS
-        if not self._has_work or not self._admission.can_merge():
+        if not self._has_steps_left or not self._admission.can_merge():
             return
         try:
             if self._gc_index.is_complete:

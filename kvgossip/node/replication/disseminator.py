@@ -8,19 +8,10 @@ A peer that was away gets the part of the log that it missed as a *replay*.
 ``handle_members``), large entries, and updates received from peers. ``make_hot`` starts a rumor. An update
 from a peer's log is *deferred*: it becomes a rumor only if that peer does not confirm delivery to all nodes.
 
-**Entry sizes.** A rumor carries only a *small* entry, up to 4 KiB by default. It merely announces a larger
-one, which each peer must then fetch. The log carries entries of up to 256 KiB and is much cheaper. But it
-sends every version, in order, so on a slow link big entries would delay all later writes. Where there is a
-log, small entries therefore use it, *medium* ones (4 to 256 KiB) use it while the peers keep up, and *large*
-ones always spread as rumors.
-
 **Gateways.** Rumors stay within a zone. The writer also sends each write to one node in each other zone, the
 *gateway*, which gossips it there like a local write.
 
 This module sends local writes. ``forwarder.py`` decides what to do with the updates received from peers.
-
-Each update travels with its *superseded dots*. If write 8 overwrites write 7 before 7 has reached all nodes,
-only 8 is sent on. It carries the dot (write ID) of 7, so that the receivers' node clocks have no gap at 7.
 """
 
 from collections.abc import Callable, Mapping
@@ -146,9 +137,9 @@ class Disseminator:
         peers changed are left to the forwarder. A row without data was removed from the store, which is
         not replicated.
 
-        The log needs only the dots that a row overwrote (``row.superseded``). Rumors and cross-zone queues
-        keep one version per key. They take ``row.superseded_dots``, which adds the row's own dots, so that
-        the next version can list those as superseded.
+        If write 8 overwrites write 7 before 7 has reached all nodes, only 8 is sent on. It carries the dot
+        (write ID) of 7 as *superseded*, so that the receivers' version vectors have no gap. A rumor takes the
+        row's whole ``lineage``, which also names 8, in case write 9 replaces it in turn.
         """
         rumors, small_bytes_max = self._rumors, self._tuning.rumor_inline_bytes_max
         has_log, has_rumors = self._log.has_peers, bool(rumors.hot_count)
@@ -225,10 +216,9 @@ class Disseminator:
     def handle_log_confirmation(
         self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int
     ) -> None:
-        """Handle the ``confirmation`` field of a push from the log of ``sender``.
+        """Handle the progress report that comes with a push from the log of ``sender``.
 
-        The field normally says which of the sender's writes all peers have. During a replay it holds a
-        marker instead, which says when the next push is due.
+        A replay reports when its next push is due. Any other push reports which writes all peers have.
         """
         if is_replay_marker(confirmation):
             self._incoming_replays.expect_next_push(sender, confirmation.wait_ms, now_ms)
@@ -300,6 +290,11 @@ class Disseminator:
 
     def _has_log_room(self, size: int, *, pending_bytes: int) -> bool:
         """Return True if the peers would keep up with an entry of ``size`` bytes after ``pending_bytes``.
+
+        Small entries (up to 4 KiB by default) always use the log. A rumor merely announces a larger one,
+        which each peer must then fetch, so the log is much cheaper. But the log sends every version, in
+        order, and on a slow link big entries would delay all later writes. It therefore takes entries of up
+        to 256 KiB while the peers keep up, and never larger ones.
 
         The log allows less backlog for a *distant* peer, one behind a high-latency link.
         """

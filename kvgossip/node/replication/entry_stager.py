@@ -5,7 +5,7 @@ Each entry goes through these steps:
 1. Decode it. An invalid entry is rejected, counted and logged without affecting the rest of its message.
 2. Skip it if it is gossip that has been applied before (``duplicate_rumors.py``).
 3. Remove any data that this node has deleted and garbage-collected (``stale_filter.py``).
-4. Merge it with the local row as a CRDT, and stage the row if it has changed.
+4. Merge it with the local row (``row_merge.py``), and stage the row if it has changed.
 5. Add its dots (write IDs) to the node clock, the set of writes applied here, and advance the hybrid logical
    clock (``hlc``).
 
@@ -19,7 +19,7 @@ The outcomes are recorded in the message's ``MergeJob``, from which the response
 """
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.crdt.entry import Entry, is_ttl_change, merge_entries
+from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.counters import COUNTER_FORMAT
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
@@ -35,19 +35,16 @@ from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replication.duplicate_rumors import DecodedEntry, DuplicateRumors
 from kvgossip.node.replication.merge_history import MergeHistory
+from kvgossip.node.replication.row_merge import merge_row
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.merge_job import FetchOrigin, MergeJob
 from kvgossip.node.write_path.staging_area import RowSummaries
-from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import InlineEntry
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 """The first byte of the key of a last-write-wins (``kv``) and of a multi-value (``mv``) register."""
 LOGGED_KEY_BYTES_MAX = 80
-
-_RowUpdate = tuple[Entry, bytes, bool]
-"""The merged entry, its encoding, and whether only the TTL changed. A plain tuple, for speed."""
 
 
 class EntryStager:
@@ -82,7 +79,7 @@ class EntryStager:
         # collection, or during which GC has advanced here: any of its values may have been deleted.
         may_use_fast_path = has_disk_space and not stale_filter.may_be_stale(job.origin)
         # The TTL sweep may already have removed values that expired by this time, so such values must go
-        # through the stale filter. ``after_expiry`` returns the entry itself if it had not expired by then.
+        # through the stale filter.
         swept_until_ms = stale_filter.swept_until_ms(now.wall_ms)
         # Remember the entries before the merge, so that a losing value can be saved to its key's history.
         merge_inputs = self._history.read_inputs(unknown)
@@ -93,7 +90,7 @@ class EntryStager:
                 may_use_fast_path
                 and isinstance(remote, LwwRegister)
                 and index not in job.superseded
-                and remote.after_expiry(swept_until_ms) is remote
+                and (remote.value is None or not remote.value.is_expired(swept_until_ms))
             ):
                 # The common case. ``_merge_one`` would give the same result at three times the cost.
                 digest = group_commit.try_stage_newer_value(entry, remote, summaries, job.sender)
@@ -146,83 +143,48 @@ class EntryStager:
             remote, data = filtered, encode_entry(filtered)
             must_send_back = isinstance(job.origin, FetchOrigin)
 
-        update, is_sender_outdated = self._merge_with_local(key, summary, remote, data, local, now)
-        if update is not None and not remote.is_tombstone and group_commit.disk_full_reason is not None:
+        merge = merge_row(group_commit, key, remote, data, summary=summary, local=local, wall_ms=now.wall_ms)
+        merged = merge.new_entry
+        if merged is not None and not remote.is_tombstone and group_commit.disk_full_reason is not None:
             reject_for_full_disk(job)
             return
         group_commit.hlc.observe(remote.last_stamp, now)
         group_commit.stage_dots(remote.known_dots())
-        self._stage_superseded_dots(job, index)
-        if is_sender_outdated or must_send_back:
+        if index in job.superseded:  # having an entry's effect includes that of the writes it replaced
+            group_commit.stage_clock(job.superseded[index])
+        if merge.is_sender_outdated or must_send_back:
             job.outdated_at_sender.append(key)
-        if update is None:
+        if merged is None:
             return
+
         job.was_new[index] = 1
-        merged, merged_data, is_ttl_only = update
-
-        # Record in the data directory that it now has rows that older releases cannot read.
-        if is_history(key):
-            group_commit.formats.mark_history()
-        else:
-            # An encoded entry starts with a format byte, which in a ``kv`` entry is followed by flags.
-            kind, entry_format = key[0], merged_data[0]
-            kv_flags = merged_data[1] if kind == _KV else 0
-            is_set_or_map = kind > _MV
-            has_touch = kv_flags & TOUCH_FLAG  # a change of the TTL without rewriting the value
-            if is_set_or_map or entry_format == COUNTER_FORMAT or has_touch:
-                group_commit.formats.mark_extended_types(merged)
-
+        self._mark_formats(key, merged, merge.new_data)
         # Pass the overwritten dots on with the entry, so that the next receiver's node clock has no gaps.
         superseded = job.superseded[index].dots(SUPERSEDED_DOTS_MAX) if index in job.superseded else ()
         digest = group_commit.stage_entry(
             key,
             merged,
-            merged_data,
+            merge.new_data,
             replaced=summary,
             source=job.sender,
             is_local_write=False,
             superseded=superseded,
-            is_ttl_only=is_ttl_only,
+            is_ttl_only=merge.is_ttl_only,
         )
         job.updates.append((key, digest))
 
-    def _merge_with_local(
-        self, key: Key, summary: RowSummary | None, remote: Entry, data: bytes, local: Entry | None, now: Now
-    ) -> tuple[_RowUpdate | None, bool]:
-        """Merge ``remote`` with the local entry, and return ``(update, is_sender_outdated)``.
-
-        ``update`` is None if the local entry is unchanged. ``is_sender_outdated`` is True if the merge result
-        differs from what the sender has. ``local`` is the local entry if the caller has already decoded it.
-
-        For an LWW register, the timestamp in the row summary nearly always decides without reading the row.
-        If the local row is a counter, ``summary.stamp`` is 0, which forces a full merge: even a later write
-        does not supersede the increments that it has not seen.
-        """
-        if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):
-            if summary is None or remote.stamp > summary.stamp:
-                is_ttl_only = False
-                return (remote, data, is_ttl_only), False  # the sender's write wins
-            if remote.stamp < summary.stamp:
-                return None, True  # the local write wins
-        local_data = None if summary is None else self._group_commit.find(key)
-        if local is None and local_data is not None:
-            local = decode_entry(key, local_data)
-        merged = merge_entries(local, remote)
-        if merged is local:
-            return None, local_data != data
-        is_ttl_only = is_ttl_change(local, merged, now.wall_ms)
-        is_sender_outdated = merged != remote
-        merged_data = encode_entry(merged) if is_sender_outdated else data
-        return (merged, merged_data, is_ttl_only), is_sender_outdated
-
-    def _stage_superseded_dots(self, job: MergeJob, index: int) -> None:
-        """Add the dots that an applied entry has superseded to the node clock.
-
-        This is safe because a node that has the effect of an entry also has the effect of every write that
-        the entry replaced.
-        """
-        if index in job.superseded:
-            self._group_commit.stage_clock(job.superseded[index])
+    def _mark_formats(self, key: Key, entry: Entry, data: bytes) -> None:
+        """Record in the data directory if this row is of a type that older releases cannot read."""
+        if is_history(key):
+            self._group_commit.formats.mark_history()
+            return
+        # A key starts with its kind. An entry starts with its format, followed by flags in a ``kv`` entry.
+        kind = key[0]
+        is_set_or_map = kind > _MV
+        is_counter = data[0] == COUNTER_FORMAT
+        has_changed_ttl = kind == _KV and data[1] & TOUCH_FLAG
+        if is_set_or_map or is_counter or has_changed_ttl:
+            self._group_commit.formats.mark_extended_types(entry)
 
     def _reject(self, job: MergeJob, raw_key: bytes, error: Exception) -> None:
         job.rejected_count += 1

@@ -10,11 +10,8 @@ entries are only announced, as *offers*, and the merger downloads them in chunks
 repaired, the exchange delivers the peer's node clock (version vector), which is committed too.
 
 A *stale row* is a value that the cluster deleted, and whose tombstone it collected, while the row's node was
-away. The merger checks for such rows (``stale_filter.py``) in two cases, which it reads from the ``origin``:
-
-* The sender ``is_behind``: it has missed a round of tombstone GC.
-* This node has completed another round since the message arrived. ``horizon_id`` identifies the round that
-  was in effect on arrival.
+away. The merger filters such rows out. For that purpose, the ``origin`` records the current round of
+tombstone GC (``horizon_id``), and whether the sender has missed a round (``is_behind``).
 """
 
 from kvgossip.errors import CorruptRowError
@@ -76,10 +73,9 @@ class ExchangeMerges:
         if not self._admission.can_merge():
             exchange.abort()
             return
-        # A nonzero decision means that the peer found a stale row among the entries that this node pushed.
-        # This node drops that row before its clock covers the delete, so watches must not resume here yet.
-        if isinstance(response, messages.Given) and any(response.stale_decisions):
-            self._horizon_state.handle_stale_row()
+        peer_found_stale_rows = isinstance(response, messages.Given) and any(response.stale_decisions)
+        if peer_found_stale_rows:  # the exchange is about to remove them (``drop_stale_row``)
+            self._horizon_state.start_dropping_stale_rows()
         received = exchange.handle_response(response, now.monotonic_ms)
         if isinstance(received, NodeClock):
             self._adopt_clock(sender, received, now.monotonic_ms)

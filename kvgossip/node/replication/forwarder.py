@@ -9,7 +9,7 @@ three special cases:
 * **Skip.** A *replay* resends the part of a log that only this node has missed, so it is not forwarded.
 * **Relay.** A sender that cannot reach another zone asks this node to forward its writes there.
 
-An update travels with its *superseded dots*, the IDs of the writes that it has overwritten.
+An update travels with its *lineage*, which has the IDs of the writes that it has overwritten.
 """
 
 from collections.abc import Mapping, Sequence
@@ -53,21 +53,25 @@ class Forwarder:
         """Gossip, defer or relay the updates from a peer's message, unless the message is a replay.
 
         ``job`` lists the entries of the message that changed this node's state. ``rows`` is the whole batch
-        in which they were committed. Only a push from the sender's log has a ``confirmation``, and the
-        ``sequence`` of such a push is the log position at which it ends.
+        in which they were committed.
         """
         origin = job.origin
-        if isinstance(origin, RumorOrigin) and origin.confirmation is not None:
-            # A reserved value in place of the confirmation marks the push as part of a replay.
-            if is_replay_marker(origin.confirmation):
-                if job.updates:
-                    self._incoming_replays.record_merged(now_ms)
-                return
-            # Deferring is safe only if the sender pushes to exactly the members that are live here.
-            sender_reaches_all = self.deferred.matches_membership(origin.confirmation)
-            if sender_reaches_all:
-                self._defer(job, origin.sequence, origin.confirmation, _peer_updates(job, rows), now_ms)
-                return
+        # Only a push from the sender's log has a confirmation.
+        if not isinstance(origin, RumorOrigin) or origin.confirmation is None:
+            self._forward(job, rows, now_ms)
+        elif is_replay_marker(origin.confirmation):
+            if job.updates:  # anti-entropy waits while a replay delivers, or it would fetch the same writes
+                self._incoming_replays.record_merged(now_ms)
+        elif self.deferred.matches_membership(origin.confirmation):
+            # The sender pushes to exactly the members that are live here.
+            updates = _peer_updates(job, rows)
+            self._defer(job, updates, origin.confirmation, log_end=origin.sequence, now_ms=now_ms)
+        else:
+            self._forward(job, rows, now_ms)
+
+    def _forward(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        """Gossip the updates now, and relay them if the sender has asked for that."""
+        origin = job.origin
         updates = _peer_updates(job, rows)
         if self._zones.other_zones:
             self._gossip_with_zones(job.sender, updates, now_ms)
@@ -80,9 +84,10 @@ class Forwarder:
     def _defer(
         self,
         job: MergeJob,
-        log_end: int,
-        confirmation: DeliveryConfirmation,
         updates: list[_Update],
+        confirmation: DeliveryConfirmation,
+        *,
+        log_end: int,
         now_ms: int,
     ) -> None:
         """Hold back the updates of a push from the sender's log, which ended at the position ``log_end``."""
@@ -135,7 +140,7 @@ def _peer_updates(job: MergeJob, rows: Mapping[Key, StagedRow]) -> list[_Update]
 
 
 def _superseded_dots_of(row: StagedRow | None, digest: int) -> SupersededDots:
-    """Return the superseded dots of the version ``digest``.
+    """Return the lineage of the version ``digest``.
 
     The result is empty if ``row`` holds another version, because the key changed again in the same batch.
     """

@@ -10,8 +10,13 @@ and gossips the changes.
 For example, a push has two small entries and one offer. The two are staged at once (``entry_stager.py``), and
 the job waits here for the third. When its last chunk arrives, it is staged too, and the job joins the commit.
 
-While the disk is full, only deletes are merged, since they free space. A gossip push with any value is not
-acknowledged, so its sender retries, and anti-entropy delivers the rest once there is space.
+If an entry cannot be stored, anti-entropy counts it as rejected and continues. A gossip push may instead be
+left unacknowledged, so that its sender treats it as lost::
+
+    problem                                       is the push acknowledged?
+    the disk is full (only deletes are merged)    no
+    a transfer failed                             no
+    the sender overwrote the offered version      only if the push is from another zone
 """
 
 from kvgossip.errors import CorruptRowError
@@ -80,15 +85,14 @@ class Merger:
         index, the dots of the writes that an item overwrote. Those writes are no longer gossiped, so the node
         clock would have gaps without their dots. Raises ``EncodingError``.
         """
-        # The byte array is ``job.was_new``: one flag per item, set if the item changes the local state.
-        job = MergeJob(sender, origin, bytearray(len(entries) + len(offers)))
+        job = MergeJob(sender, origin, was_new=bytearray(len(entries) + len(offers)))
         job.superseded = {index: decode_clock(data) for index, data in superseded}
         self._stager.merge(job, list(enumerate(entries)), now)
         for index, offer in enumerate(offers, start=len(entries)):
             self._handle_offer(job, index, offer, now)
         if job.fetching and isinstance(origin, RumorOrigin):
             self._fetching = [earlier for earlier in self._fetching if not _is_repeated_by(earlier, job)]
-        self._advance(job)
+        self._wait_or_commit(job)
 
     def handle_chunk(self, sender: Address, chunk: Chunk, now: Now) -> None:
         """Handle a chunk of a large entry, and merge the entry if it is complete."""
@@ -121,7 +125,6 @@ class Merger:
     def _finish_transfer(self, outcome: TransferOutcome, now: Now) -> None:
         """Pass the result of a chunked transfer to every job that is waiting for it."""
         transfer_id = (outcome.key, outcome.digest)
-        # An outcome with neither data nor a failure means that the sender has overwritten that version.
         if outcome.failure:
             key_without_kind = outcome.key[1:]
             key = repr(key_without_kind[:LOGGED_KEY_BYTES_MAX])
@@ -131,13 +134,13 @@ class Merger:
             index = job.fetching.pop(transfer_id)
             if outcome.data is not None:
                 self._stager.merge(job, [(index, InlineEntry(outcome.key, outcome.data))], now)
-            elif _is_dropped_without_ack(job.origin, outcome):
-                continue  # the job is neither kept nor committed, so the sender gets no ack
-            else:
+                self._wait_or_commit(job)
+            elif _is_acked_without_entry(job.origin, was_overwritten=not outcome.failure):
                 job.rejected_count += 1
-            self._advance(job)
+                self._wait_or_commit(job)
+            # Otherwise the job ends here, unacknowledged.
 
-    def _advance(self, job: MergeJob) -> None:
+    def _wait_or_commit(self, job: MergeJob) -> None:
         """Keep ``job`` waiting for its transfers, or attach it to the next commit if none is left."""
         if job.fetching:
             self._fetching.append(job)
@@ -180,20 +183,17 @@ class Merger:
         )
 
 
-def _is_dropped_without_ack(origin: Origin, outcome: TransferOutcome) -> bool:
-    """Return True if a job ends unacknowledged because one of its transfers delivered no data.
-
-    That applies to a gossip push, which the sender then treats as lost. As an exception, a cross-zone push
-    is still acknowledged if the sender has merely overwritten the offered version.
-
-    Without that ack, the sender would consider this node failed and look for another receiver in its zone.
-    """
+def _is_acked_without_entry(origin: Origin, *, was_overwritten: bool) -> bool:
+    """Return True if a message is acknowledged although one of its transfers delivered no data."""
     if not isinstance(origin, RumorOrigin):
-        return False  # anti-entropy counts the item as rejected, and continues
-    # Rumors, cross-zone pushes and log pushes use separate ranges of sequence numbers, in that order.
-    is_cross_zone = ZONE_SEQUENCE_BASE <= origin.sequence < LOG_SEQUENCE_BASE
-    was_overwritten = not outcome.failure
-    return not (is_cross_zone and was_overwritten)
+        return True
+    # Without an ack, a sender in another zone would consider this node failed and look for another receiver.
+    return was_overwritten and _is_cross_zone(origin)
+
+
+def _is_cross_zone(push: RumorOrigin) -> bool:
+    """Cross-zone pushes have a range of sequence numbers to themselves."""
+    return ZONE_SEQUENCE_BASE <= push.sequence < LOG_SEQUENCE_BASE
 
 
 def _is_repeated_by(earlier: MergeJob, job: MergeJob) -> bool:

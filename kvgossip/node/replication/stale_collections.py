@@ -1,26 +1,28 @@
-"""Decides which parts of a peer's set or map are stale, so that ``stale_filter.py`` drops them unmerged.
+"""Keeps a peer that was away from undoing what has happened to the TTL of a set or map.
 
-A set or map has a row per element and one for its TTL. A peer that was away may send:
+A set or map has a row per element and one for its TTL. Suppose that the peer sends "expires at noon", a TTL
+whose row this node has since garbage-collected. That TTL ended in one of two ways:
 
-* A TTL whose row this node has garbage-collected. If that TTL was canceled, it must be dropped, or it would
-  expire live elements (``may_have_taken_effect``).
-* An element that has since expired, and must not come back (``without_expired_element``).
+* A client canceled it. It must be revoked, or it would expire live elements.
+* It ran out. The peer must keep it, to expire any elements from before noon that reached no other node.
 
-Garbage collection (GC) removes an expired set or map in three steps. The *GC horizon*, on which all nodes
-agree (``model/gc/horizon.py``), has two times that track the progress. For a set that expired at noon:
+No record says which, but garbage collection (GC) leaves evidence, because it removes an expired set in order.
+The *GC horizon*, on which all nodes agree (``model/gc/horizon.py``), tracks the progress:
 
 1. ``expired_ms`` reaches noon. No renewal of the TTL can still arrive, so nodes start to delete the elements.
-2. ``cleared_ms`` reaches noon. All nodes have deleted the elements.
-3. Only then is the TTL row collected.
+2. ``cleared_ms`` reaches noon. All nodes have deleted the elements. Only now is the TTL row collected.
 """
 
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp, stamp_at
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import Expiry
+from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.gc.deleted_writes import counter_or_empty
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.gc.outdated_expiry import has_outlived_expiry
+from kvgossip.model.gc.outdated_expiry import is_outdated
 from kvgossip.model.ids import (
     Key,
     collection_of,
@@ -31,38 +33,33 @@ from kvgossip.node.write_path.collection_lookup import find_collection_expiry
 from kvgossip.node.write_path.group_commit import GroupCommit
 
 SCANNED_ELEMENTS_MAX = 1_000
-"""Limits the scan in ``may_have_taken_effect``, during which the node serves no clients.
-
-In a larger set or map, an unscanned element could prove that the TTL was canceled, so it counts as canceled.
-A wrong guess then keeps expired elements, whereas the opposite guess could delete live ones.
-"""
+"""Limits the search for evidence, during which the node serves no clients."""
 
 
-def may_have_taken_effect(
-    group_commit: GroupCommit, gc_horizon: GcHorizon, set_or_map: Key, expiry: Expiry
-) -> bool:
-    """Return True if the set or map may really have expired, and False if its TTL was canceled.
+def find_canceled_ttls(
+    group_commit: GroupCommit, gc_horizon: GcHorizon, key: Key, local: Entry | None, remote: CollectionExpiry
+) -> frozenset[Dot]:
+    """Return the dots (write IDs) of the TTLs in a peer's row that were canceled and collected here."""
+    local_ttl = local.expiry if isinstance(local, CollectionExpiry) else None
+    ttls = remote.expiry.split_by_period()  # the current TTL, and the earlier ones that the row remembers
 
-    Suppose that a peer sends "expires at noon", and this node has garbage-collected that TTL row.
-    Either of two signs shows that the TTL was canceled:
+    def has_seen(dot: Dot) -> bool:
+        return group_commit.has_applied((dot,))
 
-    * Noon is after ``cleared_ms``, the time up to which all nodes have emptied their expired sets and
-      maps. Had the TTL stayed in force, its row would still be here.
-    * An element from before noon still exists, and all nodes had it (it is in the horizon's ``seen``).
-      The expiry would have removed that element.
+    collected = {ttl.dot for ttl in ttls if is_outdated(local_ttl, ttl, has_seen)}
+    return frozenset(
+        ttl.dot
+        for ttl in ttls
+        if ttl.dot in collected and _is_presumed_canceled(group_commit, gc_horizon, key, ttl)
+    )
 
-    With neither sign, the caller lets the peer keep its TTL. The peer needs that TTL to expire any elements
-    from before noon that never reached another node.
-    """
-    if expiry.at_ms > gc_horizon.cleared_ms:
-        return False
-    elements = group_commit.scan(*element_bounds(set_or_map))
-    for scanned_count, (key, data) in enumerate(elements):
-        if scanned_count == SCANNED_ELEMENTS_MAX:
-            return False
-        if has_outlived_expiry(decode_entry(key, data), expiry, gc_horizon.seen):
-            return False
-    return True
+
+def revoke_ttls(row: CollectionExpiry, canceled: frozenset[Dot]) -> CollectionExpiry:
+    """Override each canceled TTL with a "never expires", which serves as its tombstone."""
+    for ttl in row.expiry.split_by_period():
+        if ttl.dot in canceled:
+            row = row.merge(CollectionExpiry(ttl.revoked()))
+    return row
 
 
 def without_expired_element(
@@ -79,3 +76,30 @@ def without_expired_element(
     expiry = find_collection_expiry(group_commit, collection_of(key))
     # ``gc_cutoff`` is the timestamp below which the writes to the set or map are gone for good.
     return remote if expiry is None else remote.delete_before(expiry.gc_cutoff(expired_ms))
+
+
+def _is_presumed_canceled(
+    group_commit: GroupCommit, gc_horizon: GcHorizon, set_or_map: Key, ttl: Expiry
+) -> bool:
+    """Return True if a collected TTL seems to have been canceled, and False if it may have run out."""
+    if ttl.at_ms > gc_horizon.cleared_ms:
+        return True  # its row is gone before step 2, which is too early for a TTL that ran out
+    elements = group_commit.scan(*element_bounds(set_or_map))
+    for scanned_count, (key, data) in enumerate(elements):
+        if scanned_count == SCANNED_ELEMENTS_MAX:
+            return True  # the safer guess: it may keep expired elements, but never deletes live ones
+        for dot, stamp in _live_writes(decode_entry(key, data)):
+            if stamp < stamp_at(ttl.at_ms) and gc_horizon.seen.covers(dot):
+                return True  # all nodes had this write from before noon, and step 1 did not delete it
+    return False
+
+
+def _live_writes(element: Entry) -> list[tuple[Dot, Stamp]]:
+    """An element is a multi-value register, plus a total per writer (a shard) if it was incremented."""
+    counter = counter_or_empty(element)
+    writes = [(shard.dot, shard.stamp) for shard in counter.shards if not shard.is_reset]
+    if isinstance(counter.register, MvRegister):
+        writes += [
+            (sibling.dot, sibling.stamp) for sibling in counter.register.siblings if sibling.value is not None
+        ]
+    return writes

@@ -47,7 +47,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # An incoming LWW write replaces a local counter without a merge, and loses concurrent increments.
     Mutant(
         "the-stamp-decides-over-numbers",
-        "node/replication/entry_stager.py",
+        "node/replication/row_merge.py",
         "if isinstance(remote, LwwRegister) and (summary is None or summary.stamp):",
         "if isinstance(remote, LwwRegister):",
         "LateNews",
@@ -251,8 +251,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A returning node's outdated TTL for a set or map is not recognized as deleted.
     Mutant(
         "the-old-end-of-a-set-comes-back",
-        "model/gc/outdated_expiry.py",
-        "if is_outdated(expiry, part, has_seen)",
+        "node/replication/stale_collections.py",
+        "if is_outdated(local_ttl, ttl, has_seen)",
         "if False",
         "Comebacks",
         experiment="comebacks",
@@ -262,7 +262,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "the-old-end-of-a-counter-comes-back",
         "model/gc/recreated_counter.py",
-        "    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, expiry.revoked()))\n",
+        "    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, ttl.revoked()))\n",
         "    return remote\n",
         "Comebacks",
         experiment="comebacks",
@@ -272,8 +272,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an-old-end-that-has-passed-is-believed",
         "node/replication/stale_collections.py",
-        "    if expiry.at_ms > gc_horizon.cleared_ms:\n        return False\n",
-        "    return expiry.at_ms <= gc_horizon.cleared_ms\n",
+        "    if ttl.at_ms > gc_horizon.cleared_ms:\n        return True",
+        "    return ttl.at_ms > gc_horizon.cleared_ms",
         "LateNews",
         experiment="late_news",
         first_seed=19,
@@ -282,7 +282,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an-old-end-that-has-passed-ends-nothing",
         "node/replication/stale_collections.py",
-        "    if expiry.at_ms > gc_horizon.cleared_ms:\n",
+        "    if ttl.at_ms > gc_horizon.cleared_ms:\n",
         "    if True:\n",
         "LateNews",
         experiment="late_news",

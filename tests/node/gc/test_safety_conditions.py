@@ -62,9 +62,9 @@ def mutant_without(condition: str, path: str, old: str, new: str, case: str) -> 
         ),
         mutant_without(
             "a rumor resurrects no collected sibling",
-            "node/replication/stale_filter.py",
-            "            is_single_write = isinstance(remote, LwwRegister) and remote.touch is None\n",
-            "            is_single_write = True\n",
+            "node/replication/stale_policy.py",
+            "        is_single_write = isinstance(remote, LwwRegister) and remote.touch is None\n",
+            "        is_single_write = True\n",
             f"{COLLECTOR_TEST}message_delayed_past_gc_resurrects_nothing[mv]",
         ),
         mutant_without(

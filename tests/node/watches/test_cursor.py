@@ -322,7 +322,7 @@ def test_overflowed_watch_is_woken_when_the_node_has_caught_up(monkeypatch):
     client.read()
     horizon_state = node.replica._components.horizon_state
     horizon_state.observe(GcHorizon(5, unseen))
-    horizon_state.handle_stale_row()
+    horizon_state.start_dropping_stale_rows()
     for number in range(20):
         node.write(kv(f"{number:02}"), b"1")
     assert client.read() == [], "the node is still dropping stale rows"
