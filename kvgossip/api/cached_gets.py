@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from time import time
 
-from kvgossip.api.http.head import RequestHead, SimpleHeaders
+from kvgossip.api.http.head import FastPathHeaders, RequestHead
 from kvgossip.api.http.keep_alive import keep_alive_lines
 from kvgossip.api.http.request import Request, RequestKey
 from kvgossip.api.http.response import BufferedResponse, http_date
@@ -51,14 +51,14 @@ class CachedGets:
     """
 
     def __init__(
-        self, node: Node, head_cache: HeadCache, find_caller: Callable[[SimpleHeaders, str], Caller | None]
+        self, node: Node, head_cache: HeadCache, find_caller: Callable[[FastPathHeaders, str], Caller | None]
     ) -> None:
         self._node = node
         self._cache = node.read_cache
         self._head_cache = head_cache
         self._find_caller = find_caller
         self._requests = node.measures.requests
-        self._eligible_headers: dict[bytes, tuple[SimpleHeaders, bool]] = {}
+        self._eligible_headers: dict[bytes, tuple[FastPathHeaders, bool]] = {}
         """Maps raw header blocks that allow a hit to their parsed form and whether to check the caller."""
         self._admitted_ms = 0
         self._second = 0.0
@@ -73,9 +73,9 @@ class CachedGets:
         if eligible is None:
             return None
         headers, must_check_caller = eligible
-        head = cached.head
+        head = cached.encoded
         # Most hits need no checks. Accounts, TLS, a session or a value with a TTL require them.
-        if must_check_caller or cached.valid_ms:
+        if must_check_caller or cached.valid_period_ms:
             caller = self._find_caller(headers, client)
             if caller is None or not accept_hit(caller, cached):
                 return None
@@ -88,12 +88,12 @@ class CachedGets:
             self._second, self._date = time() // 1, http_date().encode()
         cached.is_used = True
         self._cache.hit_count += 1
-        self._requests[cached.label] += 1
-        return self._date.join((head, cached.tail))
+        self._requests[cached.metric_labels] += 1
+        return self._date.join((head, cached.after_date))
 
     def admit(self, keys: Sequence[Key]) -> Collection[bytes]:
         """Return the keys whose responses should be passed to ``store``. Call it before reading them."""
-        hot_keys = self._cache.admit(keys)
+        hot_keys = self._cache.record_misses(keys)
         if hot_keys:
             self._admitted_ms = self._wall_ms()
         return hot_keys
@@ -111,7 +111,7 @@ class CachedGets:
         if request.method != "GET" or not _COLLECTION_TARGET.fullmatch(request.raw_path):
             return False
         headers = _cacheable_headers(request.head)
-        if headers is None or not self._cache.admit_one(_request_line(request.target)):
+        if headers is None or not self._cache.record_miss(_request_line(request.target)):
             return False
         request[RECORDER] = recorder = ReadRecorder(self._node, self._wall_ms())
         recorder.track_commits()
@@ -131,7 +131,7 @@ class CachedGets:
     def _wall_ms(self) -> int:
         return self._node.replica.wall_ms(self._node.now())
 
-    def _check_headers(self, rest: bytes) -> tuple[SimpleHeaders, bool] | None:
+    def _check_headers(self, rest: bytes) -> tuple[FastPathHeaders, bool] | None:
         """Return and remember the ``_eligible_headers`` entry for ``rest``, or None if it rules out a hit."""
         if not rest.endswith(HEAD_TERMINATOR):
             return None
@@ -148,11 +148,15 @@ class CachedGets:
         return eligible
 
 
-def _cacheable_headers(head: RequestHead) -> SimpleHeaders | None:
+def _cacheable_headers(head: RequestHead) -> FastPathHeaders | None:
     """Return None if the headers may affect the response."""
-    if head.has_body or head.simple is None or head.simple.condition is not NO_CONDITION:
+    if (
+        head.has_body
+        or head.fast_path_headers is None
+        or head.fast_path_headers.condition is not NO_CONDITION
+    ):
         return None
-    return None if JSON_LINES_TYPE in head.headers.get("Accept", "").lower() else head.simple
+    return None if JSON_LINES_TYPE in head.headers.get("Accept", "").lower() else head.fast_path_headers
 
 
 def _request_line(target: bytes) -> bytes:

@@ -28,7 +28,7 @@ from kvgossip.api.collections.element import key_from_plain_target
 from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.finalize import finalize_request
-from kvgossip.api.http.head import SimpleHeaders
+from kvgossip.api.http.head import FastPathHeaders
 from kvgossip.api.http.keep_alive import keep_alive_lines
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
@@ -60,7 +60,7 @@ _KV_KIND_BYTE, _MV_KIND_BYTE, _SET_KIND_BYTE = int(Kind.KV), int(Kind.MV), int(K
 _READ_METHODS = ("GET", "HEAD")
 _PATH_LABELS: Mapping[int, str] = {int(kind): f"/v1/{kind.name.lower()}/" for kind in CLIENT_KINDS}
 """The ``path`` label for metrics, by the first byte of the key."""
-_PendingRequest = tuple[Request, Key, SimpleHeaders, Caller, FastPathResponder]
+_PendingRequest = tuple[Request, Key, FastPathHeaders, Caller, FastPathResponder]
 """A simple request with its key, headers and caller, and the connection to respond on."""
 T = TypeVar("T")
 
@@ -92,7 +92,7 @@ class FastPath:
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
         """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
-        simple, key, method = request.head.simple, request.key, request.method
+        simple, key, method = request.head.fast_path_headers, request.key, request.method
         if key is None and method == "PUT" and simple is not None and simple.condition is NO_CONDITION:
             key = key_from_plain_target(request.target)  # a map field or a set member
         if simple is None or key is None or request.body is None:
@@ -127,7 +127,7 @@ class FastPath:
             self._cached.store_routed(request, response)
         return response
 
-    def _find_caller(self, simple: SimpleHeaders, client: str) -> Caller | None:
+    def _find_caller(self, simple: FastPathHeaders, client: str) -> Caller | None:
         """Return None unless the host is allowed, the credentials are cached and the token is valid."""
         node = self._node
         checks_host = node.guard is not None or node.settings.tls_cert is not None

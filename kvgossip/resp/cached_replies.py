@@ -53,13 +53,13 @@ def find_replies(client: RedisClient, data: bytes) -> bytes | None:
         if not data.startswith(b"*"):
             return None
         return _find_pipeline(client, tag, data) if b"\r\n*" in data else _find_mget(client, tag, data)
-    if (caller.permit.is_restricted or cached.valid_ms) and not accept_hit(caller, cached):
+    if (caller.permit.is_restricted or cached.valid_period_ms) and not accept_hit(caller, cached):
         return None
     cached.is_used = True
     node.read_cache.hit_count += 1
-    _, client.last_command, _ = cached.label
+    client.last_command = cached.command_name
     node.measures.redis_commands[client.last_command] += 1
-    return cached.head
+    return cached.encoded
 
 
 def execute(client: RedisClient, command: RedisCommand, arguments: list[bytes]) -> Reply | Steps[Reply]:
@@ -71,7 +71,7 @@ def execute(client: RedisClient, command: RedisCommand, arguments: list[bytes]) 
         request = _request_of(client, arguments)
         if (reply := _find_reply(client, request)) is not None:
             return reply
-        if client.node.read_cache.admit_one(request):
+        if client.node.read_cache.record_miss(request):
             return _run_and_store(client, command, arguments, request)
     return cast("Reply | Steps[Reply]", command.handler(client, *arguments[1:]))
 
@@ -83,11 +83,11 @@ def _find_pipeline(client: RedisClient, tag: bytes, data: bytes) -> bytes | None
     hits = _find_all(client, tag + b"*", data[1:].split(b"*"))
     if hits is None:
         return None
-    names = [cached.label[1] for cached in hits]
+    names = [cached.command_name for cached in hits]
     for name in set(names):
         client.node.measures.redis_commands[name] += names.count(name)
     client.last_command = names[-1]
-    return b"".join([cached.head for cached in hits])
+    return b"".join([cached.encoded for cached in hits])
 
 
 def _find_mget(client: RedisClient, tag: bytes, data: bytes) -> bytes | None:
@@ -103,7 +103,7 @@ def _find_mget(client: RedisClient, tag: bytes, data: bytes) -> bytes | None:
         return None
     client.last_command = "mget"
     client.node.measures.redis_commands["mget"] += 1
-    items = [cached.head.removeprefix(_ARRAY_OF_ONE) for cached in hits]
+    items = [cached.encoded.removeprefix(_ARRAY_OF_ONE) for cached in hits]
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
@@ -114,11 +114,11 @@ def _find_all(client: RedisClient, prefix: bytes, pieces: list[bytes]) -> list[C
     reply_bytes = 0
     for piece in pieces:
         cached = find(prefix + piece)
-        if cached is None or ((is_restricted or cached.valid_ms) and not accept_hit(caller, cached)):
+        if cached is None or ((is_restricted or cached.valid_period_ms) and not accept_hit(caller, cached)):
             return None
         cached.is_used = True
         hits.append(cached)
-        reply_bytes += len(cached.head)
+        reply_bytes += len(cached.encoded)
     if reply_bytes > RESERVATION_STEP_BYTES:
         return None  # only the pipeline can wait for the memory budget
     cache.hit_count += len(hits)
@@ -139,15 +139,15 @@ def _find_reply(client: RedisClient, request: bytes) -> EncodedReply | None:
     cached = cached_reads.find(keyspace.caller, request)
     if cached is None:
         return None
-    keyspace.cost += 1 + len(cached.head) // BYTES_PER_COST
-    keyspace.charge_result(len(cached.head))
-    return EncodedReply(cached.head, cached.head)
+    keyspace.cost += 1 + len(cached.encoded) // BYTES_PER_COST
+    keyspace.charge_result(len(cached.encoded))
+    return EncodedReply(cached.encoded, cached.encoded)
 
 
 def _execute_mget(client: RedisClient, command: RedisCommand, arguments: list[bytes]) -> Steps[Reply]:
     """Run an MGET key by key, unless most of its keys are cold."""
     name, *keys = arguments
-    if 2 * len(client.node.read_cache.admit(keys)) < len(set(keys)):
+    if 2 * len(client.node.read_cache.record_misses(keys)) < len(set(keys)):
         return (yield from as_steps(command.handler(client, *keys)))
     items: list[Reply] = []
     for key in keys:
@@ -182,5 +182,5 @@ def _run_and_store(
         return reply
     encoded = encode(reply, client.protocol)
     names = tuple([name_of(keyspace.key_of(name)) for name in command.keys_in(arguments)])
-    recorder.store(request, CachedResponse(names, encoded, label=("redis", command.name, 0)))
+    recorder.store(request, CachedResponse(names, encoded, command_name=command.name))
     return EncodedReply(encoded, encoded)

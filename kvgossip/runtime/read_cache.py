@@ -46,14 +46,18 @@ class Dependencies:
 
 
 class CachedResponse(Struct, gc=False):
-    """An encoded response, or a ``result``. HTTP inserts per-request bytes between ``head`` and ``tail``."""
+    """An encoded Redis reply or HTTP response, or a ``result`` of the service layer."""
 
     names: tuple[bytes, ...]
     """The names that a client must have the permission to read."""
-    head: bytes = b""
-    tail: bytes = b""
-    label: tuple[str, str, int] = ("", "", 0)
-    """The labels for the request metric: path, method or command, and status."""
+    encoded: bytes = b""
+    """A whole Redis reply, or an HTTP response up to the value of its ``Date`` header."""
+    after_date: bytes = b""
+    """The rest of an HTTP response."""
+    metric_labels: tuple[str, str, int] = ("", "", 0)
+    """The path, method and status under which an HTTP hit is counted."""
+    command_name: str = ""
+    """The command under which a Redis hit is counted."""
     result: object = None
     keys: tuple[Key, ...] = ()
     """A change to any of these invalidates the response."""
@@ -61,7 +65,7 @@ class CachedResponse(Struct, gc=False):
     """The IDs of the writes that the response shows. A hit adds them to the client's session token."""
     dot_spans: DotSpans | None = None
     """Further such writes, which an element index has summarized."""
-    valid_ms: range | None = None
+    valid_period_ms: range | None = None
     """The wall times at which the response is valid, or None if it depends on no TTL."""
     size: int = 0
     """Initially the size of ``result``. The cache adds the rest."""
@@ -85,7 +89,7 @@ class ReadCache:
         self._recent_misses: set[int] = set()
         """The hashes of recently missed keys. A collision merely admits a key early."""
 
-    def admit(self, keys: Sequence[bytes]) -> Collection[bytes]:
+    def record_misses(self, keys: Sequence[bytes]) -> Collection[bytes]:
         """Record a miss for each key, and return the keys that are hot enough to cache."""
         hashes, recent = [*map(hash, keys)], self._recent_misses
         hot = () if recent.isdisjoint(hashes) else {key for key in keys if hash(key) in recent}
@@ -94,7 +98,7 @@ class ReadCache:
         recent.update(hashes)
         return hot
 
-    def admit_one(self, request: bytes) -> bool:
+    def record_miss(self, request: bytes) -> bool:
         """Record a miss, and return True if the request is hot enough to cache."""
         recent = self._recent_misses
         if hash(request) in recent:
@@ -116,7 +120,7 @@ class ReadCache:
         """
         if request in self._by_request:
             self._remove(request)
-        size = OVERHEAD_BYTES + len(request) + len(cached.head) + len(cached.tail)
+        size = OVERHEAD_BYTES + len(request) + len(cached.encoded) + len(cached.after_date)
         for key in cached.keys:
             size += KEY_OVERHEAD_BYTES + len(key)
             dependents = self._requests_by_key.get(key, ())

@@ -18,10 +18,10 @@ VIEW_OVERHEAD_BYTES = 1_500
 def accept_hit(caller: Caller, cached: CachedResponse) -> bool:
     """Apply the checks and session update of ``operations.read``. Return False to force a normal read.
 
-    A caller without an account or a session may skip this for a response without ``valid_ms``, because the
-    cache is empty whenever the node is not ready.
+    A caller without an account or a session may skip this for a response without ``valid_period_ms``,
+    because the cache is empty whenever the node is not ready.
     """
-    if cached.valid_ms is not None and caller.wall_ms() not in cached.valid_ms:
+    if cached.valid_period_ms is not None and caller.wall_ms() not in cached.valid_period_ms:
         return False
     if caller.permit.is_restricted and not all(map(caller.permit.permissions.may_read, cached.names)):
         return False
@@ -47,7 +47,7 @@ def find(caller: Caller, request: bytes) -> CachedResponse | None:
 
 def recorder_if_hot(caller: Caller, request: bytes) -> ReadRecorder | None:
     """Record a miss. Return a new recorder if the result should be cached by itself."""
-    if caller.recorder is None and caller.node.read_cache.admit_one(request):
+    if caller.recorder is None and caller.node.read_cache.record_miss(request):
         return ReadRecorder(caller.node, caller.wall_ms())
     return None
 

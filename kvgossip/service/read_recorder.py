@@ -37,7 +37,7 @@ class ReadRecorder:
         self._rows = node.replica
         self._wall_ms = wall_ms
         self._dependencies = Dependencies()
-        self._valid_ms = _ALL_TIME
+        self._valid_period_ms = _ALL_TIME
         self._dots: list[Dot] = []
         self._dot_spans: DotSpans = {}
 
@@ -65,10 +65,10 @@ class ReadRecorder:
         node = self._node
         if not self._dependencies.is_cacheable or not node.is_ready or self._rows.clock_correction_ms:
             return
-        if self._valid_ms is not _ALL_TIME:
-            if self._rows.wall_ms(node.now()) not in self._valid_ms:
+        if self._valid_period_ms is not _ALL_TIME:
+            if self._rows.wall_ms(node.now()) not in self._valid_period_ms:
                 return
-            cached.valid_ms = self._valid_ms
+            cached.valid_period_ms = self._valid_period_ms
         cached.keys = tuple(self._dependencies.keys)
         cached.dots, cached.dot_spans = tuple(self._dots), self._dot_spans or None
         node.read_cache.store(request, cached)
@@ -140,8 +140,8 @@ class ReadRecorder:
 
     def _record_expiry(self, expires_ms: int) -> None:
         """Narrow the validity to the side of ``expires_ms`` on which the read began. 0 means no TTL."""
-        if expires_ms and expires_ms in self._valid_ms:
+        if expires_ms and expires_ms in self._valid_period_ms:
             if expires_ms <= self._wall_ms:
-                self._valid_ms = range(expires_ms, self._valid_ms.stop)
+                self._valid_period_ms = range(expires_ms, self._valid_period_ms.stop)
             else:
-                self._valid_ms = range(self._valid_ms.start, expires_ms)
+                self._valid_period_ms = range(self._valid_period_ms.start, expires_ms)

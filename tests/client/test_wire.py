@@ -43,7 +43,7 @@ def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(serv
         reader.receive(data)
         request = reader.next(None)
         assert (request.key[1:], request.body) == (key.encode(), body)
-        assert request.head.simple.session
+        assert request.head.fast_path_headers.session
 
 
 def test_the_responses_of_a_node_need_no_incremental_parser(server, monkeypatch):

@@ -20,7 +20,7 @@ def read(cache: ReadCache, key: bytes, size: int = 100, request: bytes = b"") ->
     cached = cache.find(request + key)
     if cached is not None:
         cached.is_used = True
-    elif key in cache.admit([key]):
+    elif key in cache.record_misses([key]):
         cache.store(request + key, CachedResponse((key,), bytes(size), keys=(key,)))
     return cached is not None
 

@@ -83,8 +83,8 @@ class FrontEnds:
     async def uncached(self, send, *arguments):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(self.node.read_cache, "find", lambda _: None)
-            patch.setattr(self.node.read_cache, "admit", lambda _: ())
-            patch.setattr(self.node.read_cache, "admit_one", lambda _: False)
+            patch.setattr(self.node.read_cache, "record_misses", lambda _: ())
+            patch.setattr(self.node.read_cache, "record_miss", lambda _: False)
             return await send(*arguments)
 
 

@@ -18,7 +18,7 @@ class HttpVersion(NamedTuple):
 HTTP_1_1 = HttpVersion(1, 1)
 
 
-class SimpleHeaders(NamedTuple):
+class FastPathHeaders(NamedTuple):
     """The header values of a request that is eligible for the fast path. Missing ones are empty.
 
     ``session`` is the token in ``Kv-Session``, ``context`` the causal context in ``Kv-Context``, and
@@ -42,5 +42,5 @@ class RequestHead(NamedTuple):
     is_chunked: bool
     has_body: bool
     keep_alive: bool
-    simple: SimpleHeaders | None
+    fast_path_headers: FastPathHeaders | None
     """None if the request has headers that the fast path cannot handle."""

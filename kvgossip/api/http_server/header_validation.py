@@ -21,7 +21,7 @@ This module also decides whether the headers are *simple*, which means that the 
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from kvgossip.api.http.body import is_form
-from kvgossip.api.http.head import HTTP_1_1, HttpVersion, RequestHead, SimpleHeaders
+from kvgossip.api.http.head import HTTP_1_1, FastPathHeaders, HttpVersion, RequestHead
 from kvgossip.api.http.host import is_valid_host
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.precondition import read_condition
@@ -81,7 +81,7 @@ def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
         is_chunked=codings is not None,
         has_body=codings is not None or bool(length),
         keep_alive=_keeps_alive(headers, version, method),
-        simple=_parse_simple_headers(by_name, headers) if is_simple else None,
+        fast_path_headers=_parse_fast_path_headers(by_name, headers) if is_simple else None,
     )
 
 
@@ -129,7 +129,9 @@ def _keeps_alive(headers: CIMultiDictProxy[str], version: HttpVersion, method: s
     return "close" not in options and (version >= HTTP_1_1 or "keep-alive" in options)
 
 
-def _parse_simple_headers(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> SimpleHeaders | None:
+def _parse_fast_path_headers(
+    fields: dict[str, str], headers: CIMultiDictProxy[str]
+) -> FastPathHeaders | None:
     """Return the values for the fast path, or None if a header is unsupported there or may be invalid.
 
     ``fields`` maps lowercase names to values. No header may be repeated.
@@ -147,7 +149,7 @@ def _parse_simple_headers(fields: dict[str, str], headers: CIMultiDictProxy[str]
         return None
     if is_form(content_type):
         return None  # only the routed handler warns that a whole multipart form was stored
-    return SimpleHeaders(
+    return FastPathHeaders(
         host,
         content_type,
         get("authorization", ""),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.api.http.head import HTTP_1_1, HttpVersion, RequestHead, SimpleHeaders
+from kvgossip.api.http.head import HTTP_1_1, FastPathHeaders, HttpVersion, RequestHead
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http_server.header_validation import parse_headers
 from kvgossip.node.write_path.operations import Condition
@@ -13,7 +13,7 @@ def head_of(*lines: str, version: HttpVersion = HTTP_1_1, method: str = "GET") -
 
 
 def test_common_headers_are_eligible_for_fast_path() -> None:
-    assert head_of("Host: n").simple == SimpleHeaders("n")
+    assert head_of("Host: n").fast_path_headers == FastPathHeaders("n")
     usual = (
         "host: n:1",
         "User-Agent: a (b) c",
@@ -21,12 +21,14 @@ def test_common_headers_are_eligible_for_fast_path() -> None:
         "Connection: Keep-Alive",
         "Content-Length: 12",
     )
-    assert head_of(*usual).simple == SimpleHeaders("n:1")
-    assert head_of(*usual, "Content-Type: a/b; c=d").simple == SimpleHeaders("n:1", "a/b; c=d")
+    assert head_of(*usual).fast_path_headers == FastPathHeaders("n:1")
+    assert head_of(*usual, "Content-Type: a/b; c=d").fast_path_headers == FastPathHeaders("n:1", "a/b; c=d")
     named = head_of("Host: n", "Authorization: x", "Kv-Session: new", 'If-None-Match: "a"')
-    assert named.simple == SimpleHeaders("n", "", "x", "new", Condition(if_none_match=("a",)))
+    assert named.fast_path_headers == FastPathHeaders("n", "", "x", "new", Condition(if_none_match=("a",)))
     seen = head_of("Host: n", 'If-Match: "a", "b"', "Kv-Context: AA")
-    assert seen.simple == SimpleHeaders("n", condition=Condition(if_match=("a", "b")), context="AA")
+    assert seen.fast_path_headers == FastPathHeaders(
+        "n", condition=Condition(if_match=("a", "b")), context="AA"
+    )
 
 
 @pytest.mark.parametrize(
@@ -49,11 +51,11 @@ def test_common_headers_are_eligible_for_fast_path() -> None:
     ],
 )
 def test_other_headers_are_not_eligible_for_fast_path(line: str) -> None:
-    assert head_of("Host: n", line).simple is None
+    assert head_of("Host: n", line).fast_path_headers is None
 
 
 def test_repeated_header_is_not_eligible_for_fast_path() -> None:
-    assert head_of("Host: n", "Accept: a", "accept: b").simple is None
+    assert head_of("Host: n", "Accept: a", "accept: b").fast_path_headers is None
 
 
 @pytest.mark.parametrize(
