@@ -62,9 +62,9 @@ from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_dispatch import stage_changes
 from kvgossip.node.write_lock import WriteLock
+from kvgossip.node.write_path.datatypes.routing import keys_read_by
 from kvgossip.node.write_path.merge_job import RumorOrigin
 from kvgossip.node.write_path.operations import Change
-from kvgossip.node.write_path.register_writes import keys_read_by
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.store.interface import Batch, Store
 from kvgossip.wire.messages import Message

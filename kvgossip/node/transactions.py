@@ -17,8 +17,8 @@ from kvgossip.node.interface.results import Rejected, WriteOutcome
 from kvgossip.node.read_path.staged_store import StagedStore
 from kvgossip.node.write_dispatch import stage_changes
 from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.node.write_path.datatypes.routing import keys_read_by
 from kvgossip.node.write_path.operations import Change
-from kvgossip.node.write_path.register_writes import keys_read_by
 from kvgossip.node.write_path.staging_area import NO_PREFETCH
 from kvgossip.node.write_path.transaction import Transaction
 

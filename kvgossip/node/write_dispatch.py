@@ -19,6 +19,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, WriteOutcome
 from kvgossip.node.read_path.staged_store import StagedStore
 from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.node.write_path.datatypes.routing import stage_increment_or_expiry, stage_write
 from kvgossip.node.write_path.operations import (
     Change,
     DropCollection,
@@ -28,7 +29,6 @@ from kvgossip.node.write_path.operations import (
     Touch,
     Write,
 )
-from kvgossip.node.write_path.register_writes import stage_change, stage_write
 from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
 
 _NAME_OFFSET = 1
@@ -116,7 +116,7 @@ def _stage_other(
     # The recorder needs to know whether a counter is new, which a node with incomplete data cannot tell.
     if keeps_history and isinstance(change, Increment) and not components.bootstrap.is_incomplete:
         return components.history_recorder.stage_increment(change, now)
-    return stage_change(components.group_commit, change, now, components.effects, prefetched)
+    return stage_increment_or_expiry(components.group_commit, change, now, components.effects, prefetched)
 
 
 def _stage_history_command(

@@ -220,7 +220,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # A multi-value write ignores the client's causal context, so the siblings that the client read survive.
     Mutant(
         "context-ignored",
-        "node/write_path/register_writes.py",
+        "node/write_path/datatypes/register_writes.py",
         "entry, client_context = write_mv(base, context, written)",
         "entry, client_context = write_mv(base, VersionVector(), written)",
         "WritesSupersede",
@@ -252,7 +252,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # A failed precondition returns a causal context that covers siblings that the client has not seen.
     Mutant(
         "refusal-hands-out-what-its-client-was-not-shown",
-        "node/write_path/register_writes.py",
+        "node/write_path/datatypes/register_writes.py",
         "return Rejected(RejectReason.PRECONDITION_FAILED, detail, context)",
         "return Rejected(RejectReason.PRECONDITION_FAILED, detail, getattr(current, 'version_vector', None))",
         "NoUnseenLoss",
@@ -279,7 +279,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # A precondition is checked against the committed version, and misses a staged write to the same key.
     Mutant(
         "precondition-decided-on-committed-rows",
-        "node/write_path/register_writes.py",
+        "node/write_path/datatypes/register_writes.py",
         "        etag = _current_etag(digest_seed, key, current, old_data, old_digest, now)\n"
         "        if not condition",
         "        base = group_commit._store.get(key)\n"

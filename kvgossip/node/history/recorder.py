@@ -28,10 +28,11 @@ from kvgossip.node.history.write_recorder import WriteRecorder
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import NoChange, Rejected, Written
-from kvgossip.node.write_path.counter_writes import stage_increment, stage_touch
+from kvgossip.node.write_path.datatypes.counter_writes import stage_increment
+from kvgossip.node.write_path.datatypes.routing import stage_write
+from kvgossip.node.write_path.datatypes.ttl_writes import stage_touch
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Increment, Touch, Write
-from kvgossip.node.write_path.register_writes import stage_write
 from kvgossip.node.write_path.staging_area import PrefetchedRows
 from kvgossip.store.interface import Store
 

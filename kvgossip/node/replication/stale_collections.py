@@ -29,7 +29,7 @@ from kvgossip.model.ids import (
     element_bounds,
     is_element,
 )
-from kvgossip.node.write_path.collection_lookup import find_collection_expiry
+from kvgossip.node.write_path.datatypes.collection_lookup import find_collection_expiry
 from kvgossip.node.write_path.group_commit import GroupCommit
 
 SCANNED_ELEMENTS_MAX = 1_000

@@ -2,8 +2,9 @@
 
 Removing the last element of a set or map clears its TTL, so each removal from a collection with a TTL
 searches for a remaining element. Starting at the beginning would reread all earlier tombstones. Instead, each
-search starts where the last one in the same set or map ended (``node/write_path/collection_lookup.py``). The
-positions are only hints, and every search reads the rows again.
+search starts where the last one in the same set or map ended
+(``node/write_path/datatypes/collection_lookup.py``). The positions are only hints, and every search reads the
+rows again.
 """
 
 from kvgossip.model.ids import Key

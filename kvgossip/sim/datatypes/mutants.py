@@ -57,7 +57,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Adding an element that is already present does not count as a new add.
     Mutant(
         "a-repeated-put-of-a-member-is-no-write",
-        "node/write_path/fast_writes.py",
+        "node/write_path/datatypes/fast_element_write.py",
         "    entry, data = overwrite_element(",
         "    if was_live and value is not None and old_data.endswith(value.body):\n"
         "        return Written(sibling[0], old_stamp, '', created=False, context=None)\n"
@@ -69,7 +69,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A retried increment is applied again in spite of its idempotency key.
     Mutant(
         "a-repeat-counts-twice",
-        "node/write_path/counter_writes.py",
+        "node/write_path/datatypes/counter_writes.py",
         "    if idempotency_row is not None and idempotency_row.value is not None:\n",
         "    if False:\n",
         "LateNews",
@@ -130,7 +130,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A write to a set or map can get a timestamp below the expiry cutoff, and so is expired at once.
     Mutant(
         "a-stamp-may-lie-below-the-end",
-        "node/write_path/key_state.py",
+        "node/write_path/datatypes/key_state.py",
         "above = max(above, collection_expiry.stamp, collection_expiry.permanent_cutoff)",
         "pass",
         "LateNews",
@@ -150,9 +150,9 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # Deleting a whole set or map records no cutoff, so earlier elements on other nodes survive.
     Mutant(
         "a-delete-of-all-takes-only-what-is-here",
-        "node/write_path/collection_expiry.py",
-        "if is_drop:",
-        "if False:",
+        "node/write_path/datatypes/ttl_writes.py",
+        "permanent_cutoff=max(write.new.permanent_cutoff, write.stamp)",
+        "permanent_cutoff=write.new.permanent_cutoff",
         "TwoSides",
         experiment="two_sides",
         first_seed=20,
@@ -222,8 +222,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A set or map keeps its TTL after its last element is removed.
     Mutant(
         "the-last-element-leaves-the-end",
-        "node/write_path/counter_writes.py",
-        "    if value is None and has_ttl and not _may_have_elements(group_commit, collection, now):\n",
+        "node/write_path/datatypes/element_writes.py",
+        "    if has_ttl and not _may_have_elements(group_commit, collection, now):\n",
         "    if False:\n",
         "AsOneServer",
         experiment="one_server",

@@ -33,9 +33,9 @@ from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.staged_store import StagedStore
 from kvgossip.node.read_path.view import view_of
 from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.node.write_path.datatypes.routing import stage_increment_or_expiry, stage_write
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
-from kvgossip.node.write_path.register_writes import stage_change, stage_write
 from kvgossip.node.write_path.staging_area import NO_PREFETCH
 from kvgossip.node.write_path.writer_id import DotIssuer
 from kvgossip.store.memory import MemoryStore
@@ -169,7 +169,7 @@ def _stage(group_commit: GroupCommit, change: Change, now: Now) -> bool:
         outcome = stage_write(group_commit, change, now, group_commit.digest_seed, NO_PREFETCH)
     else:
         assert isinstance(change, Increment | Touch | DropCollection)
-        outcome = stage_change(group_commit, change, now, EffectQueue())
+        outcome = stage_increment_or_expiry(group_commit, change, now, EffectQueue())
     assert not isinstance(outcome, Rejected), outcome
     return isinstance(outcome, Written)
 

@@ -16,7 +16,7 @@ from kvgossip.model.encoding.mv_registers import overwrite_element
 from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element_key
 from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, WriteOutcomes, Written
-from kvgossip.node.write_path import collection_lookup, counter_writes
+from kvgossip.node.write_path.datatypes import collection_lookup, counter_writes
 from kvgossip.node.write_path.operations import Condition, DropCollection, Increment, Touch, Write
 from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.wire import messages

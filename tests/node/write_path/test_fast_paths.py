@@ -13,7 +13,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Kind, ReplicaId, make_element_key, make_key
-from kvgossip.node.write_path import counter_writes, register_writes
+from kvgossip.node.write_path.datatypes import counter_writes, routing
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.wire import messages
@@ -125,9 +125,9 @@ def run_typed_trace(seed: int) -> list[object]:
     ("owner", "name", "run"),
     [
         (GroupCommit, "try_stage_newer_value", run_trace),
-        (register_writes, "stage_simple_write", run_trace),
-        (register_writes, "stage_element_write", run_typed_trace),
-        (counter_writes, "stage_simple_increment", run_typed_trace),
+        (routing, "try_stage_kv_write", run_trace),
+        (routing, "try_stage_element_write", run_typed_trace),
+        (counter_writes, "try_stage_increment", run_typed_trace),
     ],
     ids=["merge", "write", "element", "increment"],
 )

@@ -22,7 +22,7 @@ from kvgossip.model.encoding.entries import decode_entry, encode_entry, encode_w
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
-from kvgossip.node.write_path.collection_lookup import find_collection_expiry
+from kvgossip.node.write_path.datatypes.collection_lookup import find_collection_expiry
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
@@ -94,7 +94,7 @@ class KeyState:
     def next_write_event(self) -> WriteEvent:
         """Return the dot, the timestamp and the other inputs that a CRDT mutation of this key needs."""
         dot = self._group_commit.writer.next_dot()
-        # "TTL periods" are the newer of two TTL formats, which is used once all nodes can read it.
+        # An entry records its past TTLs only once all nodes run a release that can read them.
         use_ttl_history = self._group_commit.can_use_ttl_history()
         old_stamp = STAMP_ZERO if self.entry is None else self.entry.last_stamp
         stamp = next_write_stamp(self._group_commit, self.now, old_stamp, self.collection_expiry)

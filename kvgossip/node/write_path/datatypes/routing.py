@@ -1,0 +1,110 @@
+"""Routes a client's change to the code that stages it (adds it to the next commit).
+
+A key's first byte is its kind. A PUT or DELETE is routed by that kind and by what the key holds now::
+
+    a set member or a map field (an *element*)     element_writes.py
+    a ``kv`` key that holds a counter              counter_writes.py
+    any other ``kv`` key (last write wins)         register_writes.py
+    an ``mv`` key (multi-value, with siblings)     register_writes.py
+
+The most frequent writes first try a fast path, which gives the same result without decoding the old row. If
+it cannot handle the write, it changes nothing and returns None.
+
+A rejected change stages nothing. An unreadable row raises ``CorruptRowError``.
+"""
+
+from collections.abc import Sequence
+
+from kvgossip.model.crdt.counter_ttl import is_integer_with_ttl
+from kvgossip.model.crdt.expiry import NO_TTL
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.encoding.counters import COUNTER_FORMAT
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.ids import Key, Kind, collection_of, is_collection_key, is_element
+from kvgossip.node.interface.effect_queue import EffectQueue
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import NoChange, Rejected, Written
+from kvgossip.node.write_path.datatypes.counter_writes import stage_counter_overwrite, stage_increment
+from kvgossip.node.write_path.datatypes.element_writes import stage_element_write
+from kvgossip.node.write_path.datatypes.fast_element_write import try_stage_element_write
+from kvgossip.node.write_path.datatypes.fast_kv_write import try_stage_kv_write
+from kvgossip.node.write_path.datatypes.register_writes import stage_register_write
+from kvgossip.node.write_path.datatypes.ttl_writes import stage_collection_touch, stage_drop, stage_touch
+from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, DropCollection, Increment, Touch, Write
+from kvgossip.node.write_path.staging_area import NO_PREFETCH, PrefetchedRows
+
+_KV = int(Kind.KV)
+_REGISTER_KINDS = frozenset([int(Kind.KV), int(Kind.MV)])
+
+
+def stage_write(
+    group_commit: GroupCommit, write: Write, now: Now, digest_seed: int, prefetched: PrefetchedRows
+) -> Written | NoChange | Rejected:
+    """Stage a PUT or DELETE. ``prefetched`` has rows that the caller has already read from the store."""
+    key = write.key
+    kind = key[0]
+    old_data = group_commit.find(key, prefetched)
+    is_unconditional = write.condition is NO_CONDITION
+
+    if kind not in _REGISTER_KINDS:
+        if is_unconditional and is_element(key):
+            written = try_stage_element_write(group_commit, write, old_data, now, prefetched)
+            if written is not None:
+                return written
+        return stage_element_write(group_commit, write, now, prefetched)
+
+    if kind == _KV and is_unconditional and write.context is None:
+        written = try_stage_kv_write(group_commit, write, old_data, now)
+        if written is not None:
+            return written
+
+    holds_counter = old_data is not None and old_data[0] == COUNTER_FORMAT  # a row starts with its format
+    if holds_counter:
+        return stage_counter_overwrite(group_commit, write, now, prefetched)
+    current = None if old_data is None else decode_entry(key, old_data)
+    if isinstance(current, LwwRegister):
+        has_ttl = current.value is not None and current.value.expires_ms != NO_TTL
+        if has_ttl and _must_remember_ttl(group_commit, current):
+            return stage_counter_overwrite(group_commit, write, now, prefetched)
+    return stage_register_write(group_commit, write, current, old_data, now, digest_seed)
+
+
+def stage_increment_or_expiry(
+    group_commit: GroupCommit,
+    change: Increment | Touch | DropCollection,
+    now: Now,
+    effects: EffectQueue,
+    prefetched: PrefetchedRows = NO_PREFETCH,
+) -> Written | NoChange | Rejected:
+    """Stage an increment, a touch (a new expiry time), or the immediate expiry of a set or map."""
+    match change:
+        case Increment():
+            return stage_increment(group_commit, change, now, effects, prefetched)
+        case Touch():
+            if is_collection_key(change.key):
+                return stage_collection_touch(group_commit, change, now)
+            return stage_touch(group_commit, change, now)
+        case DropCollection():
+            return stage_drop(group_commit, change, now)
+
+
+def keys_read_by(changes: Sequence[Change]) -> list[Key]:
+    """Return the keys to prefetch: the changed keys, and the row with the TTL of each affected set or map."""
+    keys = [change.key for change in changes]
+    distinct_collections = {
+        collection_of(key): None for key in keys if key[0] not in _REGISTER_KINDS and is_element(key)
+    }
+    return [*keys, *distinct_collections]
+
+
+def _must_remember_ttl(group_commit: GroupCommit, overwritten: LwwRegister) -> bool:
+    """Return True if a value must be overwritten as if it were a counter, because counters keep past TTLs.
+
+    Suppose that a key holds 5 until 12:00. Node B increments it, while node A concurrently deletes it. The
+    delete cannot cancel an increment that A has not seen, but that increment must still expire at 12:00. A
+    plain tombstone would lose that time.
+
+    During a rolling upgrade, no past TTL is recorded until every node can read such a TTL history.
+    """
+    return is_integer_with_ttl(overwritten) and group_commit.can_use_ttl_history()

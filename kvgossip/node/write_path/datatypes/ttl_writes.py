@@ -1,0 +1,151 @@
+"""Changes the TTL of a key, set or map without rewriting its contents (a *touch*, as in memcached).
+
+Each element of a set or map (a *collection*) is a row, and one more row holds the ``Expiry`` of the whole
+collection. A touch rewrites only that row. It can undo an expiry on other nodes: if node A extends a set's
+TTL at 11:59, and node B hears of it at 12:01, the elements that expired on B at 12:00 come back.
+
+A *drop* uses the same row to delete all elements with a single write. It raises the row's
+``permanent_cutoff`` to the present. Elements written before that timestamp are gone, and no touch brings them
+back.
+
+To *stage* a change is to add it to the next commit. An unreadable row raises ``CorruptRowError``.
+"""
+
+from dataclasses import dataclass
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry, Expiry
+from kvgossip.model.crdt.expiry_writes import next_expiry
+from kvgossip.model.crdt.mutations import touch_entry
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.ids import Key, Kind, kind_of
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import NoChange, Rejected, RejectReason, Written
+from kvgossip.node.write_path.datatypes.collection_lookup import (
+    find_collection_expiry,
+    has_elements,
+    has_elements_from,
+)
+from kvgossip.node.write_path.datatypes.key_state import KeyState
+from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.operations import DropCollection, Touch
+from kvgossip.store.interface import RowSummary
+
+
+def stage_touch(group_commit: GroupCommit, touch: Touch, now: Now) -> Written | NoChange | Rejected:
+    """Change the expiry time of a ``kv`` (last-write-wins) key, if it has a value."""
+    assert kind_of(touch.key) is Kind.KV, "only a kv key has a TTL of its own"
+    state = KeyState(group_commit, touch.key, now)
+    if state.entry is None or state.value is None:
+        return NoChange()
+    rejection = state.check_condition(touch.condition)
+    if rejection is not None:
+        return rejection
+    event = state.next_write_event()
+    entry = touch_entry(state.entry, touch.expires_ms, event)
+    return state.stage(entry, event, is_ttl_only=True, expires_ms=touch.expires_ms)
+
+
+def stage_collection_touch(
+    group_commit: GroupCommit, touch: Touch, now: Now
+) -> Written | NoChange | Rejected:
+    """Change the expiry time of a collection. As in Redis, an empty one does not exist and gets no TTL."""
+    if not has_elements(group_commit, touch.key, now):
+        return NoChange()
+    return stage_collection_ttl(group_commit, touch.key, touch.expires_ms, now)
+
+
+def stage_collection_ttl(
+    group_commit: GroupCommit, collection: Key, at_ms: int, now: Now
+) -> Written | Rejected:
+    """Make a collection, empty or not, expire at ``at_ms``. ``NO_TTL`` clears its TTL."""
+    write = _plan_write(group_commit, collection, at_ms, now)
+    if isinstance(write, Rejected):
+        return write
+    return _stage_row(group_commit, write, now, is_ttl_only=True)
+
+
+def stage_drop(group_commit: GroupCommit, drop: DropCollection, now: Now) -> Written | NoChange | Rejected:
+    """Delete all elements written so far, and clear the collection's TTL.
+
+    A set or map that never had a TTL has no expiry row. The caller deletes its elements one by one.
+    """
+    old = find_collection_expiry(group_commit, drop.key)
+    # Expired elements count too, because a touch from another node would bring them back.
+    if old is None or not has_elements_from(group_commit, drop.key, old.permanent_cutoff, now):
+        return NoChange()
+    write = _plan_write(group_commit, drop.key, NO_TTL, now)
+    if isinstance(write, Rejected):
+        return write
+    write.new = write.new._replace(permanent_cutoff=max(write.new.permanent_cutoff, write.stamp))
+    # Clients that were already notified that the collection expired need no notification of the drop.
+    has_expired = not has_elements(group_commit, drop.key, now)
+    expired_at_ms = old.at_ms if has_expired else None
+    return _stage_row(group_commit, write, now, is_ttl_only=False, deleted_expiry_ms=expired_at_ms)
+
+
+@dataclass(slots=True)
+class _ExpiryWrite:
+    """A planned write to the expiry row of a collection."""
+
+    collection: Key
+    dot: Dot
+    stamp: Stamp
+    old: Expiry | None
+    new: Expiry
+
+
+def _plan_write(group_commit: GroupCommit, collection: Key, at_ms: int, now: Now) -> _ExpiryWrite | Rejected:
+    """Choose a dot and a timestamp without using them up, and compute the new ``Expiry``."""
+    old = find_collection_expiry(group_commit, collection)
+    # The expiry time is last-write-wins, so the new timestamp must exceed those in the old row.
+    above = STAMP_ZERO if old is None else max(old.stamp, old.permanent_cutoff)
+    dot, stamp = group_commit.writer.next_dot(), group_commit.hlc.next(now, above=above)
+    if stamp > STAMP_MAX:
+        return Rejected(
+            RejectReason.STAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)"
+        )
+    # The row also records its past TTLs, to tell whether a touch that arrives late was made in time. During a
+    # rolling upgrade, it starts doing so only when all nodes can read such a history.
+    use_ttl_history = group_commit.can_use_ttl_history()
+    new = next_expiry(old, dot, stamp, at_ms, wall_ms=now.wall_ms, use_ttl_history=use_ttl_history)
+    return _ExpiryWrite(collection, dot, stamp, old, new)
+
+
+def _stage_row(
+    group_commit: GroupCommit,
+    write: _ExpiryWrite,
+    now: Now,
+    *,
+    is_ttl_only: bool,
+    deleted_expiry_ms: int | None = None,
+) -> Written:
+    """Stage the new row, and use up its dot and timestamp. The keywords describe the change for watches."""
+    row = CollectionExpiry(write.new)
+    summary = (
+        None
+        if write.old is None
+        else _summary_of(group_commit, write.collection, CollectionExpiry(write.old))
+    )
+    group_commit.stage_own_dot(write.dot)
+    group_commit.stage_entry(
+        write.collection,
+        row,
+        encode_entry(row),
+        replaced=summary,
+        source=None,
+        is_local_write=True,
+        is_ttl_only=is_ttl_only,
+        deleted_expiry_ms=deleted_expiry_ms,
+    )
+    # Record that the data directory now has a row that release 0.2.0 cannot read.
+    group_commit.formats.mark_extended_types(row)
+    group_commit.hlc.use(write.stamp, now)
+    return Written(write.dot, write.stamp, etag="", created=False, context=None, expires_ms=write.new.at_ms)
+
+
+def _summary_of(group_commit: GroupCommit, collection: Key, replaced: CollectionExpiry) -> RowSummary:
+    """Describe the replaced row, so that the store can take it out of its Merkle tree and GC index."""
+    digest = group_commit.digest_of(collection, encode_entry(replaced))
+    return group_commit.summary_of(collection, replaced, digest)
