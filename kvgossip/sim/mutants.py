@@ -462,9 +462,9 @@ MUTANTS: tuple[Mutant, ...] = (
     # A version lists its writer's next dot among the writes that it has superseded.
     Mutant(
         "version-claims-to-have-overtaken-the-next-write",
-        "model/superseded_dots.py",
-        "(*earlier.superseded, *earlier.dots, *superseded)",
-        "(*earlier.dots, dots[0]._replace(counter=dots[0].counter + 1))",
+        "model/version_lineage.py",
+        "(*earlier.superseded, *earlier.own_dots, *superseded)",
+        "(*earlier.own_dots, dots[0]._replace(counter=dots[0].counter + 1))",
         "NodeClockIsHonest",
         experiment="quick_overwrite",
     ),

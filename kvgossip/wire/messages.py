@@ -268,7 +268,7 @@ class SupersededWrites(NamedTuple):
     """Writes that were overwritten by one item of a ``RumorPush`` before they had reached every node.
 
     Such writes are no longer sent, and would leave gaps in the receiver's node clock. ``clock`` holds their
-    dots, so that the receiver can fill those gaps (``model/superseded_dots.py``). ``item_index`` identifies
+    dots, so that the receiver can fill those gaps (``model/version_lineage.py``). ``item_index`` identifies
     the overwriting item, counting the entries of the push first and then its offers.
     """
 

@@ -163,8 +163,8 @@ class Disseminator:
                 entries.append(_new_named_tuple(InlineEntry, (key, row.data)))
                 logged_bytes += size
             else:
-                rumors.make_hot(key, row.digest, None, now_ms, row.superseded_dots)
-                self._cross_zone.add(key, row.superseded_dots, now_ms)
+                rumors.make_hot(key, row.digest, None, now_ms, row.lineage)
+                self._cross_zone.add(key, row.lineage, now_ms)
         if entries:
             self._log.add(entries, superseded, now_ms)
 

@@ -30,7 +30,7 @@ from kvgossip.model.ids import (
     check_key,
     is_history,
 )
-from kvgossip.model.superseded_dots import SUPERSEDED_DOTS_MAX
+from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replication.duplicate_rumors import DecodedEntry, DuplicateRumors

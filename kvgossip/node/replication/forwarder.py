@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import NO_SUPERSEDED_DOTS, SupersededDots
+from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.write_path.staged_row import StagedRow
 from kvgossip.protocol.cross_zone.sender import ZoneSender
@@ -79,7 +79,7 @@ class Forwarder:
                 self._relay(job.sender, origin, updates, now_ms)
             return
         for key, digest, row in updates:
-            self._rumors.make_hot(key, digest, job.sender, now_ms, _superseded_dots_of(row, digest))
+            self._rumors.make_hot(key, digest, job.sender, now_ms, _lineage_of(row, digest))
 
     def _defer(
         self,
@@ -101,8 +101,8 @@ class Forwarder:
 
     def _relay(self, sender: Address, push: RumorOrigin, updates: Sequence[_Update], now_ms: int) -> None:
         """Forward every key of a push to the zones that it names, even keys that were not new here."""
-        superseded_by_key = {key: _superseded_dots_of(row, digest) for key, digest, row in updates}
-        relayed = [(key, superseded_by_key.get(key, NO_SUPERSEDED_DOTS)) for key in push.relayed_keys]
+        lineage_by_key = {key: _lineage_of(row, digest) for key, digest, row in updates}
+        relayed = [(key, lineage_by_key.get(key, NO_LINEAGE)) for key in push.relayed_keys]
         self._cross_zone.relay_service.forward(sender, push.relay_to, relayed, now_ms)
 
     def _gossip_with_zones(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
@@ -112,20 +112,18 @@ class Forwarder:
         is_from_other_zone = peer is not None and peer.zone != self._zones.zone
         source = None if is_from_other_zone else sender
         for key, digest, row in updates:
-            superseded_dots = _superseded_dots_of(row, digest)
-            self._rumors.make_hot(key, digest, source, now_ms, superseded_dots)
+            lineage = _lineage_of(row, digest)
+            self._rumors.make_hot(key, digest, source, now_ms, lineage)
             # If this key is still queued for another zone, the peer's version will be sent in its place.
-            self._cross_zone.record_replaced(key, superseded_dots)
+            self._cross_zone.record_replaced(key, lineage)
             # A sender of release 0.3.0 relies on this node to reach the remaining zones.
             if peer is not None and not peer.supports_gateways:
-                self._cross_zone.add(key, superseded_dots, now_ms, except_zone=peer.zone)
+                self._cross_zone.add(key, lineage, now_ms, except_zone=peer.zone)
 
     def _gossip_deferred(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
         """Start rumors for deferred updates whose delivery ``sender`` has not confirmed."""
         for key, digest, row in updates:
-            self._rumors.make_hot(
-                key, digest, sender, now_ms, _superseded_dots_of(row, digest), was_deferred=True
-            )
+            self._rumors.make_hot(key, digest, sender, now_ms, _lineage_of(row, digest), was_deferred=True)
 
 
 def _peer_updates(job: MergeJob, rows: Mapping[Key, StagedRow]) -> list[_Update]:
@@ -139,9 +137,9 @@ def _peer_updates(job: MergeJob, rows: Mapping[Key, StagedRow]) -> list[_Update]
     return updates
 
 
-def _superseded_dots_of(row: StagedRow | None, digest: int) -> SupersededDots:
+def _lineage_of(row: StagedRow | None, digest: int) -> VersionLineage:
     """Return the lineage of the version ``digest``.
 
     The result is empty if ``row`` holds another version, because the key changed again in the same batch.
     """
-    return NO_SUPERSEDED_DOTS if row is None or row.digest != digest else row.superseded_dots
+    return NO_LINEAGE if row is None or row.digest != digest else row.lineage

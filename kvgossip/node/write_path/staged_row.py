@@ -6,7 +6,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.gc.deadline import NEVER
 from kvgossip.model.ids import Address
-from kvgossip.model.superseded_dots import NO_SUPERSEDED_DOTS, SupersededDots, superseded_dots_of
+from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage, lineage_of
 from kvgossip.store.interface import RowChange, RowSummary
 
 
@@ -15,7 +15,6 @@ class StagedRow(RowChange):
     """An uncommitted entry, or a row removal if ``entry``, ``data`` and ``digest`` are None.
 
     The inherited fields are what the store needs. Those named ``old_*`` describe the row being replaced.
-    ``is_deadline_only`` lets the store skip rewriting ``data`` when only the row's GC deadline changes.
     """
 
     entry: Entry | None = None
@@ -37,12 +36,9 @@ class StagedRow(RowChange):
     """
 
     @property
-    def superseded_dots(self) -> SupersededDots:
-        """The ``superseded`` tuple, bundled for gossip with the entry's own dots and timestamp.
-
-        Gossip needs the entry's own dots in case a later write replaces this entry in turn.
-        """
-        return NO_SUPERSEDED_DOTS if self.entry is None else superseded_dots_of(self.entry, self.superseded)
+    def lineage(self) -> VersionLineage:
+        """The dots of this entry and of the writes that it superseded, as gossip tracks them."""
+        return NO_LINEAGE if self.entry is None else lineage_of(self.entry, self.superseded)
 
     def coalesce(self, earlier: "StagedRow") -> None:
         """Absorb an earlier change of the same key in the same batch, so that the store sees one change."""
@@ -55,11 +51,8 @@ class StagedRow(RowChange):
         self.is_ttl_only = self.is_ttl_only and earlier.is_ttl_only
         self.deleted_expiry_ms = None  # no watch has seen the earlier value, let alone its expiry
         # The earlier entry will never be sent, so this one takes over its dots. If ``earlier`` is write 7,
-        # which replaced write 6, ``superseded`` becomes (6, 7). ``superseding`` adds nothing unless this
-        # entry incorporates the earlier one.
-        this_version = superseded_dots_of(self.entry, self.superseded)
-        combined = this_version.superseding(earlier.superseded_dots)
-        self.superseded = combined.superseded
+        # which replaced write 6, ``superseded`` becomes (6, 7).
+        self.superseded = lineage_of(self.entry, self.superseded).replacing(earlier.lineage).superseded
 
 
 def old_fields(summary: RowSummary | None) -> tuple[int | None, int]:

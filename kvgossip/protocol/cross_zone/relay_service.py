@@ -13,7 +13,7 @@ Suppose that the link between zones A and B is down, and that this node, in zone
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import SupersededDots
+from kvgossip.model.version_lineage import VersionLineage
 from kvgossip.protocol.cross_zone.remote_zone import RemoteZone
 from kvgossip.protocol.cross_zone.send_window import Update
 from kvgossip.protocol.outbox import Outbox
@@ -52,7 +52,7 @@ class RelayService:
         self,
         sender: Address,
         target_names: Sequence[str],
-        writes: Sequence[tuple[Key, SupersededDots]],
+        writes: Sequence[tuple[Key, VersionLineage]],
         now_ms: int,
     ) -> None:
         """Forward the writes of ``sender`` that this node has just committed.
@@ -67,5 +67,5 @@ class RelayService:
             target = self._other_zones[name]
             if not target.accepts_pushes:
                 self._outbox.send(sender, RouteAnswer(name, is_reachable=False))
-            for key, superseded_dots in writes:
-                self._enqueue_by_route(target, Update(key, superseded_dots), now_ms)
+            for key, lineage in writes:
+                self._enqueue_by_route(target, Update(key, lineage), now_ms)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import SupersededDots
+from kvgossip.model.version_lineage import VersionLineage
 
 PUSHES_MAX = 8
 """The most unacknowledged pushes of a window."""
@@ -35,8 +35,8 @@ class Update:
     """A key that a zone has not acknowledged. Its entry is read when it is sent."""
 
     key: Key
-    superseded_dots: SupersededDots
-    """The IDs of the undelivered writes that the entry overwrote (``model/superseded_dots.py``).
+    lineage: VersionLineage
+    """The IDs of the undelivered writes that the entry overwrote (``model/version_lineage.py``).
 
     They are sent with the entry, so that the receiver's version vector has no gaps.
     """
@@ -53,14 +53,14 @@ class Update:
 
     def without_forwarding(self) -> "Update":
         """Return a copy that its receiver does not pass on to any other zone."""
-        return Update(self.key, self.superseded_dots)
+        return Update(self.key, self.lineage)
 
     def as_request_to_forward(self, target_zone: str) -> "Update":
         """Return a copy that only asks a relay to pass the entry on to ``target_zone``.
 
         The node that made the write pushes it to every zone, so the relay gets its own copy that way.
         """
-        return Update(self.key, self.superseded_dots, frozenset([target_zone]), is_forward_only=True)
+        return Update(self.key, self.lineage, frozenset([target_zone]), is_forward_only=True)
 
 
 @dataclass(slots=True)

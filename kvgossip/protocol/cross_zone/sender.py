@@ -20,7 +20,7 @@ from itertools import count
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import SupersededDots
+from kvgossip.model.version_lineage import VersionLineage
 from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, ProbeResult, ZoneReceivers
 from kvgossip.protocol.cross_zone.relay_selector import RelaySelector
 from kvgossip.protocol.cross_zone.relay_service import RelayService
@@ -85,12 +85,10 @@ class ZoneSender:
         self.relays.set_zones(zone_map, self._zones, self._zone_by_address, now_ms)
         self.relay_service.set_zones(self._zones, live_peers=self._zone_by_address.keys())
 
-    def add(
-        self, key: Key, superseded_dots: SupersededDots, now_ms: int, *, except_zone: str | None = None
-    ) -> None:
+    def add(self, key: Key, lineage: VersionLineage, now_ms: int, *, except_zone: str | None = None) -> None:
         """Send the current version of ``key`` to every other zone but ``except_zone``.
 
-        ``superseded_dots`` has the IDs of the writes that this version overwrote. They will never be sent, so
+        ``lineage`` has the IDs of the writes that this version overwrote. They will never be sent, so
         the receiver needs their IDs to close the gaps in its node clock, the set of writes that it has seen.
         """
         # A relay gets the key even if it is ``except_zone``, because it has to forward the key.
@@ -100,21 +98,21 @@ class ZoneSender:
                 targets_by_relay.setdefault(zone.route.relay, []).append(name)
         for name, zone in self._zones.items():
             if name in targets_by_relay:
-                self._enqueue(zone, Update(key, superseded_dots, frozenset(targets_by_relay[name])), now_ms)
+                self._enqueue(zone, Update(key, lineage, frozenset(targets_by_relay[name])), now_ms)
             elif zone.route.relay is None and name != except_zone:
-                self._enqueue(zone, Update(key, superseded_dots), now_ms)
+                self._enqueue(zone, Update(key, lineage), now_ms)
 
-    def record_replaced(self, key: Key, superseded_dots: SupersededDots) -> None:
+    def record_replaced(self, key: Key, lineage: VersionLineage) -> None:
         """Extend the superseded dots of a queued update, because a peer's version has replaced its entry.
 
         Suppose that local write W1 is still queued when a peer's write W2 overwrites it. Entries are read
         when they are sent, so the push will carry W2, and must list the dot of W1 as superseded.
-        ``superseded_dots`` describes W2, and ``superseding`` adds W1 and the writes that W1 overwrote.
+        ``lineage`` describes W2, and ``replacing`` adds W1 and the writes that W1 overwrote.
         """
         for zone in self._zones.values():
             update = zone.queue.unacked.get(key)
             if update is not None:
-                update.superseded_dots = superseded_dots.superseding(update.superseded_dots)
+                update.lineage = lineage.replacing(update.lineage)
 
     def take_peers_to_sync(self) -> list[Address]:
         taken, self.peers_to_sync = self.peers_to_sync, []

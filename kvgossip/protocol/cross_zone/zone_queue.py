@@ -43,7 +43,7 @@ class Batch:
         return tuple(sorted(self.updates[0].relay_to))
 
     def to_message(self, sequence: int, relay_to: tuple[str, ...]) -> RumorPush:
-        overwritten_dots = (update.superseded_dots.superseded for update in self.updates)
+        overwritten_dots = (update.lineage.superseded for update in self.updates)
         encoded_dots = encode_superseded(enumerate(overwritten_dots))
         return RumorPush(sequence, self.entries, self.offers, encoded_dots, relay_to=relay_to)
 
@@ -84,9 +84,9 @@ class ZoneQueue:
             # The receiver may never get the earlier write, and needs its dot (write ID) to avoid a gap in its
             # version vector. A mere request to forward the entry is no new write, and keeps the same dots.
             if update.is_forward_only:
-                update.superseded_dots = earlier.superseded_dots
+                update.lineage = earlier.lineage
             else:
-                update.superseded_dots = update.superseded_dots.superseding(earlier.superseded_dots)
+                update.lineage = update.lineage.replacing(earlier.lineage)
 
         # The new entry's size is unknown, so the key returns to the small window, or keeps its place there.
         unsent = self.large_window.unsent.pop(key, None)
@@ -133,7 +133,7 @@ class ZoneQueue:
                 inline_updates.append(update)
                 size += len(key) + len(item.data)
             # A push also lists the dots (IDs) of the undelivered writes that each entry overwrote.
-            size += SUPERSEDED_DOT_BYTES * len(update.superseded_dots.superseded)
+            size += SUPERSEDED_DOT_BYTES * len(update.lineage.superseded)
             row_count += 1
             relay_to = update.relay_to
         return Batch(inline_updates + offered_updates, tuple(entries), tuple(offers), size)

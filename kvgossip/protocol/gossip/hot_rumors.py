@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import NO_SUPERSEDED_DOTS, SupersededDots
+from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
 
 
 @dataclass(slots=True)
@@ -43,11 +43,11 @@ class Rumor:
     This node introduces such a version to its zone, so that round has a separate fanout,
     ``Tuning.own_fanout``.
     """
-    superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS
+    lineage: VersionLineage = NO_LINEAGE
     """The dots (write IDs) of this version and of the undelivered versions that it overwrote.
 
     If write 8 overwrites write 7 before a peer has received 7, the peer gets only 8. Dot 7 is sent along, so
-    that the peer's version vector has no gap (``model/superseded_dots.py``).
+    that the peer's version vector has no gap (``model/version_lineage.py``).
     """
 
 

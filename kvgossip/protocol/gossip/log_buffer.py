@@ -31,7 +31,7 @@ class LogBuffer:
         """By position, the dots (write IDs) of the writes that an entry overwrote within its own commit.
 
         If one commit writes a key twice, only the second write is logged. The first write's dot is sent with
-        it, so that the peer's version vector has no gap (``model/superseded_dots.py``). Few entries have any.
+        it, so that the peer's version vector has no gap (``model/version_lineage.py``). Few entries have any.
         """
         self._byte_offsets = [0]
         """For each position from ``first`` to ``end``, the total size of the entries logged before it."""

@@ -5,7 +5,7 @@ only announces a large entry. A peer that lacks an offered entry then fetches it
 
 Only the current version of a key is pushed. If write 8 overwrites write 7 before that was sent, the peer's
 version vector would have a gap at 7 until the next anti-entropy exchange. The item therefore lists the dot
-(write ID) of 7 as *superseded*, and the peer marks both as applied (``model/superseded_dots.py``).
+(write ID) of 7 as *superseded*, and the peer marks both as applied (``model/version_lineage.py``).
 """
 
 from collections.abc import Callable, Iterable

@@ -36,7 +36,7 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import NO_SUPERSEDED_DOTS, SupersededDots
+from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
 from kvgossip.protocol.gossip.hot_rumors import HotRumors, Rumor
 from kvgossip.protocol.gossip.pushes import ReadRow
 from kvgossip.protocol.gossip.rumor_policy import Interest, RumorPolicy
@@ -108,13 +108,13 @@ class RumorMonger:
         digest: int,
         source: Address | None,
         now_ms: int,
-        superseded_dots: SupersededDots = NO_SUPERSEDED_DOTS,
+        lineage: VersionLineage = NO_LINEAGE,
         *,
         was_deferred: bool = False,
     ) -> None:
         """Start spreading a version of ``key`` that is new to this node. ``digest`` identifies the version.
 
-        ``source`` is the peer that sent it, or None for a client or another zone. ``superseded_dots`` has the
+        ``source`` is the peer that sent it, or None for a client or another zone. ``lineage`` has the
         dots (write IDs) of the version and of the undelivered writes that it overwrote. ``was_deferred``
         means that it was held back while its writer sent it to all peers (``deferred_rumors.py``).
         """
@@ -123,9 +123,9 @@ class RumorMonger:
             if old.digest == digest:
                 self._refresh(old, source)
                 return
-            if was_deferred and old.superseded_dots.includes(superseded_dots):
+            if was_deferred and old.lineage.includes(lineage):
                 return  # a later version has become hot in the meantime
-            superseded_dots = self._supersede(old, superseded_dots)
+            lineage = self._supersede(old, lineage)
 
         # If the version was merged with a local write that no peer has been sent, even ``source`` lacks it.
         informed_peer = None if old is not None and old.is_unsent_local_write else source
@@ -139,7 +139,7 @@ class RumorMonger:
             digest,
             known_by,
             is_unsent_local_write=informed_peer is None,
-            superseded_dots=superseded_dots,
+            lineage=lineage,
         )
         self._hot.by_key[key] = rumor
         origin_reaches_all = len(self._targets) <= self._tuning.own_fanout
@@ -235,7 +235,7 @@ class RumorMonger:
         if source is not None:
             self.record_known_by(rumor.key, rumor.digest, source)
 
-    def _supersede(self, old: Rumor, new_dots: SupersededDots) -> SupersededDots:
+    def _supersede(self, old: Rumor, new_dots: VersionLineage) -> VersionLineage:
         """Stop spreading an overwritten version, and return the dots that its successor must carry.
 
         If write 8 overwrites write 7, a peer that lacks 7 will get only 8. It needs the dot of 7 as well, to
@@ -243,7 +243,7 @@ class RumorMonger:
         """
         del self._hot.by_key[old.key]
         if any(address not in old.known_by for address in self._targets):
-            return new_dots.superseding(old.superseded_dots)
+            return new_dots.replacing(old.lineage)
         return new_dots
 
     def _must_forward(self, source: Address, *, replaced: Rumor | None) -> bool:

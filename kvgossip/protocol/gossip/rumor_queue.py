@@ -68,7 +68,7 @@ class RumorQueue:
             size += item.size if isinstance(item, Offer) else len(item.key) + len(item.data)
             # A push also lists the dots (IDs) of overwritten writes, to close gaps in the peer's version
             # vector.
-            size += SUPERSEDED_DOT_BYTES * len(rumor.superseded_dots.superseded)
+            size += SUPERSEDED_DOT_BYTES * len(rumor.lineage.superseded)
             # The last entry may take a batch over its limit, but not to more than twice that size.
             if count and size > 2 * self._tuning.batch_bytes_max:
                 break  # this entry starts the next batch

@@ -148,7 +148,7 @@ class RumorSender:
         offered = tuple(offer for _, offer in offers)
         # Also send the dots (IDs) of the writes that each entry overwrote. The peer may never receive those
         # writes, and would otherwise have gaps in its record of applied writes.
-        overwritten_dots = (rumor.superseded_dots.superseded for rumor in rumors)
+        overwritten_dots = (rumor.lineage.superseded for rumor in rumors)
         superseded = encode_superseded(enumerate(overwritten_dots))
         self._outbox.send(address, RumorPush(sequence, inline, offered, superseded))
 

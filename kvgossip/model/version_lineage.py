@@ -1,4 +1,4 @@
-"""Tracks writes that were overwritten before they had reached every node.
+"""The lineage of a version of a key: the writes that it overwrote before they had reached every node.
 
 Gossip carries only the current version of a key, so such a write is no longer sent. A node that receives only
 the newer version would have a gap in its node clock (the set of all dots that it has applied) until its next
@@ -22,30 +22,30 @@ SUPERSEDED_DOTS_MAX = 256
 """Only the latest dots are kept, because a continuously written key would accumulate them without bound."""
 
 
-class SupersededDots(NamedTuple):
+class VersionLineage(NamedTuple):
     """The dots (write IDs) of one version of a key, and those of the earlier versions that it overwrote.
 
-    ``dots``, ``stamp`` and ``version_vector`` describe the version itself, so that ``includes`` can compare
-    two versions without their entries.
+    ``own_dots``, ``stamp`` and ``version_vector`` describe the version itself, so that ``includes`` can
+    compare two versions without their entries.
     """
 
-    dots: tuple[Dot, ...]
+    own_dots: tuple[Dot, ...]
     stamp: Stamp
     version_vector: VersionVector | None
     """The writes that this version incorporates. None for an LWW register, where ``stamp`` decides."""
     superseded: tuple[Dot, ...]
     """The overwritten writes that were still being gossiped, oldest first."""
 
-    def includes(self, other: "SupersededDots") -> bool:
+    def includes(self, other: "VersionLineage") -> bool:
         """Return True if this version incorporates ``other``. The caller passes an earlier version."""
         if self.version_vector is not None:
-            return all(map(self.version_vector.covers, other.dots))
+            return all(map(self.version_vector.covers, other.own_dots))
         # A touch changes the TTL without rewriting the value. The register keeps its timestamp and first dot,
         # and gains a second dot, so it incorporates the earlier version although the timestamps are equal.
-        is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
+        is_touch = len(self.own_dots) > 1 and self.own_dots[:1] == other.own_dots[:1]
         return other.version_vector is None and (self.stamp > other.stamp or is_touch)
 
-    def superseding(self, earlier: "SupersededDots") -> "SupersededDots":
+    def replacing(self, earlier: "VersionLineage") -> "VersionLineage":
         """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.
 
         The dots are omitted if this version does not incorporate ``earlier``, as happens when a node loses a
@@ -55,24 +55,25 @@ class SupersededDots(NamedTuple):
         dots, stamp, version_vector, superseded = self
         if not self.includes(earlier):
             return self
-        oldest_first = (*earlier.superseded, *earlier.dots, *superseded)
-        return SupersededDots(dots, stamp, version_vector, oldest_first[-SUPERSEDED_DOTS_MAX:])
+        oldest_first = (*earlier.superseded, *earlier.own_dots, *superseded)
+        return VersionLineage(dots, stamp, version_vector, oldest_first[-SUPERSEDED_DOTS_MAX:])
 
 
-NO_SUPERSEDED_DOTS = SupersededDots((), STAMP_ZERO, None, ())
+NO_LINEAGE = VersionLineage((), STAMP_ZERO, None, ())
+"""Stands for a removed row, or a version about which nothing is known."""
 
 
-def superseded_dots_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> SupersededDots:
+def lineage_of(entry: Entry, superseded: tuple[Dot, ...] = ()) -> VersionLineage:
     """Describe ``entry`` as a version that has overwritten the in-flight writes ``superseded``."""
     if isinstance(entry, LwwRegister):
         dots = (entry.dot,) if entry.touch is None else entry.dots()
-        return SupersededDots(dots, entry.stamp, None, superseded)
+        return VersionLineage(dots, entry.stamp, None, superseded)
     dots = entry.dots()
     if isinstance(entry, MvRegister):
-        return SupersededDots(dots, entry.stamp, entry.version_vector, superseded)
+        return VersionLineage(dots, entry.stamp, entry.version_vector, superseded)
     # This is a counter or the expiry row of a set or map, which has no version vector of its own. Each write
     # builds on its node's entire state for the key, so a dot also stands for that writer's earlier writes.
     version_vector = VersionVector.up_to(dots)
     if isinstance(entry, CounterEntry) and isinstance(entry.register, MvRegister):
         version_vector = version_vector.join(entry.register.version_vector)
-    return SupersededDots(dots, entry.stamp, version_vector, superseded)
+    return VersionLineage(dots, entry.stamp, version_vector, superseded)

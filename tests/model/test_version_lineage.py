@@ -7,7 +7,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.superseded_dots import SUPERSEDED_DOTS_MAX, superseded_dots_of
+from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX, lineage_of
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
 
@@ -24,25 +24,25 @@ def mv(*counters, seen):
 
 
 def test_chain_of_versions_lists_all_predecessors():
-    version = superseded_dots_of(kv(1))
+    version = lineage_of(kv(1))
     for counter in (2, 5, 6):
-        version = superseded_dots_of(kv(counter)).superseding(version)
+        version = lineage_of(kv(counter)).replacing(version)
     assert version.superseded == tuple(Dot(R1, counter) for counter in (1, 2, 5))
 
 
 def test_version_with_an_earlier_timestamp_supersedes_nothing():
     """This happens when a node writes to a row that it has lost."""
-    assert superseded_dots_of(kv(2, stamp=1)).superseding(superseded_dots_of(kv(1, stamp=9))).superseded == ()
+    assert lineage_of(kv(2, stamp=1)).replacing(lineage_of(kv(1, stamp=9))).superseded == ()
 
 
 def test_siblings_are_superseded_only_by_a_write_that_saw_them():
-    both = superseded_dots_of(mv(1, 2, seen=2))
-    assert superseded_dots_of(mv(3, seen=3)).superseding(both).superseded == (Dot(R1, 1), Dot(R1, 2))
-    assert superseded_dots_of(mv(3, seen=1)).superseding(both).superseded == ()
+    both = lineage_of(mv(1, 2, seen=2))
+    assert lineage_of(mv(3, seen=3)).replacing(both).superseded == (Dot(R1, 1), Dot(R1, 2))
+    assert lineage_of(mv(3, seen=1)).replacing(both).superseded == ()
 
 
 def test_continuously_written_key_lists_only_the_latest_dots():
-    version = superseded_dots_of(kv(1))
+    version = lineage_of(kv(1))
     for counter in range(2, 1_000):
-        version = superseded_dots_of(kv(counter)).superseding(version)
+        version = lineage_of(kv(counter)).replacing(version)
     assert version.superseded == tuple(Dot(R1, counter) for counter in range(999 - SUPERSEDED_DOTS_MAX, 999))
