@@ -511,7 +511,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "whoever-missed-a-frontier-is-believed",
         "node/replication/stale_policy.py",
-        "    if not origin.is_behind:\n",
+        "    if not origin.is_sender_behind:\n",
         "    if True:\n",
         "NoResurrection",
         first_seed=303,

@@ -81,7 +81,7 @@ class StaleFilter:
         known.
         """
         return not isinstance(origin, RumorOrigin) and (
-            origin.is_behind or origin.horizon_id != self._horizon_state.effective_id
+            origin.is_sender_behind or origin.horizon_id != self._horizon_state.effective_id
         )
 
     def apply(
@@ -225,7 +225,7 @@ class StaleFilter:
         gc_horizon = self._horizon_state.effective
         without_old_totals = self._resets.apply(key, remote, local)
         corrected = revoke_outdated_expiry(local, without_old_totals, gc_horizon)
-        if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_behind:
+        if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_sender_behind:
             job.stale_results[index] = ROW_REPLACED
         return corrected
 

@@ -42,6 +42,6 @@ def choose_policy(origin: Origin, remote: Entry, current_horizon_id: int) -> Sta
         # The horizon has advanced since the message arrived, as it can while a large entry is fetched. The
         # sender may or may not be behind the new one.
         return StalePolicy.REJECT_AND_SYNC
-    if not origin.is_behind:
+    if not origin.is_sender_behind:
         return StalePolicy.ACCEPT
     return StalePolicy.PUSH_TOMBSTONES if isinstance(origin, FetchOrigin) else StalePolicy.REPORT_TO_SENDER

@@ -46,17 +46,20 @@ class RumorOrigin:
 class FetchOrigin:
     """The entries were fetched in an anti-entropy exchange that this node initiated.
 
-    The last two fields decide whether the entries must be checked for deleted data. A *GC horizon* is an
-    agreed set of writes whose tombstones may be removed. ``is_behind`` is True if the sender has not reached
-    this node's horizon, so that it may hold values whose tombstones are gone here. ``horizon_id`` identifies
-    this node's horizon when the message arrived. The check is also needed if the horizon has advanced since,
-    as it can while a large entry is being fetched.
+    A sender that has missed a round of tombstone GC may still hold values whose tombstones are gone here. Its
+    entries must then be checked, so that deleted data does not come back.
     """
 
     session: int
     sequence: int
     horizon_id: int = NO_HORIZON
-    is_behind: bool = False
+    """This node's latest GC round when the message arrived.
+
+    If another round completes before the merge, as it can while a large entry is being fetched, the entries
+    are checked too.
+    """
+    is_sender_behind: bool = False
+    """True if the sender had missed that round."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +71,14 @@ class GiveOrigin:
     its row without fetching this node's. ``newer_keys`` lists the keys pushed for that reason. If this node
     has a different key at such a hash, its response says so, and the sender fetches that row too.
 
-    ``horizon_id`` and ``is_behind`` are as in ``FetchOrigin``.
+    ``horizon_id`` and ``is_sender_behind`` are as in ``FetchOrigin``.
     """
 
     session: int
     sequence: int
     newer_keys: tuple[Key, ...] = ()
     horizon_id: int = NO_HORIZON
-    is_behind: bool = False
+    is_sender_behind: bool = False
 
 
 Origin = RumorOrigin | FetchOrigin | GiveOrigin
@@ -87,6 +90,8 @@ class MergeJob:
 
     sender: Address
     origin: Origin
+
+    # The outcome, for the response to the sender.
     was_new: bytearray
     """One byte per item, in message order: 1 if the item changed the local state."""
     stale_results: dict[int, int] = field(default_factory=dict)
@@ -99,10 +104,14 @@ class MergeJob:
     """The items that could not be fetched or merged. An exchange with any such item is incomplete."""
     is_disk_full: bool = False
     """True if a value was rejected because the disk is full."""
+
+    # What this node passes on after the commit.
     outdated_at_sender: list[Key] = field(default_factory=list)
     """Keys whose merged entry differs from the sender's. After a fetch, this node pushes them back."""
     updates: list[tuple[Key, int]] = field(default_factory=list)
     """The key and digest of each entry that the merge changed."""
+
+    # What the merge needs while it is in progress.
     superseded: dict[int, NodeClock] = field(default_factory=dict)
     """For each item, by index, the dots of the earlier writes that it overwrote.
 
