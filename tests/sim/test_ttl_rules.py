@@ -51,7 +51,7 @@ MUTANTS = (
     ),
     Mutant(
         "a-write-outruns-the-expiry",
-        "model/crdt/expiry_writes.py",
+        "model/crdt/backdating.py",
         "    return last_expiring\n",
         "    return stamp\n",
         rules.EXPIRY_IS_ON_TIME,

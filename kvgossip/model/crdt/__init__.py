@@ -1,14 +1,21 @@
 """State-based CRDTs. Every merge is commutative, associative and idempotent.
 
+The types, in reading order:
+
 * ``value``: the payload that a client stores.
 * ``lww_register``: the last-write-wins register (``kv`` keys).
 * ``mv_register``: the multi-value register (``mv`` keys), after Almeida et al. (2014).
+* ``ttl_history``, ``expiry``: the TTL shared by all writes to a counter, set or map.
 * ``counter_shards``, ``counter``, ``counter_ttl``: a counter with per-writer shards and observed resets.
-* ``expiry``, ``ttl_history``: the expiry time shared by all writes to a counter, set or map.
 * ``entry``: the union of these types, and the generic merge.
+
+The operations on them:
+
 * ``reads``: the value that a client reads from an entry.
-* ``mutations``, ``mv_writes``, ``expiry_writes``: the effect of a PUT, DELETE or TTL change on an entry.
-* ``increment``, ``increment_ttl``: the effect of an increment.
+* ``write_event``, ``backdating``: the ID and timestamp of a local write.
+* ``mutations``, ``mv_writes``: PUT and DELETE.
+* ``touch``, ``expiry_writes``: changing a TTL.
+* ``increment``, ``counter_creation``, ``increment_ttl``: an increment, and the TTL that it gets.
 
 The add-wins (observed-remove) set and the map have no class of their own. Each member or field is a separate
 row (see the key layout in ``model/ids.py``) that holds an ``MvRegister``, or a ``CounterEntry`` once a field

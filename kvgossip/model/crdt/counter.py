@@ -2,36 +2,38 @@
 
 A ``CounterEntry`` has three components that merge independently:
 
-* ``register``: the value of the last PUT, or the tombstone of a DELETE.
+* ``register``: the value and TTL of the last PUT, or the tombstone of a DELETE.
 * ``shards``: one running total of increments per writer (``counter_shards.py``). A PUT or DELETE *resets*
   them, which cancels the increments that it has observed.
-* ``expiry``: the *shared expiry*, one TTL for the increments of all writers (``expiry.py``).
+* ``expiry``: the TTL that all shards share (``expiry.py``). It yields a *cutoff*, the HLC timestamp below
+  which increments have expired.
 
 A read returns the integer in the register, or 0, plus all shards that are neither reset nor expired. After a
 PUT of 10 and concurrent increments of 1 and 2, it returns 13. A value that is no integer is returned as is.
 
-An entry with neither shards nor an expiry is stored as a bare register, so each state has one representation.
-``entry.py`` describes the methods that all entry types share.
+Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. Reads then apply these:
 
-TTLs work as follows:
+                                 to the PUT's value       to the increments
+                                 (effective_register)     (effective_expiry)
+    kv key with increments       the TTL written last     the TTL written last
+    kv key without increments    the register's TTL       -
+    map field                    the register's TTL       expiry
 
-* Expired shards stay in the entry, because a renewal that arrives late can undo the expiry. Reads hide them
-  with a *cutoff*, the HLC timestamp below which writes have expired. A map field can also expire with its
-  whole map, whose cutoff the caller passes in.
-* The register has its own TTL, set by the PUT or by a *touch* (a TTL change that keeps the value). A ``kv``
-  key can thus have two TTLs, and the more recently written TTL applies to the whole counter. If "10 until
-  12:00" is merged with a later "+3 until 13:00", reads return 13 until 13:00. The ``effective_*`` methods
-  return the components with this rule applied (``counter_ttl.py``).
-* A shared expiry lists its *periods*, the periods that its recent TTLs have covered. An expiry without
-  periods is in the format of release 0.4.0, and does not override the register's TTL.
+For example, a ``kv`` key with "10 until 12:00" and a later "+3 until 13:00" reads as 13 until 13:00.
 """
 
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
-from kvgossip.model.crdt.counter_shards import CounterShards, merge_shards, reset_shards, sum_live_increments
-from kvgossip.model.crdt.counter_ttl import with_counter_ttl, with_register_ttl
+from kvgossip.model.crdt.counter_shards import (
+    CounterShards,
+    count_expired_totals,
+    merge_shards,
+    reset_shards,
+    sum_live_increments,
+)
+from kvgossip.model.crdt.counter_ttl import apply_expiry_to_register, merge_register_ttl
 from kvgossip.model.crdt.expiry import Expiry, merge_expiries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
@@ -47,7 +49,11 @@ COUNTER_CONTENT_TYPE = "text/plain"
 
 @dataclass(frozen=True, slots=True)
 class CounterEntry:
-    """The state of a counter. ``register`` is None if there has been no PUT or DELETE."""
+    """The state of a counter. ``register`` is None if there has been no PUT or DELETE.
+
+    An entry with neither shards nor an expiry is stored as a bare register, so that each state has one
+    representation. ``entry.py`` describes the methods that all entry types have.
+    """
 
     register: Register | None
     shards: CounterShards
@@ -65,7 +71,7 @@ class CounterEntry:
 
     @property
     def last_stamp(self) -> Stamp:
-        """The greatest stamp, including touches. Every entry type has this; here it equals ``stamp``."""
+        """The same as ``stamp``, which already includes changes of the TTL."""
         return self.stamp
 
     @property
@@ -80,32 +86,32 @@ class CounterEntry:
                 return True
         return False
 
-    def effective_expiry(self) -> Expiry | None:
-        """Return the shared expiry, merged with the TTL that a PUT or touch stored in a ``kv`` register."""
-        if isinstance(self.register, LwwRegister):
-            return with_register_ttl(self.expiry, self.register)
-        return self.expiry
+    def merge(self, other: "CounterEntry") -> "CounterEntry":
+        """Return the join, or ``self`` if ``other`` adds nothing."""
+        register = _merge_registers(self.register, other.register)
+        shards = merge_shards(self.shards, other.shards)
+        expiry = merge_expiries(self.expiry, other.expiry)
+        if register is self.register and shards is self.shards and expiry == self.expiry:
+            return self
+        return CounterEntry(register, shards, expiry)
 
-    def effective_register(self) -> Register | None:
-        """Return the register with the expiry time that applies to its value: that of the whole counter.
+    def check_invariants(self) -> None:
+        assert self.shards or self.expiry is not None, "this must be stored as a bare register"
+        writers = [shard.writer for shard in self.shards]
+        assert writers == sorted(set(writers)), "the shards are not sorted by writer"
+        assert all(shard.baseline_seq <= shard.latest_seq for shard in self.shards)
 
-        Return ``self.register`` itself if the value keeps its own TTL: in a map field, without increments, or
-        without periods. Otherwise return a copy.
+    # Reads
+
+    def live(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
+        """Return what a read at ``wall_ms`` sees: the value of the last PUT plus the live increments.
+
+        In a map field, the writes before ``map_cutoff`` have expired with the whole map.
         """
-        register = self.register
-        if not isinstance(register, LwwRegister) or register.value is None or not self.has_increments:
-            return register
+        base = None if self.register is None else self.last_put_value(wall_ms, map_cutoff=map_cutoff)
         expiry = self.effective_expiry()
-        if expiry is None or not expiry.ttl_history:
-            return register
-        return with_counter_ttl(register, expiry)
-
-    def live(self, wall_ms: int, *, cutoff: Stamp = STAMP_ZERO) -> Value | None:
-        """Return what a read at ``wall_ms`` sees: the value of the last PUT plus the live increments."""
-        base = None if self.register is None else self.base_value(wall_ms, cutoff=cutoff)
-        expiry = self.effective_expiry()
+        cutoff = map_cutoff
         if expiry is not None:
-            # An increment is hidden if it has expired with either the map or the counter.
             cutoff = max(cutoff, expiry.read_cutoff(wall_ms))
         increments = sum_live_increments(self.shards, cutoff)
         if increments is None:
@@ -120,40 +126,108 @@ class CounterEntry:
             total = Value(body, base.content_type or COUNTER_CONTENT_TYPE, base.expires_ms)
         return total if expiry is None else expiry.limit_ttl(total, wall_ms)
 
-    def base_value(self, wall_ms: int, *, cutoff: Stamp = STAMP_ZERO) -> Value | None:
-        """Return the live value of the last PUT, to which the increments are added."""
-        register = self.effective_register()
+    def last_put_value(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
+        """Return the value to which the increments are added, unless it is deleted or has expired."""
+        register = self.register
         if register is None:
             return None
         if isinstance(register, MvRegister):
-            latest = latest_sibling(register, wall_ms, cutoff=cutoff)
+            latest = latest_sibling(register, wall_ms, cutoff=map_cutoff)
             return None if latest is None else latest.value
-        # ``effective_register`` returns a copy exactly if the whole counter's TTL applies to the value.
-        has_shared_ttl = register is not self.register
-        expiry = self.effective_expiry() if has_shared_ttl else None
-        if expiry is not None:
-            # A node with a faster clock may already have seen the counter expire (at
-            # ``previously_emptied_at``) and restarted it. Read as of that time, or the old value would be
-            # added to the new increments.
-            wall_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
-        return register.live(wall_ms)
+        expiry = self._expiry_overriding(register)
+        if expiry is None:
+            return register.live(wall_ms)
+        # At 11:59, a node with a faster clock may already have seen the counter expire at 12:00 and restarted
+        # it. Read as of 12:00 then, or the old value would be added to the new increments.
+        read_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
+        return apply_expiry_to_register(register, expiry).live(read_ms)
+
+    def version(self, stored_version: str, wall_ms: int) -> str:
+        """Return the version string (the ETag) that a read at ``wall_ms`` reports.
+
+        ``stored_version`` is the hash of the encoded entry. When increments expire, the visible value changes
+        but the hash does not, so the number of expired totals is appended.
+        """
+        expiry = self.effective_expiry()
+        cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(wall_ms)
+        expired_count = 0 if cutoff == STAMP_ZERO else count_expired_totals(self.shards, cutoff)
+        return f"{stored_version}-{expired_count}" if expired_count else stored_version
+
+    # Which TTL applies (see the table at the top)
+
+    def effective_expiry(self) -> Expiry | None:
+        """Return the TTL that applies to the increments."""
+        if isinstance(self.register, LwwRegister):
+            return merge_register_ttl(self.expiry, self.register)
+        return self.expiry
+
+    def effective_register(self) -> Register | None:
+        """Return the register, with the TTL that applies to its value."""
+        if not isinstance(self.register, LwwRegister):
+            return self.register
+        expiry = self._expiry_overriding(self.register)
+        return self.register if expiry is None else apply_expiry_to_register(self.register, expiry)
+
+    def _expiry_overriding(self, register: LwwRegister) -> Expiry | None:
+        """Return the expiry that replaces the TTL of a ``kv`` value, or None if the value keeps its own."""
+        if register.value is None or self.expiry is None or not self.has_increments:
+            return None
+        if not self.expiry.ttl_history:
+            return None  # the format of release 0.4.0, in which a value always keeps its own TTL
+        return self.effective_expiry()
+
+    # Removing data
 
     def is_empty_at(self, expired_ms: int) -> bool:
         """Return True if the register has no value, and every shard is reset or has expired for good.
 
         ``expired_ms`` is the time up to which no late renewal can undo an expiry (``model/gc/horizon.py``).
         """
+        if not _is_empty(self.register):
+            return False
+        # An empty register has no TTL, so ``expiry`` is the only one.
         cutoff = STAMP_ZERO if self.expiry is None else self.expiry.gc_cutoff(expired_ms)
-        return _is_empty(self.register) and all(
-            shard.is_reset or shard.stamp < cutoff for shard in self.shards
-        )
+        return all(shard.is_reset or shard.stamp < cutoff for shard in self.shards)
+
+    def after_expiry(self, expired_ms: int) -> "CounterEntry":
+        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
+
+        Only the register's values are replaced. Expired shards stay, as another node may have renewed them.
+        """
+        register = self.effective_register()
+        swept = None if register is None else register.after_expiry(expired_ms)
+        if swept is register:
+            return self
+        # The increments may have expired by the register's TTL, which its tombstone no longer has. Save that
+        # TTL in ``expiry``, or they would reappear.
+        expiry = self.effective_expiry()
+        return CounterEntry(swept, self.shards, expiry)
+
+    def delete_before(self, cutoff: Stamp) -> "CounterEntry":
+        """Delete the writes to this map field that precede ``cutoff``. Return ``self`` if there are none."""
+        assert not isinstance(self.register, LwwRegister), "a kv key belongs to no collection"
+        register = None if self.register is None else self.register.delete_before(cutoff)
+        shards = reset_shards(self.shards, before=cutoff)
+        is_same = register is self.register and shards is self.shards
+        return self if is_same else CounterEntry(register, shards, self.expiry)
+
+    def without_touch(self) -> "Register | CounterEntry":
+        """Return this entry without ``expiry``, and without any touch (TTL change) of the register."""
+        register = None if self.register is None else self.register.without_touch()
+        if register is not None and not self.shards:
+            return register
+        if register is self.register and self.expiry is None:
+            return self
+        return CounterEntry(register, self.shards, None)
+
+    # The IDs (dots) of the writes, which replication tracks
 
     def dots(self) -> tuple[Dot, ...]:
-        """Return the dots of the writes that make up this entry, including touches."""
+        """Return the dots of the writes that make up this entry, including TTL changes."""
         return (*self.value_dots(), *self._expiry_dots())
 
     def value_dots(self) -> tuple[Dot, ...]:
-        """Return the dots of the writes that determine the value, excluding touches."""
+        """Return the dots of the writes that determine the value, excluding TTL changes."""
         register = () if self.register is None else self.register.value_dots()
         return (*register, *(shard.dot for shard in self.shards))
 
@@ -167,7 +241,7 @@ class CounterEntry:
 
     @property
     def last_write(self) -> tuple[Dot, Stamp]:
-        """The dot and timestamp of the latest write. A touch counts only if there is no other write."""
+        """The dot and timestamp of the latest write. A TTL change counts only as a last resort."""
         writes = [(shard.stamp, shard.dot) for shard in self.shards]
         if isinstance(self.register, LwwRegister):
             writes.append((self.register.stamp, self.register.dot))
@@ -177,72 +251,6 @@ class CounterEntry:
             return self.expiry.dot, self.expiry.stamp
         stamp, dot = max(writes)
         return dot, stamp
-
-    def merge(self, other: "CounterEntry") -> "CounterEntry":
-        """Return the join, or ``self`` if ``other`` adds nothing."""
-        register = _merge_registers(self.register, other.register)
-        shards = merge_shards(self.shards, other.shards)
-        expiry = merge_expiries(self.expiry, other.expiry)
-        if register is self.register and shards is self.shards and expiry == self.expiry:
-            return self
-        return CounterEntry(register, shards, expiry)
-
-    def after_expiry(self, expired_ms: int) -> "CounterEntry":
-        """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
-
-        Only the register's values are replaced. Expired shards stay, as another node may have renewed them.
-
-        A tombstone has no TTL, so the register's TTL is first merged into the shared expiry. Suppose that "+3
-        until 13:00" was merged with a later "10 until 12:00". The shared expiry of 13:00, dot included, gives
-        way to 12:00. Otherwise the 3 would reappear once the 10 became a tombstone.
-        """
-        register = self.effective_register()
-        swept = None if register is None else register.after_expiry(expired_ms)
-        if swept is register:
-            return self
-        expiry = self.effective_expiry()
-        return CounterEntry(swept, self.shards, expiry)
-
-    def delete_before(self, cutoff: Stamp) -> "CounterEntry":
-        """Delete the writes to this map field that precede ``cutoff``. Return ``self`` if there are none."""
-        assert not isinstance(self.register, LwwRegister), "a kv key belongs to no collection"
-        register = None if self.register is None else self.register.delete_before(cutoff)
-        shards = reset_shards(self.shards, before=cutoff)
-        is_same = register is self.register and shards is self.shards
-        return self if is_same else CounterEntry(register, shards, self.expiry)
-
-    def without_touch(self) -> "Register | CounterEntry":
-        """Return this entry without its shared expiry and without the register's touch."""
-        register = None if self.register is None else self.register.without_touch()
-        if register is not None and not self.shards:
-            return register
-        if register is self.register and self.expiry is None:
-            return self
-        return CounterEntry(register, self.shards, None)
-
-    def version(self, stored_version: str, wall_ms: int) -> str:
-        """Return the version string (the ETag) that a read at ``wall_ms`` reports.
-
-        ``stored_version`` is the hash of the encoded entry. When a shard expires, the visible value changes
-        but the hash does not, so the number of expired shards is appended.
-        """
-        expiry = self.effective_expiry()
-        cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(wall_ms)
-        expired_count = 0
-        for shard in self.shards:
-            if not shard.is_reset and shard.stamp < cutoff:
-                expired_count += 1
-            for earlier_total in shard.expired:  # kept by a writer that incremented again after an expiry
-                if earlier_total.stamp < cutoff:
-                    expired_count += 1
-        return f"{stored_version}-{expired_count}" if expired_count else stored_version
-
-    def check_invariants(self) -> None:
-        assert self.shards or self.expiry is not None, "this must be stored as a bare register"
-        writers = [shard.writer for shard in self.shards]
-        assert writers == sorted(set(writers)), "the shards are not sorted by writer"
-        # Both are dot counters: that of the last canceled increment, and that of the last increment.
-        assert all(shard.baseline_seq <= shard.latest_seq for shard in self.shards)
 
     def _expiry_dots(self) -> tuple[Dot, ...]:
         """Return the dots of the writes that set a TTL: the register's touch and the shared expiry."""
@@ -255,8 +263,10 @@ EMPTY_COUNTER = CounterEntry(None, (), None)
 """Stands in for an absent key. It must never be stored."""
 
 
-def as_counter(entry: Register | CounterEntry) -> CounterEntry:
-    """View any entry as a counter. A wrapped register is not canonical and must not be stored."""
+def as_counter(entry: Register | CounterEntry | None) -> CounterEntry:
+    """View a register or an absent key as a counter without increments. Such a view must not be stored."""
+    if entry is None:
+        return EMPTY_COUNTER
     return entry if isinstance(entry, CounterEntry) else CounterEntry(entry, (), None)
 
 
@@ -270,13 +280,13 @@ def merge_counters(
 
 
 def with_shared_ttl(register: LwwRegister) -> CounterEntry:
-    """Copy the TTL of a value into a shared expiry with a period, where it outlasts the value.
+    """Convert a value to a counter whose ``expiry`` is a copy of the value's TTL.
 
     A tombstone has no TTL. With this copy, increments from other nodes still expire after the value is gone.
     """
-    expiry = with_register_ttl(None, register)
+    expiry = merge_register_ttl(None, register)
     assert expiry is not None, "the value has no TTL"
-    return CounterEntry(register, (), expiry._replace(ttl_history=expiry.ttl_periods()))
+    return CounterEntry(register, (), expiry.with_ttl_history())
 
 
 def _is_empty(register: Register | None) -> bool:

@@ -11,12 +11,9 @@ that a PUT or DELETE has observed. It contributes their difference to the counte
 Only the writer produces snapshots, and each is identified by the dot (writer ID and sequence number) of an
 increment. A merge therefore keeps the later of two snapshots and **never adds totals together**.
 
-That sequence number is called the *dot counter*, and has nothing to do with the counter's value. A shard
-stores its two snapshots in these fields:
+A writer that finds its own shard reset starts again from a total of 0 (``_new_shard`` says why).
 
-                dot counter   running total
-    latest      last          total
-    baseline    reset         baseline_total
+A counter can also have a TTL. Callers pass it as a *cutoff*, the timestamp below which writes have expired.
 
 Totals accumulate indefinitely and wrap around at 64 bits. Their differences and sums remain exact as long as
 the counter's value is in range.
@@ -35,7 +32,7 @@ EXPIRED_SNAPSHOTS_MAX = 4
 
 
 class Snapshot(NamedTuple):
-    """The dot counter and timestamp of an increment, and the writer's running total after it."""
+    """The sequence number and timestamp of an increment, and the writer's running total after it."""
 
     seq: int
     total: int
@@ -47,12 +44,12 @@ class CounterShard(NamedTuple):
 
     writer: ReplicaId
     latest_seq: int
-    """The dot counter of the writer's latest increment, after which its running total was ``total``."""
+    """The sequence number of the writer's latest increment, after which its running total was ``total``."""
     total: int
     stamp: Stamp
     """The HLC timestamp of the writer's latest increment."""
     baseline_seq: int
-    """The baseline's dot counter: that of the latest increment that a PUT or DELETE has observed."""
+    """The baseline's sequence number: that of the latest increment that a PUT or DELETE has observed."""
     baseline_total: int
     """The running total at the baseline."""
     expired: tuple[Snapshot, ...] = ()
@@ -88,10 +85,10 @@ class CounterShard(NamedTuple):
         """Return this shard as a PUT or DELETE leaves it, or ``self`` if it is already reset."""
         return self if self.is_reset else self.with_baseline(self.latest_seq, self.total)
 
-    def with_baseline(self, reset: int, baseline_total: int) -> "CounterShard":
-        expired = tuple(snapshot for snapshot in self.expired if snapshot.seq > reset)
+    def with_baseline(self, baseline_seq: int, baseline_total: int) -> "CounterShard":
+        expired = tuple(snapshot for snapshot in self.expired if snapshot.seq > baseline_seq)
         return CounterShard(
-            self.writer, self.latest_seq, self.total, self.stamp, reset, baseline_total, expired
+            self.writer, self.latest_seq, self.total, self.stamp, baseline_seq, baseline_total, expired
         )
 
     def reset_before(self, cutoff: Stamp) -> "CounterShard":
@@ -108,16 +105,10 @@ class CounterShard(NamedTuple):
         return self
 
     def merge(self, other: "CounterShard") -> "CounterShard":
-        """Keep the later increment snapshot and the later baseline.
-
-        Two baselines can tie. Suppose that a shard was reset at dot 9 with a total of 5, and its writer
-        starts a new shard at dot 10. The new shard's baseline is also at dot 9, but with a total of 0.
-        The 0 must win, because the new shard counts from 0.
-        """
-        # Take the shard with the last increment. The other fields only break ties, alike on every node.
-        last = max(self, other, key=lambda shard: (shard.latest_seq, shard.stamp, shard.total, shard.expired))
+        """Keep the later increment and the later baseline."""
+        latest = max(self, other, key=_increment_rank)
         baseline = max(self, other, key=_baseline_rank)
-        return last.with_baseline(baseline.baseline_seq, baseline.baseline_total)
+        return latest.with_baseline(baseline.baseline_seq, baseline.baseline_total)
 
 
 CounterShards = tuple[CounterShard, ...]
@@ -147,27 +138,16 @@ def with_increment(
 ) -> CounterShards:
     """Return the shards after an increment by the writer of ``dot``.
 
-    Writes before ``cutoff`` have expired with the counter's TTL. If that writer's shard is that old, its
-    total is set aside as ``expired``, or reset if not ``keep_expired``. The running total then continues.
-
-    If the writer has no shard, or one that is already reset, it starts a new shard that counts from 0. It
-    does not continue from a reset total, because even its own shard can be outdated: after GC has removed the
-    shard here, a peer may send back an older copy. Suppose that this copy was reset at a total of 3, while
-    node B remembers a later reset at 5. Adding 1 would make the total 4, from which B would subtract 5.
-
-    ``keep_expired`` is False while some member may run release 0.4.0, whose format has no ``expired``.
+    If that writer's earlier increments precede ``cutoff``, they have expired. ``keep_expired`` saves their
+    total in a snapshot, so that a late TTL renewal can restore it. Otherwise they are reset for good.
     """
     by_writer = {shard.writer: shard for shard in shards}
     own = by_writer.get(dot.writer)
     if own is None or own.is_reset:
-        # The baseline lies just before this increment, so that it wins a merge with any earlier baseline
-        # that a peer still has, such as B's above.
-        own = CounterShard(
-            dot.writer, dot.counter, amount, stamp, baseline_seq=dot.counter - 1, baseline_total=0
-        )
+        own = _new_shard(dot, stamp, amount)
     else:
         if own.stamp < cutoff:
-            own = _set_aside(own) if keep_expired else own.after_reset()
+            own = _with_expired_snapshot(own) if keep_expired else own.after_reset()
         total = _wrap_int64(own.total + amount)
         own = CounterShard(
             dot.writer, dot.counter, total, stamp, own.baseline_seq, own.baseline_total, own.expired
@@ -185,13 +165,47 @@ def sum_live_increments(shards: CounterShards, cutoff: Stamp) -> int | None:
     return None if total is None else _wrap_int64(total)
 
 
-def _set_aside(shard: CounterShard) -> CounterShard:
+def count_expired_totals(shards: CounterShards, cutoff: Stamp) -> int:
+    """Count the shards and snapshots that ``cutoff`` hides."""
+    count = 0
+    for shard in shards:
+        if not shard.is_reset and shard.stamp < cutoff:
+            count += 1
+        for snapshot in shard.expired:
+            if snapshot.stamp < cutoff:
+                count += 1
+    return count
+
+
+def _new_shard(dot: Dot, stamp: Stamp, amount: int) -> CounterShard:
+    """Start counting from 0, with a baseline just before ``dot`` that supersedes all earlier baselines.
+
+    Continuing from a reset total would be unsafe, because even a writer's own shard can be outdated: after GC
+    has removed it here, a peer may send back an older copy. Suppose that this copy was reset at a total of 3,
+    while node B remembers a later reset at 5. Adding 1 would make the total 4, from which B would subtract 5.
+    """
+    return CounterShard(
+        dot.writer, dot.counter, amount, stamp, baseline_seq=dot.counter - 1, baseline_total=0
+    )
+
+
+def _with_expired_snapshot(shard: CounterShard) -> CounterShard:
     """Mark all increments so far as expired."""
     expired = (Snapshot(shard.latest_seq, shard.total, shard.stamp), *shard.expired)
     return shard._replace(expired=expired[:EXPIRED_SNAPSHOTS_MAX])
 
 
+def _increment_rank(shard: CounterShard) -> tuple[object, ...]:
+    """Order by the latest increment. The other fields only break ties, alike on every node."""
+    return shard.latest_seq, shard.stamp, shard.total, shard.expired
+
+
 def _baseline_rank(shard: CounterShard) -> tuple[int, bool, int]:
+    """Order by the baseline. In a tie, a shard that has started again from 0 wins.
+
+    Suppose that a shard was reset at sequence number 9 with a total of 5, and its writer starts a new one at
+    10. The new baseline is also at 9. Its total of 0 must win, or 5 would be subtracted from the new shard.
+    """
     counts_from_zero = shard.baseline_total == 0
     return shard.baseline_seq, counts_from_zero, shard.baseline_total
 

@@ -1,16 +1,16 @@
 """Combines the two places in which a counter's TTL can be stored.
 
-A counter consists of a register, which holds its last PUT, and of increments. The register's value has a TTL,
-set by the PUT or by a later *touch* (a change of the TTL alone). The increments have a *shared expiry*
-(``expiry.py``). Both can be written concurrently, but a counter has only one TTL, so the later write wins.
+A counter is the value of its last PUT plus increments. The PUT is stored in a register with its own TTL, and
+the increments of all nodes have a *shared expiry*. Clients see only one TTL, so the later write wins.
 
 For example, node A puts 10 until 12:00. A moment later, node B creates the same counter with an increment of
-3, until 13:00. After the merge, ``with_register_ttl`` finds that 13:00 wins, and ``with_counter_ttl`` applies
-that time to the 10. Reads return 13 until 13:00.
+3, until 13:00. Once both have replicated, reads return 13 until 13:00. They get there in two steps:
 
-A ``TtlPeriod`` is a series of TTL writes, each made before the previous TTL ran out (``ttl_history.py``). A
-PUT and its touches form one. A shared expiry lists its periods, so that a late renewal can undo an expiry,
-unless it is in the *old format* of release 0.4.0, where ``ttl_history`` is empty.
+1. ``merge_register_ttl`` merges the PUT's 12:00 into the shared expiry, where the later 13:00 wins.
+2. ``apply_expiry_to_register`` gives that time to the 10.
+
+The losing TTL stays in the expiry's history, as a ``TtlPeriod`` from when it was set until it runs out. Had B
+written only at 12:05, the history would show that the counter was emptied at 12:00, and reads would return 3.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, stamp_at, stamp_ms
@@ -26,45 +26,49 @@ def is_integer_with_ttl(register: LwwRegister) -> bool:
     return value is not None and value.expires_ms != NO_TTL and parse_integer(value) is not None
 
 
-def with_register_ttl(shared: Expiry | None, register: LwwRegister) -> Expiry | None:
-    """Merge the TTL that a PUT or touch stored in ``register`` into a shared expiry."""
+def merge_register_ttl(shared: Expiry | None, register: LwwRegister) -> Expiry | None:
+    """Merge the TTL of the register's value into the shared expiry. Return None if neither exists."""
     if register.value is None:
         return shared
-    set_by = register.touch or register
+    set_by = register.touch or register  # a touch is a later change of the PUT's TTL
     expires_ms = register.value.expires_ms
-    first = period_start(register.stamp, expires_ms)
-    return with_value_ttl(shared, TtlPeriod(first, register.last_stamp, set_by.dot, expires_ms))
+    first_stamp = period_start(register.stamp, expires_ms)
+    return merge_put_ttl(shared, TtlPeriod(first_stamp, register.last_stamp, set_by.dot, expires_ms))
 
 
-def with_value_ttl(shared: Expiry | None, value: TtlPeriod) -> Expiry | None:
-    """Merge ``value``, the period of the register's value, into ``shared``. None means no TTL.
+def merge_put_ttl(shared: Expiry | None, put_ttl: TtlPeriod) -> Expiry | None:
+    """Merge the TTL of a PUT into the shared expiry. Return None if neither exists.
 
-    The result lists periods only if ``shared`` does, because a member may still need the old format.
+    This never starts a TTL history, because a node may still run release 0.4.0, which cannot read one.
     """
-    from_register = Expiry(value.dot, value.last, value.at_ms, permanent_cutoff=STAMP_ZERO)
+    put_expiry = Expiry(put_ttl.dot, put_ttl.last_stamp, put_ttl.at_ms, permanent_cutoff=STAMP_ZERO)
     if shared is None:
-        return None if value.at_ms == NO_TTL else from_register
-    if shared.dot == value.dot:
+        return None if put_ttl.at_ms == NO_TTL else put_expiry
+    if shared.dot == put_ttl.dot:
         return shared  # one write set both
     if shared.ttl_history:
-        return shared.merge(from_register._replace(ttl_history=(value,)))
-    if not shared.loses_to(from_register):
-        return shared
-    # In the old format, the register's TTL replaces the shared one. That must not revive the increments that
-    # had already expired when it was set, so they are marked as deleted.
-    expired_before = shared.read_cutoff(stamp_ms(value.last))
-    return from_register._replace(permanent_cutoff=expired_before)
+        return shared.merge(put_expiry._replace(ttl_history=(put_ttl,)))
+    return _merge_without_history(shared, put_expiry)
 
 
-def with_counter_ttl(register: LwwRegister, expiry: Expiry) -> LwwRegister:
+def apply_expiry_to_register(register: LwwRegister, expiry: Expiry) -> LwwRegister:
     """Give the register's value the expiry time of its whole counter.
 
-    If the counter has expired and was recreated since the value was written, the value ended at that expiry.
+    If the counter has expired and was recreated since the PUT, the value ended at that earlier expiry.
     """
-    value, previously_emptied_at = register.value, expiry.previously_emptied_at
+    value, emptied_at = register.value, expiry.previously_emptied_at
     assert value is not None, "a tombstone has no TTL"
-    # With clock skew, the timestamp of a value can lie after its own expiry time.
-    ended_by_own_ttl = value.expires_ms != NO_TTL and stamp_at(value.expires_ms) == previously_emptied_at
-    has_ended = register.last_stamp < previously_emptied_at or ended_by_own_ttl
-    expires_ms = stamp_ms(previously_emptied_at) if has_ended else expiry.at_ms
+    was_put_before = register.last_stamp < emptied_at
+    # With clock skew, "10 until 12:00" can have the timestamp 12:01, and so fail the test above. If the
+    # counter was emptied at exactly 12:00, it was this value's own TTL that ran out.
+    ended_by_own_ttl = value.expires_ms != NO_TTL and stamp_at(value.expires_ms) == emptied_at
+    expires_ms = stamp_ms(emptied_at) if was_put_before or ended_by_own_ttl else expiry.at_ms
     return register._replace(value=value._replace(expires_ms=expires_ms))
+
+
+def _merge_without_history(shared: Expiry, put_expiry: Expiry) -> Expiry:
+    """Keep the later TTL. Increments that had expired before it was set are deleted, or they would return."""
+    if not shared.loses_to(put_expiry):
+        return shared
+    expired_before = shared.read_cutoff(stamp_ms(put_expiry.stamp))
+    return put_expiry.with_permanent_cutoff(expired_before)

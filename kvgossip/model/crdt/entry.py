@@ -70,10 +70,8 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
 def has_ttl_history(entry: Entry) -> bool:
     """Return True if ``entry`` uses the newer TTL format, which release 0.4.0 cannot read.
 
-    That format lets a late TTL renewal undo an expiry. It adds two things, and either one counts:
-
-    * *TtlHistory*, the periods that a key's successive TTLs covered (``ttl_history.py``).
-    * *Expired totals*, each writer's running total when a counter expired (``counter_shards.py``).
+    That format lets a late TTL renewal undo an expiry. It adds the periods that past TTLs have covered
+    (``ttl_history.py``), and the totals at which a counter has expired (``counter_shards.py``).
     """
     if isinstance(entry, CounterEntry) and any(shard.expired for shard in entry.shards):
         return True

@@ -3,21 +3,19 @@
 Many nodes write to these types concurrently, so the TTL cannot be part of any one value. Instead, one
 ``Expiry`` yields a *cutoff*, and readers ignore every write whose HLC timestamp is below it.
 
-For example, a set is due to expire at 12:00:
+The expiry time is last-write-wins. A history of the *periods* that TTLs have covered (``ttl_history.py``)
+keeps a new TTL from reviving old data: what was written before a gap between two periods stays hidden. A
+renewal that was made in time but arrives late closes the gap, and so undoes the expiry. For a set:
 
-1. At 11:59 the cutoff is zero, and all members are visible.
-2. From 12:00 the cutoff is 12:00. The old members are gone, but a member added at 12:01 is visible.
-3. At 12:02 a client sets the expiry time to 13:00. This starts a new *period* (``ttl_history.py``). The
-   cutoff stays at 12:00, where the previous one ended, so the old members stay gone.
-4. A *renewal* arrives late: at 11:30, another node had extended the TTL to 12:30. The set thus never expired,
-   and the cutoff moves back to zero.
+    time    event                          at_ms   read_cutoff   previously_emptied_at   permanent_cutoff
+    11:00   a TTL is set                   12:00   0             0                       0
+    12:00   it runs out                    12:00   12:00         0                       0
+    12:02   a new TTL is set               13:00   12:00         12:00                   0
+    12:03   a renewal from 11:30 arrives   13:00   0             0                       0
+    12:10   the set is deleted             none    12:10         12:10                   12:10
 
-A period is a series of TTL writes, each made before the previous TTL ran out. Data has expired wherever
-there is a *gap* between two periods: here from 12:00 to 12:02, until the renewal bridges it. A ``TtlPeriod``
-stores the timestamps of its ``first`` and ``last`` write, and the dot (write ID) and expiry time of the last.
-
-The expiry time is last-write-wins. Releases up to 0.4.0 cannot read periods. While any node runs one of
-them, step 3 makes the cutoff of 12:00 permanent (``Expiry.permanent_cutoff``), so step 4 has no effect.
+Releases up to 0.4.0 cannot read a history. While a node runs one of them, the write at 12:02 raises
+``permanent_cutoff`` to 12:00 instead, and the late renewal has no effect.
 
 A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
@@ -52,7 +50,7 @@ class Expiry(NamedTuple):
     ttl_history: TtlHistory = ()
     """Normally the current period and the one before it. Empty in the format of release 0.4.0."""
     history_start: Stamp = STAMP_ZERO
-    """periods last written before this timestamp are dropped, which keeps their number constant."""
+    """Periods last written before this timestamp are dropped, which keeps their number constant."""
 
     @property
     def is_delete(self) -> bool:
@@ -87,19 +85,32 @@ class Expiry(NamedTuple):
 
     def limit_ttl(self, value: Value, wall_ms: int) -> Value:
         """Return a live value with the earlier of its own expiry time and this one."""
+        if self.at_ms == NO_TTL:
+            return value
         if self.at_ms <= wall_ms:
-            return value  # ``at_ms`` is NO_TTL (0), or it has passed and the value was written afterward
+            return value  # it is live, so it was written after this TTL ran out
         if value.expires_ms != NO_TTL and value.expires_ms < self.at_ms:
             return value
         return Value(value.body, value.content_type, self.at_ms)
 
+    def with_permanent_cutoff(self, cutoff: Stamp) -> "Expiry":
+        """Return a copy in which the writes before ``cutoff`` are gone for good."""
+        return self._replace(permanent_cutoff=max(self.permanent_cutoff, cutoff))
+
+    def with_ttl_history(self) -> "Expiry":
+        """Return a copy whose history records the current TTL."""
+        return self._replace(ttl_history=self.ttl_periods())
+
     def ttl_periods(self) -> TtlHistory:
-        """Return ``ttl_history``, plus one for the latest write if it was made in the format of 0.4.0."""
+        """Return the history, completed with the current TTL if that was written without one."""
         includes_latest_write = self.ttl_history and self.ttl_history[-1].last_write == self._lww_order()
         if includes_latest_write:
             return self.ttl_history
         first = period_start(self.stamp, self.at_ms)
-        return (*self.ttl_history, TtlPeriod(first=first, last=self.stamp, dot=self.dot, at_ms=self.at_ms))
+        return (
+            *self.ttl_history,
+            TtlPeriod(first_stamp=first, last_stamp=self.stamp, dot=self.dot, at_ms=self.at_ms),
+        )
 
     def split_by_period(self) -> list["Expiry"]:
         """Return a separate expiry for each earlier period, and then ``self`` for the current one.
@@ -107,7 +118,13 @@ class Expiry(NamedTuple):
         This lets the TTL of each period be checked and ``revoked`` separately.
         """
         earlier = [
-            Expiry(period.dot, period.last, period.at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(period,))
+            Expiry(
+                period.dot,
+                period.last_stamp,
+                period.at_ms,
+                permanent_cutoff=STAMP_ZERO,
+                ttl_history=(period,),
+            )
             for period in self.ttl_periods()[:-1]
         ]
         return [*earlier, self]
@@ -141,7 +158,7 @@ class Expiry(NamedTuple):
         if not self.ttl_history:
             return revoked
         # The current period must lose its end too, or a later TTL would leave a gap after it.
-        unending = self.ttl_periods()[-1]._replace(last=stamp, at_ms=NO_TTL)
+        unending = self.ttl_periods()[-1]._replace(last_stamp=stamp, at_ms=NO_TTL)
         return self.merge(revoked._replace(ttl_history=(unending,)))
 
     def _lww_order(self) -> tuple[Stamp, Dot, int]:

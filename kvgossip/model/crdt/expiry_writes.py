@@ -1,86 +1,67 @@
-"""Sets the TTL of a counter, set or map, and timestamps local writes so that they expire with that TTL.
+"""Sets the TTL of a counter, set or map, without bringing expired data back.
 
-An ``Expiry`` hides all writes with a timestamp before its expiry time, once that time has passed. It keeps
-a short history of *periods*: series of TTL writes, each made before the previous TTL ran out. Data has
-expired wherever there is a gap between two periods. Take a set that was created at 11:00, until 12:00:
+Expired data is only hidden at first, so overwriting the expiry time would make it visible again. An
+``Expiry`` therefore keeps a history of the *periods* that its TTLs have covered, and a gap between two
+periods hides everything written before it. Take a set that got a TTL at 11:00, until 12:00:
 
-    set the TTL to 13:00 at 11:30:   [11:00 ................ 13:00)         one period, extended
-    or do the same at 12:05:         [11:00 ... 12:00)  [12:05 ... 13:00)   the old members stay gone
+    set the TTL to 13:00 at 11:30:   [11:00 ................ 13:00)         the period is extended
+    or do the same at 12:05:         [11:00 ... 12:00)  [12:05 ... 13:00)   the old members stay hidden
 
-A ``TtlPeriod`` stores the timestamps of its ``first`` and ``last`` TTL write, and the expiry time ``at_ms``:
-11:00, 11:30 and 13:00 in the upper line. Its ``previously_emptied_at`` is when the data last expired or was
-deleted: 12:00 for the period that starts at 12:05.
-
-A local write never closes a gap, but a merge can. If two nodes each made one of the writes above, the one of
-11:30 is a *late renewal* when it reaches the other node, and brings the old members back there. The merged
-expiry has two overlapping periods, from 11:00 and from 12:05, which the next TTL write combines into one.
-Only the writes below ``Expiry.permanent_cutoff`` are gone for good, because no merge lowers that timestamp.
-
-A ``Stamp`` is a timestamp of the hybrid logical clock (HLC), which can run ahead of the wall clock.
+A write builds a delta and merges it into the old state, like an update from another node. The merge takes
+the delta's expiry time and unites the histories, where an extended period replaces its shorter version.
 """
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry
-from kvgossip.model.crdt.ttl_history import (
-    TtlPeriod,
-    split_at_last_gap,
-)
+from kvgossip.model.crdt.ttl_history import TtlHistory, TtlPeriod, split_at_last_gap
 
 
 def next_expiry(
     old: Expiry | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int, use_ttl_history: bool = True
 ) -> Expiry:
-    """Return the expiry after a write sets it to ``at_ms`` or ``NO_TTL``. This revives no expired data.
+    """Return the expiry after the write with this dot and HLC timestamp sets it to ``at_ms`` or ``NO_TTL``.
 
-    ``use_ttl_history`` is False while some node may run release 0.4.0 or older, which cannot read periods.
-    Writes then store none, and ``ttl_periods()`` later derives the missing one from the expiry's fields.
+    ``use_ttl_history`` permits starting a history, which releases up to 0.4.0 cannot read. An existing
+    history is always continued.
     """
     if at_ms != NO_TTL:
         # Only writes before ``at_ms`` expire. Make sure that this one does, even if the HLC runs ahead.
         at_ms = max(at_ms, stamp_ms(stamp) + 1)
     if old is None:
-        periods = (TtlPeriod(first=stamp, last=stamp, dot=dot, at_ms=at_ms),) if use_ttl_history else ()
-        return Expiry(dot, stamp, at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=periods)
-    cutoff = old.read_cutoff(wall_ms)  # the writes below this timestamp are already expired or deleted
-    # Without periods, the only way to remember a past expiry is to make it permanent.
+        history = (
+            (TtlPeriod(first_stamp=stamp, last_stamp=stamp, dot=dot, at_ms=at_ms),) if use_ttl_history else ()
+        )
+        return Expiry(dot, stamp, at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=history)
+
+    emptied_at = old.read_cutoff(wall_ms)  # when the data last expired or was deleted
     if not use_ttl_history and not old.ttl_history:
-        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=cutoff))
+        # Without a history, the only way to keep expired data hidden is to delete it for good.
+        return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))
 
-    # If the TTL has run out, or the last write deleted the whole set or map, start a new period. Otherwise
-    # write one that spans all periods since the last gap (``current``), and replaces them in the merge.
     if old.has_passed(wall_ms) or old.is_delete:
-        ended, first = old.ttl_periods(), stamp
+        # Start a new period.
+        ended = old.ttl_periods()
+        first_stamp = stamp
     else:
-        ended, current = split_at_last_gap(old.ttl_periods())
-        first = current[0].first
-    written = TtlPeriod(first=first, last=stamp, dot=dot, at_ms=at_ms, previously_emptied_at=cutoff)
-    update = Expiry(dot, stamp, at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(written,))
-    if ended:
-        # Keep the period before the gap, which a late renewal may still extend. ``history_start`` makes
-        # every merge drop the older ones.
-        previous = ended[-1]
-        update = update._replace(ttl_history=(previous, written), history_start=previous.last)
-    return old.merge(update)
+        # Extend the running period. Concurrent writes can leave several that overlap, so span them all.
+        ended, running = split_at_last_gap(old.ttl_periods())
+        first_stamp = running[0].first_stamp
+    period = TtlPeriod(first_stamp, stamp, dot, at_ms, previously_emptied_at=emptied_at)
+    return old.merge(_delta(period, ended))
 
 
-def stamp_before_expiry(expiry: Expiry | None, stamp: Stamp, *, replaced: Stamp, wall_ms: int) -> Stamp:
-    """Return the timestamp to store with an increment or element, so that a pending expiry removes it.
+def _delta(period: TtlPeriod, ended: TtlHistory) -> Expiry:
+    """Return the update that adds ``period`` to the history, and prunes all ``ended`` periods but the last.
 
-    Another node's fast clock can pull the HLC past the expiry time before the wall clock gets there. The
-    write is then dated just before the expiry. This is safe because counter shards (per-writer totals) and
-    the elements of sets and maps merge by dot, so the lower timestamp cannot make the write lose.
-
-    ``replaced`` is the timestamp of the data that the write replaces or adds to. If that data outlives the
-    expiry, so does the write.
+    The last one stays because another node may have renewed it in time, which would close the gap.
     """
-    # No expiry is pending. This includes ``NO_TTL``, which is zero.
-    if expiry is None or expiry.at_ms <= wall_ms:
-        return stamp
-    last_expiring = Stamp(stamp_at(expiry.at_ms) - 1)
-    expires_anyway = stamp <= last_expiring
-    # If the data last expired or was deleted after ``last_expiring``, a backdated write would vanish at once.
-    cannot_backdate = replaced > last_expiring or expiry.previously_emptied_at > last_expiring
-    if expires_anyway or cannot_backdate:
-        return stamp
-    return last_expiring
+    kept = ended[-1:]
+    return Expiry(
+        period.dot,
+        period.last_stamp,
+        period.at_ms,
+        permanent_cutoff=STAMP_ZERO,  # deletes nothing
+        ttl_history=(*kept, period),
+        history_start=kept[0].last_stamp if kept else STAMP_ZERO,
+    )

@@ -1,51 +1,71 @@
 """Applies a local increment to a ``kv`` key or map field.
 
-A counter (``counter.py``) is a *register* with the value of the last PUT, one *shard* (a running total) per
-writer, and a *shared expiry*, the TTL of all shards. An increment takes three steps:
+A counter (``counter.py``) has a register with the value of the last PUT, one *shard* (a running total) per
+writer, and an expiry for all shards. A TTL that has run out at noon hides the writes with timestamps before
+noon, its *cutoff*. An increment takes three steps:
 
-1. Settle the TTL. A new counter gets the requested one. An existing value passes its own TTL on, so after
-   "PUT 10 until noon" and an increment by 3, all of the 13 expires at noon.
-2. Choose the increment's timestamp. A TTL that ends at noon hides the writes with timestamps before noon, its
-   *cutoff*, so the timestamp decides whether the increment expires.
-3. Add the amount to this writer's shard, leaving out its earlier increments if they have expired.
+1. Settle the TTL. A new counter gets the requested one, and an existing value keeps its own.
+2. Choose a timestamp with which the increment expires on time.
+3. Add the amount to this writer's shard. If its earlier increments have expired, they no longer count.
 
-``write.use_ttl_history`` is True once all members can read the current counter format. In that format, step 3
-sets the expired total aside instead of discarding it, so that a TTL renewal that arrives late can restore it.
+With ``write.use_ttl_history``, step 3 keeps a snapshot of the expired total, in case another node has renewed
+the TTL in time. Otherwise that total is discarded, because the format of release 0.4.0 cannot store it.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
-from kvgossip.model.crdt.counter import CounterEntry, Register
+from kvgossip.model.crdt.backdating import stamp_before_expiry
+from kvgossip.model.crdt.counter import CounterEntry, Register, as_counter
+from kvgossip.model.crdt.counter_creation import start_counter
 from kvgossip.model.crdt.counter_shards import with_increment
 from kvgossip.model.crdt.expiry import Expiry
-from kvgossip.model.crdt.expiry_writes import stamp_before_expiry
-from kvgossip.model.crdt.increment_ttl import settle_ttl
-from kvgossip.model.crdt.mutations import WriteEvent
+from kvgossip.model.crdt.increment_ttl import inherit_field_ttl, inherit_key_ttl
+from kvgossip.model.crdt.mv_register import MvRegister
+from kvgossip.model.crdt.reads import visible_value
+from kvgossip.model.crdt.write_event import WriteEvent
 
 
 def increment_counter(
     entry: Register | CounterEntry | None, amount: int, expires_ms: int, write: WriteEvent
 ) -> CounterEntry:
     """Apply an increment. ``expires_ms`` (or ``NO_TTL``) is used only if this creates the counter."""
-    counter = settle_ttl(entry, expires_ms, write)
+    counter = _settle_ttl(entry, expires_ms, write)
     # A map field can expire by its own TTL, or with the whole map.
     expiries = [expiry for expiry in (counter.expiry, write.collection_expiry) if expiry is not None]
     cutoff = _cutoff_at(expiries, write.wall_ms)
     stamp = _choose_stamp(counter, expiries, cutoff, write)
     if write.use_ttl_history:
-        # ``stamp`` can still be past an upcoming expiry: see the exception in ``_choose_stamp``. A shard has
-        # only one timestamp, so its earlier increments would escape that expiry too. Expire them now.
-        cutoff = max(cutoff, _cutoff_at(expiries, stamp_ms(stamp)))
+        # A shard has only the timestamp of its latest increment. If that becomes 12:01 while it is 11:59, the
+        # earlier increments would escape a noon expiry. Take their snapshot now, so that it expires at noon.
+        # Without snapshots, this would discard them a minute early.
+        cutoff_at_stamp = _cutoff_at(expiries, stamp_ms(stamp))
+        cutoff = max(cutoff, cutoff_at_stamp)
     shards = with_increment(
         counter.shards, write.dot, stamp, amount, cutoff=cutoff, keep_expired=write.use_ttl_history
     )
     return CounterEntry(counter.register, shards, counter.expiry)
 
 
-def _cutoff_at(expiries: list[Expiry], wall_ms: int) -> Stamp:
-    """Return the timestamp below which writes have expired at ``wall_ms``: the latest TTL end so far."""
+def _settle_ttl(entry: Register | CounterEntry | None, expires_ms: int, write: WriteEvent) -> CounterEntry:
+    """Return ``entry`` as a counter with the expiry that the increment is to have."""
+    old = as_counter(entry)
+    value = visible_value(entry, write.wall_ms, cutoff=write.collection_cutoff)
+    if value is None:
+        new = start_counter(old, expires_ms, write)
+    elif isinstance(old.register, MvRegister):
+        new = inherit_field_ttl(old, write)
+    else:
+        new = inherit_key_ttl(old, value.expires_ms, write)
+    if old.expiry is None and new.expiry is not None and write.use_ttl_history:
+        # The counter's first expiry starts its history of TTLs.
+        return CounterEntry(new.register, new.shards, new.expiry.with_ttl_history())
+    return new
+
+
+def _cutoff_at(expiries: list[Expiry], time_ms: int) -> Stamp:
+    """Return the timestamp below which writes have expired at ``time_ms``: the latest TTL end so far."""
     cutoff = STAMP_ZERO
     for expiry in expiries:
-        cutoff = max(cutoff, expiry.read_cutoff(wall_ms))
+        cutoff = max(cutoff, expiry.read_cutoff(time_ms))
     return cutoff
 
 

@@ -43,8 +43,9 @@ def write_mv(
     old = current or _EMPTY_REGISTER
     if context is None:
         context = old.version_vector if written.value is None else EMPTY_CONTEXT
-    seen = [sibling.value for sibling in old.siblings if context.covers(sibling.dot)]
-    known = [value for value in (*seen, written.value) if value is not None]
+    read_values = [sibling.value for sibling in old.siblings if context.covers(sibling.dot)]
+    # The client knows the values that it has read, and the one that it writes.
+    known = [value for value in (*read_values, written.value) if value is not None]
     concurrent: list[Sibling] = []
     replaced: list[Sibling] = []
     for sibling in old.siblings:
@@ -72,7 +73,9 @@ def _next_context(
 
     A writer has one counter for all keys. If it wrote this key with 3 (``previous_counter``) and now with 9,
     then 4 to 8 belong to other keys. Covering 4 to 9 is thus harmless, and avoids a gap in the context.
-    If the context must be shortened, that interval is always kept (``newest_of``).
+    The register covers all of 1 to 9, but the context must not: 3 may be a sibling that the client never saw.
+
+    If the context must be shortened, the interval 4 to 9 is always kept (``newest_of``).
     """
     context = context.with_dots(sibling.dot for sibling in replaced)
     context = context.with_interval(written.writer, previous_counter + 1, written.counter)
@@ -95,20 +98,20 @@ def find_duplicate_write(
         if entry.siblings and entry.is_tombstone:
             return entry.siblings[-1], entry.version_vector
         return None
-    seen = context or EMPTY_CONTEXT
-    supersedes_sibling = any(seen.covers(dot) for dot in entry.dots())
-    if supersedes_sibling or not entry.version_vector.includes(seen):
+    context = context or EMPTY_CONTEXT
+    supersedes_sibling = any(context.covers(dot) for dot in entry.dots())
+    if supersedes_sibling or not entry.version_vector.includes(context):
         return None
     for sibling in reversed(entry.siblings):
         if sibling.value == value:
             # The next context may cover the whole entry only if there is no other value, which the client
             # would then overwrite without having seen it.
             is_alone = all(other is sibling or other.value is None for other in entry.siblings)
-            next_context = entry.version_vector if is_alone else seen.with_dots((sibling.dot,))
+            next_context = entry.version_vector if is_alone else context.with_dots((sibling.dot,))
             return sibling, next_context
     return None
 
 
-def _is_redundant(value: Value | None, known: Iterable[Value]) -> bool:
-    """True for a tombstone, or if a ``known`` value has the same content and expires no sooner."""
-    return value is None or any(other.subsumes(value) for other in known)
+def _is_redundant(value: Value | None, others: Iterable[Value]) -> bool:
+    """True for a tombstone, or if one of ``others`` has the same content and expires no sooner."""
+    return value is None or any(other.subsumes(value) for other in others)

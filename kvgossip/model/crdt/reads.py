@@ -29,7 +29,7 @@ def visible_value(
     if isinstance(entry, MvRegister):
         latest = latest_sibling(entry, wall_ms, cutoff=cutoff)
         return None if latest is None else latest.value
-    return entry.live(wall_ms, cutoff=cutoff)
+    return entry.live(wall_ms, map_cutoff=cutoff)
 
 
 def visible_element(entry: Register | CounterEntry, wall_ms: int, *, expiry: Expiry | None) -> Value | None:

@@ -4,19 +4,18 @@ A node that sees a TTL run out cannot know whether another node renewed it in ti
 facts. A *period* is a series of TTL writes, each made before the previous TTL ran out. The data has expired
 wherever there is a gap between one period's expiry time and the start of the next.
 
-For example, a set gets a TTL at 11:00 that runs out at 12:00, and the network is then partitioned:
+For example, a set gets a TTL at 11:00 that runs out at 12:00, and the network is then partitioned. Node A
+renews the TTL at 11:30. Node B sees the set expire, and recreates it at 12:30. Each ``w`` is a TTL write:
 
-    node B recreates the set at 12:05:   [11:00 ... 12:00)  [12:05 ... 14:00)    expired at 12:00
-    node A renewed it at 11:30:          [11:00 ................ 13:00)
-    merged:                              [11:00 ................ 13:00)
-                                                            [12:05 ... 14:00)    no gap, so nothing expired
-
-Each bar runs from a period's first write to its expiry time.
+                11:00   11:30   12:00   12:30   13:00   13:30
+    node A      w-------w-----------------------|
+    node B      w---------------|       w---------------|        a gap, so the set expired at 12:00
+    merged      w-------w-----------------------|
+                                        w---------------|        no gap, so nothing expired
 
 A merge takes the union of both sides, and drops each period that another one contains. X *contains* Y if
-Y's writes all lie between X's first and last write. Above, A's period has writes from 11:00 to 11:30. It
-contains B's first period (written at 11:00), but not B's second (written at 12:05). Containment is a
-partial order, so the merge is a semilattice join.
+Y's writes all lie between X's first and last write. Above, A's period contains B's first period, but not its
+second. Containment is a partial order, so the merge is a semilattice join.
 
 A ``Stamp`` is a hybrid logical clock timestamp, and ``stamp_at`` converts a wall time to one.
 """
@@ -29,10 +28,10 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 
 
 class TtlPeriod(NamedTuple):
-    """An unbroken series of TTL writes, from the timestamp ``first`` to the timestamp ``last``."""
+    """An unbroken series of TTL writes, with the timestamps of the first and the last one."""
 
-    first: Stamp
-    last: Stamp
+    first_stamp: Stamp
+    last_stamp: Stamp
     dot: Dot
     """The dot of the last write."""
     at_ms: int
@@ -46,16 +45,16 @@ class TtlPeriod(NamedTuple):
     @property
     def last_write(self) -> tuple[Stamp, Dot, int]:
         """The rank of the last write in last-write-wins order."""
-        return (self.last, self.dot, self.at_ms)
+        return (self.last_stamp, self.dot, self.at_ms)
 
     def ends_before(self, later: "TtlPeriod") -> bool:
         """Return True if this period expires by the time that ``later`` begins, which is a gap."""
         # An expiry time of 0 means never.
-        return 0 < stamp_at(self.at_ms) <= later.first
+        return 0 < stamp_at(self.at_ms) <= later.first_stamp
 
 
 TtlHistory = tuple[TtlPeriod, ...]
-"""Oldest first. None contains another, so both ``first`` and ``last_write`` strictly ascend."""
+"""Oldest first. None contains another, so both ``first_stamp`` and ``last_write`` strictly ascend."""
 
 
 def period_start(stamp: Stamp, at_ms: int) -> Stamp:
@@ -76,8 +75,8 @@ def maximal_periods(periods: Iterable[TtlPeriod], *, history_start: Stamp) -> Tt
     newest_first: list[TtlPeriod] = []
     for period in sorted(periods, key=_rank, reverse=True):
         # The periods kept so far were last written no earlier, and the last one kept starts earliest.
-        is_contained = bool(newest_first) and newest_first[-1].first <= period.first
-        if not is_contained and period.last >= history_start:
+        is_contained = bool(newest_first) and newest_first[-1].first_stamp <= period.first_stamp
+        if not is_contained and period.last_stamp >= history_start:
             newest_first.append(period)
     return tuple(reversed(newest_first))
 
@@ -95,15 +94,15 @@ def last_gap_start(periods: TtlHistory) -> Stamp:
     ended, current = split_at_last_gap(periods)
     if ended:
         return stamp_at(ended[-1].at_ms)
-    # The period before the gap may have been pruned, so fall back on ``previously_emptied_at``. An end after
-    # the start of ``current`` does not count, because a renewal has bridged it, like B's 12:00 in the
-    # example.
+    # The period before the gap may have been pruned. If only B's second period is left, it still says that
+    # the set was emptied at 12:00. That no longer counts once A's period covers the time since 11:00.
+    covered_since = current[0].first_stamp
     unbridged = [
-        period.previously_emptied_at for period in current if period.previously_emptied_at <= current[0].first
+        period.previously_emptied_at for period in current if period.previously_emptied_at <= covered_since
     ]
     return max(unbridged, default=STAMP_ZERO)
 
 
 def _rank(period: TtlPeriod) -> tuple[object, ...]:
     """A total order in which a period ranks above all that it contains."""
-    return (period.last_write, -period.first, period.previously_emptied_at)
+    return (period.last_write, -period.first_stamp, period.previously_emptied_at)

@@ -1,41 +1,25 @@
 """Binary encoding of counters, and of *collection expiry* rows, which hold the TTL of a set or map.
 
-    counter           = 3 flags [expiry [periods]] count shard* [expired*] [register]
-    collection expiry = 4 expiry [periods]
+    counter           = 3 flags [expiry [history]] count shard* [expired*] [register]
+    collection expiry = 4 expiry [history]
 
-The leading 3 or 4 is the format byte. Bits 0, 1 and 2 of ``flags`` say whether ``expiry``, ``ttl_history``
-and ``expired`` are present. ``register`` is the encoded result of any PUT or DELETE of the key
-(``entries.py``). Below, a *stamp* is an HLC timestamp, and a *dot* identifies a write by its writer and a
-sequence number.
+    expiry   = stamp dot at_ms permanent_cutoff
+    history  = history_start count period+
+    period   = first_stamp last_stamp dot at_ms previously_emptied_at
+    shard    = writer latest_seq total stamp baseline_seq baseline_total
+    expired  = count (seq total stamp)*        once per shard, newest first
 
-``expiry`` is the current TTL (``model/crdt/expiry.py``):
+The leading 3 or 4 is the format byte. Bits 0, 1 and 2 of ``flags`` say whether ``expiry``, ``history`` and
+``expired`` are present. ``flags`` has 1 byte, ``count`` has 4, a dot (writer and sequence number) has 16, and
+all other numbers have 8. Totals are signed.
 
-    stamp, dot            the write that set the TTL
-    at_ms                 the wall time at which the data expires
-    permanent_cutoff        writes below this stamp are gone for good
+The fields are those of the classes in ``model/crdt``:
 
-``ttl_history`` lists the periods in which a TTL was renewed without running out
-(``model/crdt/ttl_history.py``):
+* ``expiry`` is the current TTL, and ``history`` lists the periods that recent TTLs have covered.
+* ``shard`` is one writer's running total, now and as of the last PUT or DELETE (the baseline).
+* ``expired`` has that writer's total at each of the last few times that the counter expired.
+* ``register`` is the last PUT or DELETE of the key, encoded as in ``entries.py``.
 
-    history_start         periods last renewed before this stamp have been dropped
-    count                 at least 1, followed for each period by:
-      first, last         the stamps of its first and last TTL write
-      dot, at_ms          its last TTL write, and the expiry time which that set
-      previously_emptied_at        the stamp at which the data had last expired before the period
-
-``shard`` is one writer's share of the increments (``model/crdt/counter_shards.py``):
-
-    writer
-    last, total, stamp    its latest increment: sequence number, running total and stamp
-    baseline    what a PUT or DELETE removed: sequence number and running total
-
-``expired`` occurs once per shard, and lists its *expired totals*: where it stood each time the counter
-expired. Reads subtract such a total, unless a renewal from another node undoes that expiry.
-
-    count                 followed for each total (a ``Snapshot``), newest first, by:
-      last, total, stamp  as in a shard
-
-``flags`` has 1 byte, ``count`` has 4, a dot has 16, and all other numbers have 8. Totals are signed.
 Replicas compare entries by hash, so the decoders accept only the one canonical encoding of each state.
 """
 
@@ -71,8 +55,8 @@ def encode_counter(entry: CounterEntry, encode_register: Callable[[Register], by
     if entry.expiry is not None and entry.expiry.ttl_history:
         flags |= _HAS_TTL_HISTORY
     encoded_shards = []
-    for writer, last, total, stamp, reset, baseline_total, expired in entry.shards:
-        encoded_shards.append(_SHARD.pack(writer, last, total, stamp, reset, baseline_total))
+    for writer, latest_seq, total, stamp, baseline_seq, baseline_total, expired in entry.shards:
+        encoded_shards.append(_SHARD.pack(writer, latest_seq, total, stamp, baseline_seq, baseline_total))
         if expired:
             flags |= _HAS_EXPIRED_TOTALS
     parts = [bytes([COUNTER_FORMAT, flags])]
@@ -129,16 +113,18 @@ def _encode_expiry(expiry: Expiry) -> bytes:
     parts = [_EXPIRY.pack(expiry.stamp, *expiry.dot, expiry.at_ms, expiry.permanent_cutoff)]
     if expiry.ttl_history:
         parts.append(_TTL_HISTORY_HEADER.pack(expiry.history_start, len(expiry.ttl_history)))
-        for first, last, dot, at_ms, previously_emptied_at in expiry.ttl_history:
-            parts.append(_PERIOD.pack(first, last, *dot, at_ms, previously_emptied_at))
+        for first_stamp, last_stamp, dot, at_ms, previously_emptied_at in expiry.ttl_history:
+            parts.append(_PERIOD.pack(first_stamp, last_stamp, *dot, at_ms, previously_emptied_at))
     return b"".join(parts)
 
 
 def _decode_expiry(data: bytes, start: int, *, has_ttl_history: bool) -> tuple[Expiry, int]:
     """Return the expiry at ``start``, and the offset of its end."""
-    stamp, writer, counter, at_ms, before = _EXPIRY.unpack_from(data, start)
+    stamp, writer, counter, at_ms, permanent_cutoff = _EXPIRY.unpack_from(data, start)
     require(at_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
-    expiry = Expiry(checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(before))
+    expiry = Expiry(
+        checked_dot(writer, counter), checked_stamp(stamp), at_ms, checked_stamp(permanent_cutoff)
+    )
     start += _EXPIRY.size
     if not has_ttl_history:
         return expiry, start
@@ -149,8 +135,8 @@ def _decode_expiry(data: bytes, start: int, *, has_ttl_history: bool) -> tuple[E
     periods = tuple(starmap(_checked_period, _PERIOD.iter_unpack(data[start:stop])))
     is_canonical = periods == maximal_periods(periods, history_start=history_start)
     require(is_canonical, "the lifetimes are unsorted or redundant")
-    require(periods[-1].last <= stamp, "a lifetime is later than its expiry")
-    return Expiry(expiry.dot, stamp, at_ms, before, periods, history_start), stop
+    require(periods[-1].last_stamp <= stamp, "a lifetime is later than its expiry")
+    return Expiry(expiry.dot, stamp, at_ms, permanent_cutoff, periods, history_start), stop
 
 
 def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tuple[CounterShards, int]:
@@ -162,35 +148,41 @@ def _with_expired_totals(shards: CounterShards, data: bytes, start: int) -> tupl
         start += _U32.size
         expired = []
         for _ in range(count):
-            last, total, stamp = _SNAPSHOT.unpack_from(data, start)
-            expired.append(Snapshot(last, total, checked_stamp(stamp)))
+            seq, total, stamp = _SNAPSHOT.unpack_from(data, start)
+            expired.append(Snapshot(seq, total, checked_stamp(stamp)))
             start += _SNAPSHOT.size
         if expired:
-            dot_counters = [
+            seqs = [
                 shard.baseline_seq,
                 *(snapshot.seq for snapshot in reversed(expired)),
                 shard.latest_seq,
             ]
-            require(is_ascending(dot_counters), "the expired totals are unsorted or lie outside their shard")
+            require(is_ascending(seqs), "the expired totals are unsorted or lie outside their shard")
         completed.append(shard._replace(expired=tuple(expired)))
     require(any(shard.expired for shard in completed), "no shard has an expired total")
     return tuple(completed), start
 
 
 def _checked_period(
-    first: int, last: int, writer: int, counter: int, at_ms: int, previously_emptied_at: int
+    first_stamp: int, last_stamp: int, writer: int, counter: int, at_ms: int, previously_emptied_at: int
 ) -> TtlPeriod:
-    require(first <= last, "a lifetime's last write precedes its first")
+    require(first_stamp <= last_stamp, "a lifetime's last write precedes its first")
     require(at_ms <= STAMP_MS_MAX, "a lifetime ends beyond the year 3000")
     dot = checked_dot(writer, counter)
     return TtlPeriod(
-        checked_stamp(first), checked_stamp(last), dot, at_ms, checked_stamp(previously_emptied_at)
+        checked_stamp(first_stamp),
+        checked_stamp(last_stamp),
+        dot,
+        at_ms,
+        checked_stamp(previously_emptied_at),
     )
 
 
 def _checked_shard(
-    writer: int, last: int, total: int, stamp: int, reset: int, baseline_total: int
+    writer: int, latest_seq: int, total: int, stamp: int, baseline_seq: int, baseline_total: int
 ) -> CounterShard:
-    checked_dot(writer, last)
-    require(reset <= last, "a shard is reset beyond its last increment")
-    return CounterShard(ReplicaId(writer), last, total, checked_stamp(stamp), reset, baseline_total)
+    checked_dot(writer, latest_seq)
+    require(baseline_seq <= latest_seq, "a shard is reset beyond its last increment")
+    return CounterShard(
+        ReplicaId(writer), latest_seq, total, checked_stamp(stamp), baseline_seq, baseline_total
+    )

@@ -27,9 +27,9 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-merge-adds-up",
         "model/crdt/counter_shards.py",
-        "        return last.with_baseline(",
-        "        total = last.total if self.dot == other.dot else self.total + other.total\n"
-        "        return last._replace(total=total).with_baseline(",
+        "        return latest.with_baseline(",
+        "        total = latest.total if self.dot == other.dot else self.total + other.total\n"
+        "        return latest._replace(total=total).with_baseline(",
         "AsOneServer",
         experiment="one_server",
         first_seed=1,
@@ -170,7 +170,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A counter that is created without a TTL inherits that of its deleted predecessor.
     Mutant(
         "a-new-number-has-the-old-end",
-        "model/crdt/increment_ttl.py",
+        "model/crdt/counter_creation.py",
         "    if expires_ms != NO_TTL or is_leftover_pending:\n",
         "    if expires_ms != NO_TTL:\n",
         "TwoSides",
@@ -181,10 +181,10 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "an-add-claims-to-have-given-the-end",
         "model/crdt/increment_ttl.py",
-        "    if isinstance(counter.register, MvRegister):\n",
-        "    if isinstance(counter.register, LwwRegister):\n"
-        "        return as_counter(touch_entry(counter, value.expires_ms, write))\n"
-        "    if isinstance(counter.register, MvRegister):\n",
+        "    later_of_both_ttls = ",
+        "    if counter.register is not None:\n"
+        "        return as_counter(touch_entry(counter, visible_expires_ms, write))\n"
+        "    later_of_both_ttls = ",
         "TwoSides",
         experiment="two_sides",
         first_seed=22,
@@ -192,7 +192,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # A touch of an integer value sets the TTL of that value only, and not of concurrent increments.
     Mutant(
         "a-touch-moves-the-value-alone",
-        "model/crdt/mutations.py",
+        "model/crdt/touch.py",
         "        if not is_counter and parse_integer(value) is None:\n",
         "        if not is_counter:\n",
         "TwoSides",
@@ -212,7 +212,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     # If the HLC runs ahead, a write made before an expiry gets a timestamp after it, and survives.
     Mutant(
         "a-write-may-come-after-the-end",
-        "model/crdt/expiry_writes.py",
+        "model/crdt/backdating.py",
         "return last_expiring",
         "return stamp",
         "LateNews",

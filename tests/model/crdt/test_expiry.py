@@ -14,10 +14,12 @@ from kvgossip.model.crdt.entry import has_ttl_history, merge_entries, sweep_entr
 from kvgossip.model.crdt.expiry import Expiry
 from kvgossip.model.crdt.expiry_writes import next_expiry
 from kvgossip.model.crdt.increment import increment_counter
-from kvgossip.model.crdt.mutations import WriteEvent, touch_entry, write_lww
+from kvgossip.model.crdt.mutations import write_lww
 from kvgossip.model.crdt.reads import visible_value
+from kvgossip.model.crdt.touch import touch_entry
 from kvgossip.model.crdt.ttl_history import TtlPeriod, maximal_periods
 from kvgossip.model.crdt.value import Value
+from kvgossip.model.crdt.write_event import WriteEvent
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.ids import Kind, make_key
 
@@ -30,7 +32,7 @@ def arbitrary_counter(rng):
     for _ in range(rng.randint(0, 3)):
         first, last = sorted(rng.choices(range(5), k=2))
         periods.append(TtlPeriod(first, last, Dot(rng.randint(1, 2), 1), rng.randrange(2), rng.randrange(2)))
-    history_start = rng.choice(periods).last if periods else 0
+    history_start = rng.choice(periods).last_stamp if periods else 0
     kept = maximal_periods(periods, history_start=history_start)
     expiry = Expiry(Dot(1, 1), rng.randint(4, 5), rng.randrange(2), rng.randrange(3), kept, history_start)
     expired = tuple(Snapshot(last, rng.randrange(2), 0) for last in (3, 2, 1) if rng.randrange(2))

@@ -8,9 +8,10 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX, CounterEntry
 from kvgossip.model.crdt.counter_shards import CounterShard
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.crdt.mutations import WriteEvent, write_element
+from kvgossip.model.crdt.mutations import write_element
 from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.crdt.value import Value
+from kvgossip.model.crdt.write_event import WriteEvent
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.encoding.mv_registers import overwrite_element
 from kvgossip.model.idempotency_record import idempotency_record_key

@@ -13,8 +13,8 @@ Its ``peek_*`` calls read a few fields without decoding the row, and return None
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO
+from kvgossip.model.crdt.backdating import stamp_before_expiry
 from kvgossip.model.crdt.expiry import NO_TTL
-from kvgossip.model.crdt.expiry_writes import stamp_before_expiry
 from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.mv_registers import overwrite_element, peek_sibling

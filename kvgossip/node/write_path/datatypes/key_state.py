@@ -14,9 +14,9 @@ from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import CounterEntry, Register
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
-from kvgossip.model.crdt.mutations import WriteEvent
 from kvgossip.model.crdt.reads import visible_value
 from kvgossip.model.crdt.value import Value
+from kvgossip.model.crdt.write_event import WriteEvent
 from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.entries import decode_entry, encode_entry, encode_without_touch
 from kvgossip.model.ids import Key, collection_of, is_element

@@ -17,7 +17,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry, Expiry
 from kvgossip.model.crdt.expiry_writes import next_expiry
-from kvgossip.model.crdt.mutations import touch_entry
+from kvgossip.model.crdt.touch import touch_entry
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.node.interface.effects import Now
