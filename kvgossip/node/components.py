@@ -1,7 +1,7 @@
 """The composition root of a node: creates its state machines and injects their dependencies.
 
-All components are created once at startup and never replaced. To add one, construct it in ``__init__`` and
-register its hooks in ``_build_registry``.
+All components are created once at startup and never replaced. To add one, construct it in a ``_create_*``
+method and register its hooks in ``_build_registry``.
 
 The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
 ``effects``, and *stage* disk changes in ``group_commit``, which means adding them to the next commit. An
@@ -84,271 +84,28 @@ class Components:
 
         ``lost_rows`` is True if the store may have lost rows, so that its node clock cannot be trusted.
         """
-        tuning, now_ms = profile.tuning, now.monotonic_ms
+        self._tuning = profile.tuning
+        self._identity, self._rng = identity, rng
         self.profile, self.store = profile, store
-        self.outbox = outbox = Outbox()
-        self.effects = effects = EffectQueue()
+        self.outbox = Outbox()
+        self.effects = EffectQueue()
         self.traffic = TrafficStats()
-        # The write path. ``DotIssuer`` numbers local writes under a *writer ID*. That ID is separate from the
-        # replica ID, which names this member, and is replaced whenever a number might otherwise be reused.
-        # The lambda's ``clock`` is the node clock (version vector), whereas ``self.clock`` is the wall clock.
-        self.group_commit = group_commit = GroupCommit(
-            store,
-            lambda clock: DotIssuer(
-                store,
-                clock,
-                identity,
-                location=profile.location or profile.peer,
-                rng=rng,
-                lost_rows=lost_rows,
-                handle_renewed=self._handle_renewed_writer,
-            ),
-            tuning=tuning,
-        )
-        # The *GC horizon* is the agreed set of writes that every node has, whose tombstones may be removed.
-        self.horizon_state = horizon_state = GcHorizonState(store, group_commit, lost_rows=lost_rows)
-        # Rejects writes while the disk is overloaded, full or broken.
-        self.admission = admission = Admission(group_commit, tuning.staged_bytes_max)
-        self.element_indexes = ElementIndexes(store, profile.memory_limit_bytes)
-        self.rows = rows = RowReader(store, self.element_indexes)
-        self.clock = clock = WallClock(store, group_commit, effects, drift_ms_max=tuning.clock_drift_ms_max)
-        # Membership: this node's identity, the handshake with peers, and SWIM.
-        self.local_member = local_member = LocalMember(identity, group_commit, profile, rng)
-        self.peers = peers = PeerRegistry(
-            local_member,
-            store,
-            group_commit,
-            cluster=cluster,
-            clock=clock,
-            tuning=tuning,
-            rng=rng,
-            outbox=outbox,
-            effects=effects,
-            now=now,
-        )
-        # *TTL periods* are the TTL format of counters, sets and maps (``model/crdt/ttl_history.py``).
-        # Releases up to 0.4.0 cannot read them, so the write path asks whether any member may still run one.
-        group_commit.can_use_ttl_history = peers.ttl_format.can_use_ttl_history
-        membership, table = peers.membership, peers.membership.table
-        # Limits the bandwidth of anti-entropy.
-        self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
-        # The dissemination of new writes, and the transfer of large entries in chunks.
-        load_rumor = partial(self._load_rumor, tuning.rumor_inline_bytes_max)
-        self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_rumor)
-        # The second loader has an inline limit of 0, so it always returns an offer (see ``_load_rumor``).
-        cross_zone = ZoneSender(
-            tuning, outbox, partial(self._load_rumor, tuning.inline_bytes_max), partial(self._load_rumor, 0)
-        )
-        # ``start_number`` is a random ID of this process, which tells its messages from an earlier run's.
-        self.disseminator = disseminator = Disseminator(
-            table, rumors, cross_zone, outbox, tuning, identity.start_number, limits.is_limited
-        )
-        self.chunk_server = ChunkServer(group_commit.digest_of, outbox)
-        chunk_fetcher = ChunkFetcher(tuning, group_commit.digest_of, outbox)
-        # Decides whether a peer belongs to this cluster, and knows the seeds to contact.
-        cluster_check = peers.cluster_check
-
-        def has_found_cluster() -> bool:
-            """Return False while this node has seeds to contact but knows no other member."""
-            if table.peers:
-                return True
-            own_address = table.local_member.peer
-            return all(address == own_address for address in cluster_check.contact_addresses)
-
-        self.has_found_cluster = has_found_cluster
-        # Garbage collection and key history. ``expired_ms`` is the wall time up to which the TTL sweep had
-        # turned expired values into tombstones before this start.
-        expired_record = store.get_meta(META_EXPIRED)
-        expired_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
-        # Remembers how much of each counter was deleted, after the counter's tombstone is gone.
-        resets = CounterResets(group_commit)
-        # Says which keys keep a history, and for how long.
-        self.policy_table = policy_table = PolicyTable(store, group_commit, effects)
-        self.history_cleaner = HistoryCleaner(
-            store,
-            group_commit,
-            policy_table,
-            admission,
-            effects,
-            tuning=tuning,
-            replica=identity.replica,
-            now_ms=now_ms,
-        )
-        self.history_recorder = HistoryRecorder(
-            store,
-            group_commit,
-            horizon_state,
-            policy_table,
-            effects,
-            node=profile.name,
-            request_cleanup=self.history_cleaner.request,
-        )
-        # Adds a value to its key's history if it is about to be discarded and was never recorded.
-        backfill = HistoryBackfill(group_commit, policy_table, clock.corrected)
-        self.tombstone_collector = tombstone_collector = TombstoneCollector(
-            store,
-            group_commit,
-            horizon_state,
-            ClusterTime(
-                table,
-                clock,
-                has_found_cluster=has_found_cluster,
-                jump_ms_max=tuning.clock_drift_ms_max,
-                initial_ms=expired_ms,
-                now=now,
-            ),
-            resets=resets,
-            admission=admission,
-            effects=effects,
-            tuning=tuning,
-            request_exchange=self._request_any_exchange,
-            backfill=backfill,
-            sweep_cutoff_ms=expired_ms,
-            now_ms=now_ms,
-        )
-        # Incoming entries and anti-entropy. The filter keeps garbage-collected data from returning.
-        # ``swept_until_ms`` tells it which expired values a TTL sweep on any node may have removed by now.
-        self.stale_filter = stale_filter = StaleFilter(
-            group_commit, horizon_state, resets, swept_until_ms=tombstone_collector.swept_until_ms
-        )
-        self.merger = merger = Merger(
-            group_commit, stale_filter, chunk_fetcher, rumors, effects, limits, backfill=backfill
-        )
-        self.exchanges = exchanges = ExchangeManager(
-            store,
-            group_commit,
-            merger,
-            horizon_state,
-            tombstone_collector=tombstone_collector,
-            is_replaying_log=disseminator.is_replaying_log,
-            is_delivering=disseminator.is_delivering,
-            has_full_disk=lambda address: has_full_disk(peers, address),
-            handle_synced=self._handle_synced,
-            admission=admission,
-            limits=limits,
-            effects=effects,
-            local_address=profile.peer,
-            read_local_member=lambda: as_zone_member(table.local_member),
-            load=lambda keys: rows.load_many(keys, tuning.inline_bytes_max),
-            tuning=tuning,
-            rng=rng,
-            outbox=outbox,
-            now_ms=now_ms,
-        )
-        # Tracks a new node's initial copy of the cluster's data. Until that ends, the node is *incomplete*.
-        self.bootstrap = bootstrap = Bootstrap(
-            store,
-            group_commit,
-            effects,
-            table=table,
-            cluster_check=cluster_check,
-            scheduler=exchanges.scheduler,
-            send_hello=peers.request_hello,
-            wait_for_seeds_ms=profile.wait_for_seeds_ms,
-            now_ms=now_ms,
-        )
-        # Estimates how far this node is behind its peers.
-        self.lag = LagMeter(
-            table,
-            store,
-            group_commit,
-            clock=clock,
-            chunk_fetcher=chunk_fetcher,
-            read_bootstrap_phase=lambda: bootstrap.phase,
-            tuning=tuning,
-            now_ms=now_ms,
-        )
-        self.last_backup = LastBackup(store, group_commit)
-        self.watches = WatchRegistry(
-            store,
-            group_commit,
-            horizon_state,
-            rows,
-            clock,
-            swept_until_ms=tombstone_collector.swept_until_ms,
-            # Resetting a watch makes its client reload the whole state. During a bootstrap, the keys that are
-            # not copied yet would look deleted.
-            may_reset=lambda: profile.serves_incomplete or not bootstrap.is_incomplete,
-            tuning=tuning,
-        )
-        # Agrees with the peers on the next GC horizon. ``cleared_ms`` is the time up to which this node has
-        # emptied expired sets and maps.
-        self.gc_coordinator = GcCoordinator(
-            table,
-            horizon_state,
-            group_commit,
-            store,
-            scheduler=exchanges.scheduler,
-            outbox=outbox,
-            has_found_cluster=has_found_cluster,
-            is_bootstrapping=lambda: bootstrap.phase is BootstrapPhase.COPYING,
-            read_cleared_ms=lambda: tombstone_collector.cleared_ms,
-            tuning=tuning,
-            now_ms=now_ms,
-        )
-        # Rereads the store in the background to find corruption.
-        self.scrubber = scrubber = Scrubber(store, group_commit, admission, effects, tuning, now_ms)
-        self.health = health = HealthReporter(
-            table,
-            store,
-            group_commit,
-            admission=admission,
-            offsets=clock.offsets,
-            scrubber=scrubber,
-            bootstrap=bootstrap,
-            read_staleness=self.staleness_ms,
-        )
-        # Estimates cluster-wide statistics by gossip.
-        self.aggregation = Aggregation(
-            tuning,
-            rng,
-            outbox,
-            read_local_id=lambda: table.local_member.replica,
-            read_live=lambda: [peer.member.replica for peer in table.live()],
-            count_members=lambda: table.present_count,
-            choose_peers=membership.sampler.addresses,
-            read_load=health.read_load,
-            now_ms=now_ms,
-        )
-        replica_at = peers.address_book.replica_at
-        # After a restart, asks the peers whether the stored writer ID is safe to reuse.
-        self.writer_id_check = writer_id_check = WriterIdCheck(
-            table, group_commit, outbox, clock, start_number=identity.start_number, replica_at=replica_at
-        )
-        self.convergence_checks = ConvergenceChecks(
-            membership, replica_at, outbox, effects, store=store, group_commit=group_commit
-        )
-        # Serves the clients that wait until their write has reached several replicas.
-        self.write_acks = WriteAckTracker(
-            table,
-            replica_at,
-            group_commit,
-            has_found_cluster=has_found_cluster,
-            outbox=outbox,
-            effects=effects,
-            rng=rng,
-            start_number=identity.start_number,
-        )
-        self.graceful_leave = GracefulLeave(
-            peers,
-            group_commit,
-            disseminator=disseminator,
-            exchanges=exchanges,
-            outbox=outbox,
-            effects=effects,
-        )
-        self.peer_events = PeerEventHandler(
-            peers,
-            local_member,
-            group_commit,
-            admission=admission,
-            writer_id_check=writer_id_check,
-            disseminator=disseminator,
-            exchanges=exchanges,
-            bootstrap=bootstrap,
-            effects=effects,
-        )
+        self._create_write_path(lost_rows)
+        self._create_membership(cluster, now)
+        self._create_gossip()
+        self._create_history(now)
+        self._create_garbage_collector(now)
+        self._create_anti_entropy(now)
+        self._create_background_services(now)
+        self._create_peer_coordination()
         self.registry = self._build_registry()
+
+    def has_found_cluster(self) -> bool:
+        """Return False while this node has seeds to contact but knows no other member."""
+        if self._members.peers:
+            return True
+        own_address = self._members.local_member.peer
+        return all(address == own_address for address in self.peers.cluster_check.contact_addresses)
 
     def staleness_ms(self, now: Now) -> int | None:
         """Return the time since this node last had all the data of at least one peer.
@@ -360,6 +117,307 @@ class Components:
             return 0
         synced_ms = self.exchanges.scheduler.synced_ms
         return None if synced_ms is None else now.monotonic_ms - synced_ms
+
+    # -- construction
+
+    def _create_write_path(self, lost_rows: bool) -> None:
+        """Create the group commit, and the state that every read or write depends on."""
+        # ``DotIssuer`` numbers local writes under a *writer ID*. That ID is separate from the
+        # replica ID, which names this member, and is replaced whenever a number might otherwise be reused.
+        self.group_commit = GroupCommit(
+            self.store,
+            lambda node_clock: DotIssuer(
+                self.store,
+                node_clock,
+                self._identity,
+                location=self.profile.location or self.profile.peer,
+                rng=self._rng,
+                lost_rows=lost_rows,
+                handle_renewed=self._handle_renewed_writer,
+            ),
+            tuning=self._tuning,
+        )
+        # The *GC horizon* is the agreed set of writes that every node has, whose tombstones may be removed.
+        self.horizon_state = GcHorizonState(self.store, self.group_commit, lost_rows=lost_rows)
+        # Rejects writes while the disk is overloaded, full or broken.
+        self.admission = Admission(self.group_commit, self._tuning.staged_bytes_max)
+        self.element_indexes = ElementIndexes(self.store, self.profile.memory_limit_bytes)
+        self.rows = RowReader(self.store, self.element_indexes)
+        self.clock = WallClock(
+            self.store, self.group_commit, self.effects, drift_ms_max=self._tuning.clock_drift_ms_max
+        )
+
+    def _create_membership(self, cluster: str, now: Now) -> None:
+        """Create this node's member record, the handshake with peers, and SWIM."""
+        self.local_member = LocalMember(self._identity, self.group_commit, self.profile, self._rng)
+        self.peers = PeerRegistry(
+            self.local_member,
+            self.store,
+            self.group_commit,
+            cluster=cluster,
+            clock=self.clock,
+            tuning=self._tuning,
+            rng=self._rng,
+            outbox=self.outbox,
+            effects=self.effects,
+            now=now,
+        )
+        # Releases up to 0.4.0 cannot read the current TTL format, so writes must know if a member runs one.
+        self.group_commit.can_use_ttl_history = self.peers.ttl_format.can_use_ttl_history
+        self._members = self.peers.membership.table
+
+    def _create_gossip(self) -> None:
+        """Create the dissemination of new writes, and the transfer of large entries in chunks."""
+        # Limits the bandwidth of anti-entropy.
+        self.repair_limits = RepairLimits(self._tuning.repair_bytes_per_s, self.peers.shares_zone)
+        load_rumor = partial(self._load_rumor, self._tuning.rumor_inline_bytes_max)
+        self.rumors = RumorMonger(self._tuning, self._rng, self.outbox, load_rumor)
+        # The second loader has an inline limit of 0, so it always returns an offer (see ``_load_rumor``).
+        cross_zone = ZoneSender(
+            self._tuning,
+            self.outbox,
+            partial(self._load_rumor, self._tuning.inline_bytes_max),
+            partial(self._load_rumor, 0),
+        )
+        # ``start_number`` is a random ID of this process, which tells its messages from an earlier run's.
+        self.disseminator = Disseminator(
+            self._members,
+            self.rumors,
+            cross_zone,
+            self.outbox,
+            self._tuning,
+            self._identity.start_number,
+            self.repair_limits.is_limited,
+        )
+        self.chunk_server = ChunkServer(self.group_commit.digest_of, self.outbox)
+        self._chunk_fetcher = ChunkFetcher(self._tuning, self.group_commit.digest_of, self.outbox)
+
+    def _create_history(self, now: Now) -> None:
+        """Create the components that keep the earlier versions of keys."""
+        # Says which keys keep a history, and for how long.
+        self.policy_table = PolicyTable(self.store, self.group_commit, self.effects)
+        self.history_cleaner = HistoryCleaner(
+            self.store,
+            self.group_commit,
+            self.policy_table,
+            self.admission,
+            self.effects,
+            tuning=self._tuning,
+            replica=self._identity.replica,
+            now_ms=now.monotonic_ms,
+        )
+        self.history_recorder = HistoryRecorder(
+            self.store,
+            self.group_commit,
+            self.horizon_state,
+            self.policy_table,
+            self.effects,
+            node=self.profile.name,
+            request_cleanup=self.history_cleaner.request,
+        )
+        # Adds a value to its key's history if it is about to be discarded and was never recorded.
+        self._history_backfill = HistoryBackfill(self.group_commit, self.policy_table, self.clock.corrected)
+
+    def _create_garbage_collector(self, now: Now) -> None:
+        """Create the removal of expired values and old tombstones."""
+        # Before this start, the TTL sweep had turned the values that expired up to this time into tombstones.
+        expired_record = self.store.get_meta(META_EXPIRED)
+        last_sweep_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
+        # Remembers how much of each counter was deleted, after the counter's tombstone is gone.
+        self._counter_resets = CounterResets(self.group_commit)
+        self.tombstone_collector = TombstoneCollector(
+            self.store,
+            self.group_commit,
+            self.horizon_state,
+            ClusterTime(
+                self._members,
+                self.clock,
+                has_found_cluster=self.has_found_cluster,
+                jump_ms_max=self._tuning.clock_drift_ms_max,
+                initial_ms=last_sweep_ms,
+                now=now,
+            ),
+            resets=self._counter_resets,
+            admission=self.admission,
+            effects=self.effects,
+            tuning=self._tuning,
+            request_exchange=self._request_any_exchange,
+            backfill=self._history_backfill,
+            sweep_cutoff_ms=last_sweep_ms,
+            now_ms=now.monotonic_ms,
+        )
+
+    def _create_anti_entropy(self, now: Now) -> None:
+        """Create the components that merge peers' entries and bring this node up to date."""
+        # The filter keeps garbage-collected data from returning.
+        # ``swept_until_ms`` tells it which expired values a TTL sweep on any node may have removed by now.
+        self.stale_filter = StaleFilter(
+            self.group_commit,
+            self.horizon_state,
+            self._counter_resets,
+            swept_until_ms=self.tombstone_collector.swept_until_ms,
+        )
+        self.merger = Merger(
+            self.group_commit,
+            self.stale_filter,
+            self._chunk_fetcher,
+            self.rumors,
+            self.effects,
+            self.repair_limits,
+            backfill=self._history_backfill,
+        )
+        self.exchanges = ExchangeManager(
+            self.store,
+            self.group_commit,
+            self.merger,
+            self.horizon_state,
+            tombstone_collector=self.tombstone_collector,
+            is_replaying_log=self.disseminator.is_replaying_log,
+            is_delivering=self.disseminator.is_delivering,
+            has_full_disk=lambda address: has_full_disk(self.peers, address),
+            handle_synced=self._handle_synced,
+            admission=self.admission,
+            limits=self.repair_limits,
+            effects=self.effects,
+            local_address=self.profile.peer,
+            read_local_member=lambda: as_zone_member(self._members.local_member),
+            load=lambda keys: self.rows.load_many(keys, self._tuning.inline_bytes_max),
+            tuning=self._tuning,
+            rng=self._rng,
+            outbox=self.outbox,
+            now_ms=now.monotonic_ms,
+        )
+        # Tracks a new node's initial copy of the cluster's data. Until that ends, the node is *incomplete*.
+        self.bootstrap = Bootstrap(
+            self.store,
+            self.group_commit,
+            self.effects,
+            table=self._members,
+            cluster_check=self.peers.cluster_check,
+            scheduler=self.exchanges.scheduler,
+            send_hello=self.peers.request_hello,
+            wait_for_seeds_ms=self.profile.wait_for_seeds_ms,
+            now_ms=now.monotonic_ms,
+        )
+        # Estimates how far this node is behind its peers.
+        self.lag = LagMeter(
+            self._members,
+            self.store,
+            self.group_commit,
+            clock=self.clock,
+            chunk_fetcher=self._chunk_fetcher,
+            read_bootstrap_phase=lambda: self.bootstrap.phase,
+            tuning=self._tuning,
+            now_ms=now.monotonic_ms,
+        )
+
+    def _create_background_services(self, now: Now) -> None:
+        """Create the change feeds, the GC agreement, and self-monitoring."""
+        self.last_backup = LastBackup(self.store, self.group_commit)
+        self.watches = WatchRegistry(
+            self.store,
+            self.group_commit,
+            self.horizon_state,
+            self.rows,
+            self.clock,
+            swept_until_ms=self.tombstone_collector.swept_until_ms,
+            # Resetting a watch makes its client reload the whole state. During a bootstrap, the keys that are
+            # not copied yet would look deleted.
+            may_reset=lambda: self.profile.serves_incomplete or not self.bootstrap.is_incomplete,
+            tuning=self._tuning,
+        )
+        # Agrees with the peers on the next GC horizon. ``cleared_ms`` is the time up to which this node has
+        # emptied expired sets and maps.
+        self.gc_coordinator = GcCoordinator(
+            self._members,
+            self.horizon_state,
+            self.group_commit,
+            self.store,
+            scheduler=self.exchanges.scheduler,
+            outbox=self.outbox,
+            has_found_cluster=self.has_found_cluster,
+            is_bootstrapping=lambda: self.bootstrap.phase is BootstrapPhase.COPYING,
+            read_cleared_ms=lambda: self.tombstone_collector.cleared_ms,
+            tuning=self._tuning,
+            now_ms=now.monotonic_ms,
+        )
+        # Rereads the store in the background to find corruption.
+        self.scrubber = Scrubber(
+            self.store, self.group_commit, self.admission, self.effects, self._tuning, now.monotonic_ms
+        )
+        self.health = HealthReporter(
+            self._members,
+            self.store,
+            self.group_commit,
+            admission=self.admission,
+            offsets=self.clock.offsets,
+            scrubber=self.scrubber,
+            bootstrap=self.bootstrap,
+            read_staleness=self.staleness_ms,
+        )
+        # Estimates cluster-wide statistics by gossip.
+        self.aggregation = Aggregation(
+            self._tuning,
+            self._rng,
+            self.outbox,
+            read_local_id=lambda: self._members.local_member.replica,
+            read_live=lambda: [peer.member.replica for peer in self._members.live()],
+            count_members=lambda: self._members.present_count,
+            choose_peers=self.peers.membership.sampler.addresses,
+            read_load=self.health.read_load,
+            now_ms=now.monotonic_ms,
+        )
+
+    def _create_peer_coordination(self) -> None:
+        """Create the components that wait for answers from peers, or react to membership changes."""
+        replica_at = self.peers.address_book.replica_at
+        # After a restart, asks the peers whether the stored writer ID is safe to reuse.
+        self.writer_id_check = WriterIdCheck(
+            self._members,
+            self.group_commit,
+            self.outbox,
+            self.clock,
+            start_number=self._identity.start_number,
+            replica_at=replica_at,
+        )
+        self.convergence_checks = ConvergenceChecks(
+            self.peers.membership,
+            replica_at,
+            self.outbox,
+            self.effects,
+            store=self.store,
+            group_commit=self.group_commit,
+        )
+        # Serves the clients that wait until their write has reached several replicas.
+        self.write_acks = WriteAckTracker(
+            self._members,
+            replica_at,
+            self.group_commit,
+            has_found_cluster=self.has_found_cluster,
+            outbox=self.outbox,
+            effects=self.effects,
+            rng=self._rng,
+            start_number=self._identity.start_number,
+        )
+        self.graceful_leave = GracefulLeave(
+            self.peers,
+            self.group_commit,
+            disseminator=self.disseminator,
+            exchanges=self.exchanges,
+            outbox=self.outbox,
+            effects=self.effects,
+        )
+        self.peer_events = PeerEventHandler(
+            self.peers,
+            self.local_member,
+            self.group_commit,
+            admission=self.admission,
+            writer_id_check=self.writer_id_check,
+            disseminator=self.disseminator,
+            exchanges=self.exchanges,
+            bootstrap=self.bootstrap,
+            effects=self.effects,
+        )
 
     def _build_registry(self) -> ComponentRegistry:
         """Register the hooks of each component, in the order in which the components react.
@@ -513,6 +571,8 @@ class Components:
                 ),
             )
         )
+
+    # -- callbacks between components
 
     def _request_any_exchange(self, now_ms: int) -> None:
         self.exchanges.scheduler.request_any(now_ms)
