@@ -25,6 +25,7 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
+from kvgossip.service.history.revert_result import RevertResult
 
 
 async def run(caller: Caller, operation: ClientOperation) -> Any:
@@ -127,7 +128,7 @@ def _convert_policy(policy: Policy | None) -> HistoryPolicy | None:
     return HistoryPolicy(*_kind_and_name(policy.prefix), keep_ms, versions_max, policy.since_ms)
 
 
-def _convert_revert_result(result: revert.RevertResult) -> Reverted:
+def _convert_revert_result(result: RevertResult) -> Reverted:
     keys = (
         RevertedKey(
             _kind_and_name(step.key)[1], step.action.value, tuple(map(str, step.versions)), step.is_unrecorded

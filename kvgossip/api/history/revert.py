@@ -1,7 +1,7 @@
 """``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: revert to a version or a time.
 
 A revert writes earlier values from the version history back as new writes. ``RevertResult`` in
-``service/history/revert.py`` defines the fields of the response.
+``service/history/revert_result.py`` defines the fields of the response.
 """
 
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -13,6 +13,7 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.history import revert
 from kvgossip.service.history.parsing import format_time
 from kvgossip.service.history.revert_plan import RevertStep
+from kvgossip.service.history.revert_result import RevertResult
 
 KEY_PARAMETERS = ("to", "ttl", "dry-run")
 PREFIX_PARAMETERS = ("prefix", "to", "dry-run", "cursor")
@@ -38,7 +39,7 @@ async def post_many(caller: Caller, request: Request, prefix: Key, query: Query)
     )
 
 
-def _revert_response(result: revert.RevertResult) -> BufferedResponse:
+def _revert_response(result: RevertResult) -> BufferedResponse:
     return compact_json_response(
         {
             "to": None if result.to_ms is None else format_time(result.to_ms),

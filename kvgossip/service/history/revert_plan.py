@@ -1,15 +1,15 @@
 """Plans the revert of one key. Data is overwritten or deleted only if the history justifies it.
 
-A plan is a list of ordinary writes, which ``service/history/revert.py`` commits. The target is either one
-version (``plan_version``) or the state at a point in time (``plan_time``).
+A plan is a list of ordinary writes. Its target is either one version (``plan_version``) or the state at a
+point in time (``plan_time``). For a time, the plan depends on what the history says about the key back then:
 
-A *policy* turns history on for a key prefix. Each version then has a *record*, which is identified by a
-timestamp and a *dot* (write ID), and whose *parents* are the versions that it replaced. A record is normally
-committed with its write. A *late* record (``Source.LATE``) was reconstructed afterwards, without author or
-parents. A *snapshot* holds the value that increments or TTL changes had produced.
+    it had another value                    restore that value
+    it had no value                         delete the key
+    its value has expired or was erased     leave the key alone, and report that
+    the history cannot tell                 leave the key alone, and report why
 
-``history.versions`` is sorted newest first, and ``view`` is the key's current state. A key's first byte is
-its kind: ``KV`` is last-write-wins, and ``MV`` keeps concurrent writes as siblings.
+The history has a ``Record`` for each version, which users identify by its *dot* (write ID). A multi-value key
+can have several versions at once, so targets are lists.
 """
 
 from collections.abc import Sequence
@@ -17,11 +17,9 @@ from enum import Enum
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.history.point_in_time import versions_at
-from kvgossip.model.history.policy import Policy
-from kvgossip.model.history.record import Record, Source
+from kvgossip.model.history.record import Record
 from kvgossip.model.history.timeline import UnknownReason
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.reader import Version, read_value
@@ -31,7 +29,7 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history.parsing import format_time
-from kvgossip.service.history.policies import find_policy
+from kvgossip.service.history.past_state import has_vanished, last_known_change, last_stamp_of_ms, records_at
 from kvgossip.service.history.versions import KeyHistory, value_of
 from kvgossip.service.validation import expiry_after
 
@@ -68,14 +66,9 @@ class RevertStep(NamedTuple):
     is_unrecorded: bool = False
 
 
-def last_stamp_of_ms(at_ms: int) -> Stamp:
-    """The greatest timestamp of a millisecond."""
-    return Stamp(stamp_at(at_ms + 1) - 1)
-
-
 def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str | None) -> RevertStep:
     """Plan to replace the key's current state with ``version``. Raises ``OperationError``."""
-    view, record, wall_ms = history.reader.view, version.record, caller.wall_ms()
+    view, record, wall_ms = history.current, version.record, caller.wall_ms()
     values = [] if record.value is None else [value_of(caller, view.key, version)]
     if ttl is not None:
         values = [value._replace(expires_ms=expiry_after(wall_ms, ttl)) for value in values]
@@ -90,120 +83,61 @@ def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str
 
 def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
     """Plan to restore the key's state as of ``at_ms``. Raises ``CorruptRowError``."""
-    view, wall_ms = history.reader.view, caller.wall_ms()
-    key, cutoff = view.key, last_stamp_of_ms(at_ms)
-    if _last_known_change(history) <= cutoff:
-        has_vanished = _has_vanished(history, wall_ms)
-        return RevertStep(key, RevertAction.NOT_REACHED if has_vanished else RevertAction.UNCHANGED)
-    records = _records_at(caller, history, at_ms)
+    key, wall_ms, cutoff = history.current.key, caller.wall_ms(), last_stamp_of_ms(at_ms)
+    if last_known_change(history) <= cutoff:
+        # If an unrecorded delete has removed the key, that may have been before or after the target time.
+        is_unknown = has_vanished(history, wall_ms)
+        return RevertStep(key, RevertAction.NOT_REACHED if is_unknown else RevertAction.UNCHANGED)
+    records = records_at(caller, history, at_ms)
     if isinstance(records, UnknownReason):
-        has_live_version = any(_is_live(version.record, wall_ms) for version in history.versions)
-        if records is UnknownReason.INCREMENTED and not has_live_version:
-            return RevertStep(key, RevertAction.EXPIRED)  # whatever the count was
-        # Each ``UnknownReason`` has an action with the same value.
-        return RevertStep(key, RevertAction(records.value))
+        return RevertStep(key, _action_if_unknown(records, history, wall_ms))
+    live_then = [record for record in records if record.is_live(at_ms)]
+    if live_then:
+        return _plan_restore(caller, history, live_then, wall_ms)
+    return _plan_delete(history, cutoff)
+
+
+def _action_if_unknown(reason: UnknownReason, history: KeyHistory, wall_ms: int) -> RevertAction:
+    if reason is UnknownReason.NOT_REACHED:
+        return RevertAction.NOT_REACHED
+    # The count at the target time is unknown. That does not matter if every version has expired since.
+    has_live_version = any(record.is_live(wall_ms) for record in history.records)
+    return RevertAction.INCREMENTED if has_live_version else RevertAction.EXPIRED
+
+
+def _plan_restore(caller: Caller, history: KeyHistory, records: list[Record], wall_ms: int) -> RevertStep:
+    """Plan for a key that had the values in ``records`` at the target time."""
+    view = history.current
     by_id = {version.record.id: version for version in history.versions}
-    live_then = [record for record in records if _is_live(record, at_ms)]
-    live_now = [record for record in live_then if _is_live(record, wall_ms)]
-    dots = [record.id.dot for record in live_now or live_then]
-    if live_then and not live_now:
-        return RevertStep(key, RevertAction.EXPIRED, dots)
-    if not live_then and _is_live_new_counter(history, cutoff):
-        return RevertStep(key, RevertAction.INCREMENTED)
-    # If the version at the target time is a snapshot that is still current, at most the TTL has changed
-    # since.
-    snapshots = [by_id[record.id] for record in live_now if record.source is Source.SNAPSHOT]
-    if view.value is not None and any(snapshot.state is VersionState.CURRENT for snapshot in snapshots):
-        return RevertStep(key, RevertAction.UNCHANGED, dots)  # it was only renewed
-    values = [read_value(caller.node.replica, key, by_id[record.id], wall_ms) for record in live_now]
+    unexpired = [by_id[record.id] for record in records if record.is_live(wall_ms)]
+    if not unexpired:
+        return RevertStep(view.key, RevertAction.EXPIRED, [record.id.dot for record in records])
+    dots = [version.record.id.dot for version in unexpired]
+    if view.value is not None and any(_is_only_renewed_since(version) for version in unexpired):
+        return RevertStep(view.key, RevertAction.UNCHANGED, dots)
+    values = [read_value(caller.node.replica, view.key, version, wall_ms) for version in unexpired]
     if None in values:
-        return RevertStep(key, RevertAction.PURGED, dots)
+        return RevertStep(view.key, RevertAction.PURGED, dots)
     restored = [value for value in values if value is not None]
     return _plan_replacement(view, restored, dots, _if_unchanged(view))
 
 
-def _records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] | UnknownReason:
-    """Return the versions that were current at ``at_ms``, or the reason why the history cannot tell.
+def _is_only_renewed_since(version: Version) -> bool:
+    """True if at most heartbeats have renewed the TTL since the target time, which a revert does not undo.
 
-    Records are lost in two ways. If the key ``is_full``, it has reached its limit on versions, and those
-    older than ``trimmed_before`` may be gone. Records also expire, so the history is *complete* only for
-    times within the retention period at which the policy was on.
+    The history shows a whole run of renewals as one version, a *snapshot*, which is then still current.
     """
-    reader, wall_ms, cutoff = history.reader, caller.wall_ms(), last_stamp_of_ms(at_ms)
-    policy = find_policy(caller, reader.key)
-    if policy is None or at_ms < policy.since_ms or cutoff < reader.scan.trimmed_before:
-        return UnknownReason.NOT_REACHED
-    records = versions_at(
-        {version.record.id: version.record for version in history.versions},
-        cutoff,
-        is_multi_value=reader.key[0] == Kind.MV,
-        is_trimmed=reader.scan.is_limit_reached,
-        complete_since=stamp_at(policy.complete_since_ms(wall_ms)),
-    )
-    if isinstance(records, UnknownReason):
-        return records
-    to_restore = [record for record in records if _is_live(record, wall_ms)]
-    if any(_may_have_been_replaced(record, history, cutoff, policy) for record in to_restore):
-        return UnknownReason.NOT_REACHED
-    return records
+    return version.record.is_snapshot and version.state is VersionState.CURRENT
 
 
-def _may_have_been_replaced(candidate: Record, history: KeyHistory, cutoff: Stamp, policy: Policy) -> bool:
-    """True if ``candidate`` is gone, and an unrecorded write up to ``cutoff`` may have replaced it.
-
-    For example, the last record of a key that was deleted while history was off still shows a value.
-    """
-    if candidate.id.stamp > cutoff or candidate.id.dot in history.reader.view.dots():
-        return False
-    records = [version.record for version in history.versions]
-    references = [parent for record in records for parent in record.parents if parent.id == candidate.id]
-    if any(parent.had_value for parent in references):
-        return False  # a recorded write still saw the value
-    if candidate.creates_counter:
-        return True  # the snapshot of its further increments is missing
-    # A late record has no parents, so its write may be the one that replaced the candidate.
-    successors = [
-        record.id for record in records if record.source is Source.LATE and record.id > candidate.id
-    ]
-    if successors:
-        return min(successors).stamp <= cutoff
-    # The only harmless explanation that remains is a last-write-wins conflict, whose winner never saw it.
-    predates_policy = candidate.id.stamp < stamp_at(policy.since_ms)
-    has_lost_conflict = history.reader.key[0] == Kind.KV and not references and not predates_policy
-    return not has_lost_conflict
-
-
-def _is_live_new_counter(history: KeyHistory, cutoff: Stamp) -> bool:
-    """True if the key has a value, and its first change after ``cutoff`` created a counter.
-
-    Such a key is not deleted, because it may include older increments from a node that recorded nothing.
-    """
-    later = [version.record for version in history.versions if version.record.id.stamp > cutoff]
-    return history.reader.view.value is not None and bool(later) and later[-1].creates_counter
-
-
-def _has_vanished(history: KeyHistory, wall_ms: int) -> bool:
-    """True if an unrecorded change, such as a delete on a full disk, removed the key at an unknown time."""
-    if history.reader.view.entry is not None or not history.versions:
-        return False
-    newest = history.versions[0].record
-    is_write = newest.source is not Source.SNAPSHOT or newest.creates_counter
-    return is_write and _is_live(newest, wall_ms)
-
-
-def _last_known_change(history: KeyHistory) -> Stamp:
-    """Return the timestamp of a key's last change. A record can arrive before its write, or outlive it."""
-    view = history.reader.view
-    records = [version.record for version in history.versions]
-    if view.entry is not None:
-        # While the row exists, ignore records that were reconstructed afterwards. Their ``node`` is empty.
-        records = [record for record in records if record.node]
-    last_stamp = STAMP_ZERO if view.entry is None else view.entry.last_stamp
-    return max([last_stamp, *(record.id.stamp for record in records)])
-
-
-def _is_live(record: Record, at_ms: int) -> bool:
-    return record.value is not None and not record.value.is_expired(at_ms)
+def _plan_delete(history: KeyHistory, cutoff: Stamp) -> RevertStep:
+    """Plan for a key that had no value at the target time, ``cutoff``."""
+    view = history.current
+    later = [record for record in reversed(history.records) if record.id.stamp > cutoff]  # oldest first
+    if view.value is not None and later and later[0].creates_counter:
+        # The counter looks new, but may include older increments from a node that recorded nothing.
+        return RevertStep(view.key, RevertAction.INCREMENTED)
+    return _plan_replacement(view, values=[], dots=[], condition=_if_unchanged(view))
 
 
 def _if_unchanged(view: View) -> Condition:

@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.history.record import key_of, record_bounds, record_bounds_for_prefix
-from kvgossip.model.ids import Key
+from kvgossip.model.history.record import Record, key_of, record_bounds, record_bounds_for_prefix
+from kvgossip.model.ids import Key, Kind
 from kvgossip.model.permissions import Action
 from kvgossip.node.history.reader import HistoryReader, Version, read_value
 from kvgossip.node.history.version_state import VersionState
 from kvgossip.node.read_path.scan import STEP_BYTES
+from kvgossip.node.read_path.view import View
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
@@ -39,6 +40,20 @@ class KeyHistory(NamedTuple):
     reader: HistoryReader
     versions: list[Version]
     """Newest first."""
+
+    @property
+    def current(self) -> View:
+        """The key's present state. Its ``entry`` is None if the key has no row."""
+        return self.reader.view
+
+    @property
+    def records(self) -> list[Record]:
+        """The record of each version, newest first."""
+        return [version.record for version in self.versions]
+
+    @property
+    def is_multi_value(self) -> bool:
+        return self.reader.key[0] == Kind.MV
 
 
 class VersionFilter(NamedTuple):

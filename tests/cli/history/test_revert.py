@@ -10,7 +10,7 @@ from kvgossip.cli.history import revert as command
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.history import revert
+from kvgossip.service.history import revert, revert_page
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.cli.terminal import on_terminal
@@ -176,8 +176,8 @@ def test_an_interrupted_revert_says_how_to_continue(
 
     to = moment().isoformat(timespec="milliseconds").replace("+00:00", "Z")
     kv.set("c/a", 1)
-    monkeypatch.setattr(revert, "PAGE_TIME_LIMIT_S", 0)
-    monkeypatch.setattr(revert, "_find_unrecorded", fail)
+    monkeypatch.setattr(revert_page, "PAGE_TIME_LIMIT_S", 0)
+    monkeypatch.setattr(revert_page.RevertPage, "_report_keys_without_records", fail)
     code, _, err = run("revert", "--prefix", "c/", "--to", to)
     assert code == ExitCode.UNHEALTHY
     assert err.endswith(f"had reverted 1 key. To revert the rest, run it again with --to {to}\n")
