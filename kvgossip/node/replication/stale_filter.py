@@ -8,9 +8,16 @@ delayed message or a peer that was away could then resurrect the data. Before a 
 3. The totals and the TTL of an earlier counter with the same key.
 4. An element of a set or map that has expired.
 
-The sender must drop its copy too (``stale_policy.py``). If it pushed the entry in anti-entropy
-(``GiveOrigin``), it gets a verdict in the response: ``ROW_DELETED`` means "drop your row", and
-``ROW_REPLACED`` means "fetch mine instead". The ``MergeJob`` of the message collects those verdicts.
+The sender must drop its copy too. The ``StalePolicy`` for that depends on how the entry came::
+
+    from a peer that has not reached this node's horizon
+        this node fetched it            PUSH_TOMBSTONES    recreate the tombstones, and send them back
+        the peer pushed it (a Give)     REPORT_TO_SENDER   respond with ROW_DELETED or ROW_REPLACED
+    from a peer that has reached it     ACCEPT             no delete was missed, so this repairs a lost row
+    unknown, as with gossip             *_AND_SYNC         skip the entry, and let anti-entropy decide
+
+``ROW_DELETED`` means "drop your row", and ``ROW_REPLACED`` means "fetch mine instead". The ``MergeJob`` of
+the message collects those verdicts.
 """
 
 from collections.abc import Callable
@@ -93,12 +100,12 @@ class StaleFilter:
         stale, and None if nothing is left to merge. ``local`` is the decoded local entry if the filter read
         it for a counter, so that the merge can reuse it. Raises ``CorruptRowError`` or ``EncodingError``.
         """
-        policy = choose_policy(job.origin, remote, self._horizon_state.effective.id)
         if isinstance(remote, CollectionExpiry):
-            return self._without_canceled_ttls(job, index, key, summary, remote, policy), None
+            return self._without_canceled_ttls(job, index, key, summary, remote), None
         if summary is None and self._horizon_state.can_collect(remote):
             return None, None  # a tombstone that has nothing to delete here, and is already due for GC
 
+        policy = choose_policy(job.origin, remote, self._horizon_state.effective.id)
         filtered: Entry | None = remote
         if policy is not StalePolicy.ACCEPT:
             filtered = self._without_deleted_writes(job, index, key, summary, remote, policy)
@@ -159,13 +166,7 @@ class StaleFilter:
         return None
 
     def _without_canceled_ttls(
-        self,
-        job: MergeJob,
-        index: int,
-        key: Key,
-        summary: RowSummary | None,
-        remote: CollectionExpiry,
-        policy: StalePolicy,
+        self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: CollectionExpiry
     ) -> Entry | None:
         """Do step 1 for the row with the TTL of a set or map. The other steps do not apply to that row.
 
@@ -173,6 +174,7 @@ class StaleFilter:
         a "never expires" over it, which acts as its tombstone.
         """
         horizon = self._horizon_state.effective
+        policy = choose_policy(job.origin, remote, horizon.id)
         canceled: frozenset[Dot] = frozenset()
         if policy is not StalePolicy.ACCEPT:
             local = self._read_local(key, summary)
