@@ -23,7 +23,7 @@ from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.node.gc.horizon_state import META_GC_HORIZON
-from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.write_path.clock_record import META_CLOCK
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.rocks.store import RocksStore

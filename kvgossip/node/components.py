@@ -295,7 +295,7 @@ class Components:
             table=self._members,
             cluster_check=self.peers.cluster_check,
             scheduler=self.exchanges.scheduler,
-            send_hello=self.peers.request_hello,
+            send_hello=self.peers.handshake.request_hello,
             wait_for_seeds_ms=self.profile.wait_for_seeds_ms,
             now_ms=now.monotonic_ms,
         )

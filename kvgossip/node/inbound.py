@@ -123,9 +123,9 @@ class InboundDispatcher:
             if self._peers.address_book.is_handshake_complete(sender):
                 self._mark_reachable(sender, now_ms)
             return
-        if not self._peers.accepts(sender, message):
+        if not self._peers.handshake.accepts(sender, message):
             self._effects.count("frames_before_hello")
-            self._peers.send_hello(sender)
+            self._peers.handshake.send_hello(sender)
             return
         self._mark_reachable(sender, now_ms)
         self._exchanges.handle_peer_activity(sender, now_ms)

@@ -6,7 +6,8 @@ from kvgossip.config import CHUNK_BYTES, STAMP_MS_MAX
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Lane, Now, Send
 from kvgossip.node.membership.full_disks import has_full_disk, without_values
-from kvgossip.node.membership.peer_registry import MEMBER_TABLE_MESSAGES, MESSAGES_WITH_RECORDS
+from kvgossip.node.membership.handshake import MEMBER_TABLE_MESSAGES
+from kvgossip.node.membership.peer_registry import MESSAGES_WITH_RECORDS
 from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.wire import codec, messages
 
@@ -42,7 +43,7 @@ class OutboundSender:
                     continue
                 message = deletes
             # ``outgoing`` returns what may be sent now, given the state of the handshake with this peer.
-            for ready in self._peers.outgoing(to, message):
+            for ready in self._peers.handshake.outgoing(to, message):
                 if isinstance(ready, _TIMESTAMPED):
                     ready = replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
                 elif isinstance(ready, MESSAGES_WITH_RECORDS):

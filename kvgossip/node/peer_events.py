@@ -67,9 +67,9 @@ class PeerEventHandler:
         (``clone_reason``), or that the peer was a clone and has changed its ID (``previous_replica``).
         """
         previous_replica = self._peers.address_book.former_replica_id(sender, hello.sender)
-        is_new_process, clone_reason = self._peers.receive_hello(sender, hello, now_ms)
+        is_new_process, clone_reason = self._peers.handshake.receive_hello(sender, hello, now_ms)
         if clone_reason is not None and self._become_new_member(clone_reason, now_ms):
-            self._peers.send_hello(sender)
+            self._peers.handshake.send_hello(sender)
         if is_new_process:
             self._exchanges.handle_peer_restart(sender)
         # The address book lists the sender only if it was admitted to this cluster.
@@ -89,7 +89,7 @@ class PeerEventHandler:
     def has_work(self) -> bool:
         """True if there are membership changes to process, or a join of another cluster to complete."""
         return (
-            self._peers.cluster_check.has_work
+            self._peers.local_cluster.is_next_step_ready
             or self._table.has_changes
             or self._table.rejected_count > self._logged_rejections
         )
@@ -98,7 +98,7 @@ class PeerEventHandler:
         """Log the membership changes, and notify the components that depend on them."""
         # Every new node starts as a cluster of its own, and joins another by adopting that cluster's ID. An
         # empty node that joins a cluster with data also drops the members that it knew until then.
-        has_dropped_members = self._peers.adopt_identity()
+        has_dropped_members = self._peers.continue_joining()
         if has_dropped_members:
             self._writer_id_check.retry_now()
             self._set_targets(now.monotonic_ms)

@@ -379,7 +379,7 @@ class Replica(ReplicaQueries):
     def handle_connected(self, to: Address, now: Now) -> None:
         """Handle a new connection with ``to``, whichever side opened it."""
         if self._admission.is_started:
-            self._peers.send_hello(to)
+            self._peers.handshake.send_hello(to)
             self._components.merger.handle_connected(to, now.monotonic_ms)
             self._exchanges.handle_connected(to, now.monotonic_ms)
             self._react(now)

@@ -254,7 +254,7 @@ class ReplicaQueries:
     @property
     def has_joined_data(self) -> bool:
         """True if, since startup, this node has joined another cluster that already had data."""
-        return self._peers.cluster_check.joined_through is not None
+        return self._peers.local_cluster.has_joined
 
     # -- replication
 
@@ -276,7 +276,7 @@ class ReplicaQueries:
 
     def count_unconfirmed(self) -> int:
         """Count the writes that a member may be missing, based on earlier anti-entropy exchanges."""
-        return self._components.graceful_leave.estimate.count_unconfirmed()
+        return self._components.graceful_leave.estimate.count_all_pessimistically()
 
     def count_backlog(self, to_hand_over: NodeClock) -> int:
         """Return an upper bound on the writes that this node must still send before it leaves the cluster.
@@ -284,7 +284,7 @@ class ReplicaQueries:
         Only the writes in the node clock ``to_hand_over`` count. The result is 0 as soon as one live peer has
         them, whereas ``count_unconfirmed`` is 0 only if all members are up to date.
         """
-        return self._components.graceful_leave.estimate.count_backlog(to_hand_over)
+        return self._components.graceful_leave.estimate.count_optimistically(to_hand_over)
 
     @property
     def suppressed_rumor_count(self) -> int:
@@ -295,7 +295,7 @@ class ReplicaQueries:
 
     @property
     def cluster_id(self) -> bytes:
-        return self._peers.cluster_check.identity.id
+        return self._peers.local_cluster.identity.id
 
     def members(self, now: Now) -> list[MemberStatus]:
         """Return the status of this node, followed by the other members sorted by name."""
@@ -366,7 +366,7 @@ class ReplicaQueries:
         return ReplicaStatus(
             name=self._components.profile.name,
             cluster=self._cluster_name,
-            cluster_id=self._peers.cluster_check.identity.id.hex(),
+            cluster_id=self._peers.local_cluster.identity.id.hex(),
             software=kvgossip.__version__,
             replica=self._local_member.identity.replica,
             generation=self._local_member.identity.generation,

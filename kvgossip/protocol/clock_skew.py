@@ -4,16 +4,19 @@ Every node includes its uncorrected wall time in its pings and acks. With three 
 local one, a *vote* takes their median as the *agreed time*, which one wrong clock barely moves. For example,
 if this node reads 13:00 and both of its peers read 12:00, it corrects its time by minus one hour.
 
-The agreed time advances with the monotonic clock, so setting the wall clock does not affect it. A correction
-that a vote has decided stays in effect until a later vote changes it, even if the voters go down.
+The agreed time advances with the monotonic clock, so setting the wall clock does not affect it.
 
-In two cases a correction is only *provisional*. The next vote replaces it, and until then a single peer can
-cancel it by agreeing with the local wall clock:
+A vote always decides the node's state: ``ACCURATE`` if its clock is close to the median, or else
+``CORRECTED``. Between votes, or with too few clocks for one, only these transitions happen:
 
-* It was saved before a restart. The clock may have been fixed since, so the correction is applied only once
-  a peer agrees with it, and is then no longer provisional.
-* It undoes a jump of a wall clock that a vote had found accurate. It is applied at once. It stays provisional
-  even if a peer agrees with it, because an operator may be about to set that peer's clock too.
+    state       time in use   event                                        next state
+    UNCHECKED   wall clock    none
+    ACCURATE    wall clock    the wall clock jumps                         JUMPED
+                              the last peer goes down                      UNCHECKED
+    CORRECTED   agreed time   none, even if all voters go down
+    JUMPED      agreed time   the only peer matches the wall clock         UNCHECKED
+    RESTARTED   wall clock    the only peer matches the wall clock         UNCHECKED
+                              the only peer matches the saved correction   CORRECTED
 """
 
 from collections.abc import Collection
@@ -25,42 +28,43 @@ VOTERS_MIN = 3
 """The fewest clocks for a vote, including the local one. Two cannot show which is wrong."""
 
 
-class _LocalClock(Enum):
-    """What is known about the local wall clock."""
-
-    UNVERIFIED = auto()
-    """There has been no vote, the last vote found the clock wrong, or its result is out of date."""
+class _State(Enum):
+    UNCHECKED = auto()
+    """Nothing is known about the wall clock, so the node trusts it, even if it jumps."""
     ACCURATE = auto()
-    """The last vote found the clock accurate, and some peer is still live."""
+    """The last vote found the wall clock accurate."""
+    CORRECTED = auto()
+    """The wall clock is known to be wrong."""
     JUMPED = auto()
-    """The clock was accurate and has jumped since. The jump is ignored until a vote or a peer decides."""
+    """The wall clock was accurate and has jumped since. The agreed time continues from before the jump."""
+    RESTARTED = auto()
+    """A correction was saved before a restart, and is not applied until a peer confirms it.
+
+    The clock may have been fixed since. A lone node would then use a wrong time with nobody to correct it.
+    """
+
+
+_USES_AGREED_TIME = (_State.CORRECTED, _State.JUMPED)
 
 
 class ClockOffsets:
-    """Tracks the peers' offsets from the uncorrected local clock, and derives the agreed time.
-
-    An *offset* is a time minus the local wall time. A *base* is a time minus the local monotonic time, so it
-    stays constant while that time advances normally.
-    """
+    """Derives the agreed time from the peers' clocks. An *offset* is a time minus the local wall time."""
 
     def __init__(self, drift_ms_max: int, saved_correction_ms: int = 0) -> None:
-        """``saved_correction_ms`` is the ``correction_to_save_ms`` from before the last restart.
-
-        A node that restarts alone uses its own clock until it hears from a peer. If it applied the saved
-        correction to a clock that has been fixed, its time would be wrong with nobody to correct it.
-        """
+        """``saved_correction_ms`` is the ``correction_to_save_ms`` from before the last restart."""
         self._drift_ms_max = drift_ms_max
-        self._provisional_ms = saved_correction_ms
-        """The provisional correction, from before a restart or from a jump."""
+        self._saved_correction_ms = saved_correction_ms
+        self._state = _State.RESTARTED if saved_correction_ms else _State.UNCHECKED
         self._offsets_ms: dict[ReplicaId, int] = {}
-        """Each peer's wall time minus the local wall time, both uncorrected."""
-        self._local_clock = _LocalClock.UNVERIFIED
-        self._wall_base_ms: int | None = None
-        """Wall time minus monotonic time at the last reading. It changes when the wall clock jumps."""
-        self._agreed_base_ms: int | None = None
-        """Agreed time minus monotonic time, or None if the wall clock is used."""
+        """The offset of each peer's uncorrected wall time."""
+        self._wall_minus_monotonic_ms = 0
+        """The difference between the two local clocks at the last reading. It reveals a jump."""
+        self._agreed_offset_ms = 0
+        """The offset of the agreed time at the last reading, in the states that use the agreed time."""
+        self._jump_correction_ms = 0
+        """In the state ``JUMPED``, the correction that undoes all jumps so far."""
         self.correction_ms = 0
-        """Agreed time minus uncorrected wall time. It is 0 without an agreed time, or if they are close."""
+        """The offset of the time in use, as of the last ``update``. A negligible offset is reported as 0."""
 
     @property
     def voter_count(self) -> int:
@@ -69,8 +73,12 @@ class ClockOffsets:
 
     @property
     def correction_to_save_ms(self) -> int:
-        """The correction to persist for the next restart. A provisional one takes precedence."""
-        return self._provisional_ms if self._provisional_ms != 0 else self.correction_ms
+        """The correction to persist for the next restart, even if no peer has confirmed it yet."""
+        if self._state is _State.RESTARTED:
+            return self._saved_correction_ms
+        if self._state is _State.JUMPED and self._jump_correction_ms != 0:
+            return self._jump_correction_ms
+        return self.correction_ms
 
     def record_sample(
         self, replica: ReplicaId, *, remote_wall_ms: int, wall_ms: int, monotonic_ms: int
@@ -91,79 +99,66 @@ class ClockOffsets:
 
     def corrected_ms(self, *, wall_ms: int, monotonic_ms: int) -> int:
         """The wall time that this node should use."""
-        if self._agreed_base_ms is not None:
-            return self._agreed_base_ms + monotonic_ms
-        # Ignore a jump even before ``record_sample`` or ``vote`` has noticed it.
-        was_accurate = self._local_clock is _LocalClock.ACCURATE
-        if self._wall_base_ms is not None and was_accurate and self._has_jumped(wall_ms - monotonic_ms):
-            return self._wall_base_ms + monotonic_ms
+        # What the wall clock would show if nobody had set it since the last reading.
+        expected_wall_ms = monotonic_ms + self._wall_minus_monotonic_ms
+        if self._state in _USES_AGREED_TIME:
+            return expected_wall_ms + self._agreed_offset_ms
+        if self._state is _State.ACCURATE and not self._are_close(wall_ms, expected_wall_ms):
+            return expected_wall_ms  # ignore a jump even before the state has changed to ``JUMPED``
         return wall_ms
 
-    def vote(self, live: Collection[ReplicaId], *, wall_ms: int, monotonic_ms: int) -> None:
-        """Recompute the correction. The ``live`` nodes vote if there are enough of them."""
-        wall_base_ms = self._observe_local_clocks(wall_ms, monotonic_ms)
+    def update(self, live: Collection[ReplicaId], *, wall_ms: int, monotonic_ms: int) -> None:
+        """Recompute the state and the correction from the clocks of the ``live`` peers."""
+        self._observe_local_clocks(wall_ms, monotonic_ms)
         for replica in [replica for replica in self._offsets_ms if replica not in live]:
             del self._offsets_ms[replica]
-        # Here and in the methods below, an agreed offset of None means that the wall clock is used as it is.
-        agreed_offset_ms = None if self._agreed_base_ms is None else self._agreed_base_ms - wall_base_ms
         if self.voter_count >= VOTERS_MIN:
-            agreed_offset_ms = self._decide_by_median(agreed_offset_ms)
+            self._vote()
         elif len(self._offsets_ms) == 1:
-            agreed_offset_ms = self._decide_with_one_peer(agreed_offset_ms)
-        elif not live and self._local_clock is _LocalClock.ACCURATE:
-            # A node without live peers trusts its wall clock, even if that clock jumps.
-            self._local_clock = _LocalClock.UNVERIFIED
-
-        if agreed_offset_ms is None:
-            self._agreed_base_ms = None
-            self.correction_ms = 0
-        else:
-            self._agreed_base_ms = wall_base_ms + agreed_offset_ms
-            self.correction_ms = agreed_offset_ms if self._is_skewed(agreed_offset_ms) else 0
+            self._compare_with_only_peer()
+        elif not live and self._state is _State.ACCURATE:
+            self._state = _State.UNCHECKED
+        is_corrected = self._state in _USES_AGREED_TIME and self._is_skewed(self._agreed_offset_ms)
+        self.correction_ms = self._agreed_offset_ms if is_corrected else 0
 
     def check_invariants(self) -> None:
-        is_agreed = not self.correction_ms or self._agreed_base_ms is not None
+        is_agreed = not self.correction_ms or self._state in _USES_AGREED_TIME
         assert is_agreed, "the clock is corrected without an agreed time"
 
-    # -- jumps of the local wall clock
+    # -- changes of the local wall clock
 
-    def _observe_local_clocks(self, wall_ms: int, monotonic_ms: int) -> int:
-        """Check the wall clock for a jump, and return its current base."""
-        wall_base_ms = wall_ms - monotonic_ms
-        if self._has_jumped(wall_base_ms):
-            self._handle_jump(wall_base_ms)
-        self._wall_base_ms = wall_base_ms
-        return wall_base_ms
+    def _observe_local_clocks(self, wall_ms: int, monotonic_ms: int) -> None:
+        """Take a reading, and keep the agreed time steady if the wall clock has moved since the last one."""
+        moved_ms = wall_ms - monotonic_ms - self._wall_minus_monotonic_ms
+        self._wall_minus_monotonic_ms = wall_ms - monotonic_ms
+        if self._state in _USES_AGREED_TIME:
+            self._agreed_offset_ms -= moved_ms
+        if abs(moved_ms) > self._drift_ms_max:
+            self._handle_jump(moved_ms)
 
-    def _has_jumped(self, wall_base_ms: int) -> bool:
-        return self._wall_base_ms is not None and abs(wall_base_ms - self._wall_base_ms) > self._drift_ms_max
-
-    def _handle_jump(self, new_wall_base_ms: int) -> None:
+    def _handle_jump(self, jump_ms: int) -> None:
         """If the clock was accurate until it jumped, continue from the time before the jump.
 
         For example, an operator sets the clocks of A, B and C forward by an hour, one after another. A
         ignores its jump at first, and accepts it once the median has moved too.
         """
         self._offsets_ms.clear()  # they were measured against the clock before the jump
-        if self._local_clock is _LocalClock.ACCURATE:
-            self._local_clock = _LocalClock.JUMPED
-            self._agreed_base_ms = self._wall_base_ms
-        # This also runs for further jumps, which all keep the agreed time from before the first.
-        if self._local_clock is _LocalClock.JUMPED and self._agreed_base_ms is not None:
-            self._provisional_ms = self._agreed_base_ms - new_wall_base_ms
+        if self._state is _State.ACCURATE:
+            self._state = _State.JUMPED
+            self._agreed_offset_ms = self._jump_correction_ms = -jump_ms
+        elif self._state is _State.JUMPED:
+            self._jump_correction_ms = self._agreed_offset_ms
 
-    # -- deciding on the agreed time
+    # -- comparing with the peers
 
-    def _decide_by_median(self, agreed_offset_ms: int | None) -> int | None:
-        """Return the new agreed offset. The vote overrides any provisional correction."""
-        self._provisional_ms = 0
-        offset_in_use_ms = 0 if agreed_offset_ms is None else agreed_offset_ms
+    def _vote(self) -> None:
+        offset_in_use_ms = self._agreed_offset_ms if self._state in _USES_AGREED_TIME else 0
         median_ms = self._median(offset_in_use_ms)
         if self._is_skewed(median_ms):
-            self._local_clock = _LocalClock.UNVERIFIED
-            return median_ms
-        self._local_clock = _LocalClock.ACCURATE
-        return None
+            self._state = _State.CORRECTED
+            self._agreed_offset_ms = median_ms
+        else:
+            self._state = _State.ACCURATE
 
     def _median(self, offset_in_use_ms: int) -> int:
         """Return the median offset of all clocks, including the local one.
@@ -175,36 +170,24 @@ class ClockOffsets:
         middle_values = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
         return min(middle_values, key=lambda offset_ms: abs(offset_ms - offset_in_use_ms))
 
-    def _decide_with_one_peer(self, agreed_offset_ms: int | None) -> int | None:
-        """Let the only peer confirm or drop a provisional correction, and return the new agreed offset.
-
-        If the peer agrees with neither that correction nor the local wall clock, a vote must decide later.
-        """
+    def _compare_with_only_peer(self) -> None:
+        """Let one peer choose between two times that this node already considers. It cannot add a third."""
         (peer_offset_ms,) = self._offsets_ms.values()
-        has_jumped = self._local_clock is _LocalClock.JUMPED
-        has_provisional = self._provisional_ms != 0
+        matches_wall_clock = self._are_close(peer_offset_ms, 0)
+        match self._state:
+            case _State.RESTARTED | _State.JUMPED if matches_wall_clock:
+                self._state = _State.UNCHECKED
+            case _State.RESTARTED if self._are_close(peer_offset_ms, self._saved_correction_ms):
+                self._state = _State.CORRECTED
+                self._agreed_offset_ms = peer_offset_ms
+            case _State.JUMPED if self._are_close(peer_offset_ms, self._jump_correction_ms):
+                # The state stays ``JUMPED``, because the operator may be about to set the peer's clock too.
+                self._agreed_offset_ms = peer_offset_ms
+            case _State.CORRECTED | _State.JUMPED if self._are_close(peer_offset_ms, self._agreed_offset_ms):
+                self._agreed_offset_ms = peer_offset_ms  # follow the peer, or the two would drift apart
 
-        peer_matches_wall_clock = self._are_close(peer_offset_ms, 0)
-        # ``has_jumped`` alone holds if a second jump has undone the first, leaving a correction of 0.
-        if peer_matches_wall_clock and (has_provisional or has_jumped):
-            self._provisional_ms = 0
-            self._local_clock = _LocalClock.UNVERIFIED
-            return None
-
-        peer_confirms_provisional = has_provisional and self._are_close(peer_offset_ms, self._provisional_ms)
-        if peer_confirms_provisional:
-            # After a jump the correction stays provisional, because the peer's clock may be set next.
-            if not has_jumped:
-                self._provisional_ms = 0
-            return peer_offset_ms
-
-        # Follow a peer that is close to the agreed time, which would otherwise drift.
-        if agreed_offset_ms is not None and self._are_close(peer_offset_ms, agreed_offset_ms):
-            return peer_offset_ms
-        return agreed_offset_ms
-
-    def _are_close(self, offset_ms: int, other_offset_ms: int) -> bool:
-        return abs(offset_ms - other_offset_ms) <= self._drift_ms_max
+    def _are_close(self, first_ms: int, second_ms: int) -> bool:
+        return abs(first_ms - second_ms) <= self._drift_ms_max
 
     def _is_skewed(self, offset_ms: int) -> bool:
         """Return True beyond the drift limit. For hysteresis, a correction ends only at half the limit.

@@ -14,7 +14,7 @@ from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.peer_listen import LOOPBACK_ONLY

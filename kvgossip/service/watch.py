@@ -19,8 +19,9 @@ from kvgossip.node.watches.step import WatchStep
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.service.caller import Caller, check_ready
-from kvgossip.service.completeness import can_report_absence, check_complete, check_resumable
+from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.watch_events import WatchEvent, event_of
+from kvgossip.service.watch_resumption import check_resumable
 
 __all__ = ["HEARTBEAT_S", "WatchEvent", "Watcher", "elements_target", "key_target", "keys_target"]
 

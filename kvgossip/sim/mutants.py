@@ -313,7 +313,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "vote-forgotten-when-a-peer-goes-away",
         "protocol/clock_skew.py",
         "            del self._offsets_ms[replica]\n",
-        "            del self._offsets_ms[replica]; self._agreed_base_ms = None\n",
+        "            del self._offsets_ms[replica]\n"
+        "            if self._state in _USES_AGREED_TIME: self._state = _State.UNCHECKED\n",
         "WrongClocksAreCorrected",
         first_seed=1,
     ),
@@ -321,9 +322,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
         "node/membership/cluster_check.py",
-        "            if not self._rules.allows("
-        "sender, hello, local_start=local_start, is_settled=is_settled):\n",
-        "            if False:\n",
+        "self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled)",
+        "True",
         "ClustersStayApart",
         first_seed=4,
     ),
@@ -557,8 +557,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a-site-that-took-a-write-does-not-bootstrap",
         "node/lifecycle/bootstrap.py",
         "        if self.phase is not BootstrapPhase.RESTORED:\n",
-        "        if self.phase is not BootstrapPhase.RESTORED"
-        " and not self._cluster_check.seed_discovery.has_ever_had_data:\n",
+        "        if self.phase is not BootstrapPhase.RESTORED and not self._discovery.has_ever_had_data:\n",
         "WholeBeforeServing",
         "new_site",
     ),
@@ -566,8 +565,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-restart-forgets-the-bootstrap-source",
         "node/lifecycle/bootstrap.py",
-        "        self._introducer = None if stored is None else BootstrapSource.decode(stored)\n",
-        "        self._introducer = None\n",
+        "self._introducer, self._serves_while_copying = IntroducerRecord.decode(stored)",
+        "pass",
         "WholeBeforeServing",
         "restart",
     ),

@@ -107,13 +107,13 @@ class Hello:
     """The sender's cluster ID."""
     digest_seed: int = 0
     """The seed of the sender's key hashes and digests. Merkle trees are comparable only with equal seeds."""
-    is_same_cluster: bool = False
-    """The sender regards the receiver as part of its cluster."""
+    proposes_merge: bool = False
+    """The sender regards the receiver as part of its cluster, so they should merge if their IDs differ."""
     has_data: bool = False
     """The sender, or its cluster, holds data."""
     discovery: DiscoveryState = DiscoveryState.UNKNOWN
     is_unconditional: bool = False
-    """``is_same_cluster`` applies even if the receiver has since joined another cluster.
+    """``proposes_merge`` applies even if the receiver has since joined another cluster.
 
     The sender sets this if the receiver is a known member, or if an operator requested the join.
     """

@@ -258,7 +258,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         receiver_start=_u64,
         cluster=_cluster,
         digest_seed=appended(_u64, 0),
-        is_same_cluster=appended(flag, False),
+        proposes_merge=appended(flag, False),
         has_data=appended(flag, False),
         discovery=appended(
             enum_of(messages.DiscoveryState, "a search state"), messages.DiscoveryState.UNKNOWN

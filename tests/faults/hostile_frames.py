@@ -189,7 +189,7 @@ def authenticated_peer(node: NodeProcess) -> RawPeer:
         start,
         received.cluster,
         received.digest_seed,
-        is_same_cluster=True,
+        proposes_merge=True,
         features=FEATURES,
     )
     peer.send(codec.encode(hello))

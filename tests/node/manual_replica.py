@@ -149,7 +149,7 @@ class ManualReplica:
         """Complete the Hello handshake in both directions."""
         for receiver, sender in ((self, other), (other, self)):
             receiver_id = receiver.replica._local_member.replica_info()
-            cluster = receiver.replica._peers.cluster_check.identity
+            cluster = receiver.replica._peers.local_cluster.identity
             sender_id = sender.replica._local_member.replica_info()
             receiver.receive(
                 sender,

@@ -153,15 +153,14 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "absent member has no departure time": lambda c: c.peers.membership.table.declare(
         only_peer(c), MemberState.DOWN
     ),
-    "messages are still buffered after the handshake": lambda c: set_fields(c.peers, _buffered={OTHER: []}),
+    "messages are still buffered after the handshake": lambda c: set_fields(
+        c.peers.handshake, _buffered={OTHER: []}
+    ),
     "foreign node was admitted": lambda c: set_fields(
         c.peers.cluster_check.foreign_nodes, _nodes={OTHER: None}
     ),
-    "data flag is set without a pending identity": lambda c: set_fields(
-        c.peers.cluster_check, _pending_has_data=True
-    ),
     "node has joined a cluster with data but is not settled": lambda c: (
-        set_fields(c.peers.cluster_check, has_joined_cluster_with_data=True),
+        set_fields(c.peers.local_cluster, has_adopted_identity_with_data=True),
         set_fields(c.peers.cluster_check.seed_discovery, _record=DiscoveryRecord.NEW),
     ),
     "settled node still tracks seed responses": lambda c: set_fields(
@@ -171,7 +170,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "partial data is served although a source is reachable": lambda c: (
         set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
         set_fields(c.bootstrap._source_wait, _stage=_Stage.TIMED_OUT),
-        set_fields(c.bootstrap._peers, has_source=True),
+        set_fields(c.bootstrap._sources, has_source=True),
         c.bootstrap.announce(),
     ),
     "node has confirmed its own writer ID": lambda c: set_fields(

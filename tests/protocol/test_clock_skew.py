@@ -44,7 +44,7 @@ class Host:
 
     def vote(self, live_count: int) -> int:
         live = {ReplicaId(number) for number in range(1, live_count + 1)}
-        self.offsets.vote(live, wall_ms=self.wall_ms, monotonic_ms=self.elapsed_ms)
+        self.offsets.update(live, wall_ms=self.wall_ms, monotonic_ms=self.elapsed_ms)
         return self.offsets.correction_ms
 
 

@@ -26,7 +26,7 @@ from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.member import MemberRow, MemberState
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
-from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.runtime.settings import Settings, SettingsError

@@ -167,7 +167,7 @@ def _previous_cluster_name(path: Path) -> str | None:
     """
     from kvgossip.model.cluster_identity import ClusterRecord
     from kvgossip.model.cluster_secret import ClusterSecret
-    from kvgossip.node.membership.cluster_check import META_CLUSTER
+    from kvgossip.node.membership.local_cluster import META_CLUSTER
     from kvgossip.node.membership.peer_registry import META_MEMBERS
     from kvgossip.store.rocks.directory import has_database
     from kvgossip.store.rocks.store import RocksStore

@@ -28,7 +28,7 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.errors import KvGossipError
     from kvgossip.model.cluster_identity import ClusterRecord
-    from kvgossip.node.membership.cluster_check import META_CLUSTER
+    from kvgossip.node.membership.local_cluster import META_CLUSTER
     from kvgossip.node.membership.peer_registry import META_MEMBERS
     from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
     from kvgossip.node.write_path.writer_id import META_WRITER, without_location

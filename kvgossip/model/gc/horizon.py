@@ -146,3 +146,8 @@ def _unpack_prefix(layout: struct.Struct, data: bytes) -> tuple[tuple[int, ...],
     if len(data) < layout.size:
         raise EncodingError("the GC horizon is truncated")
     return layout.unpack_from(data), data[layout.size :]
+
+
+def horizon_number(horizon_id: int) -> int:
+    """Return the ``number`` of the horizon with this ``id``."""
+    return horizon_id >> 32

@@ -83,6 +83,11 @@ class WatchToken:
     cutoff: Stamp = STAMP_ZERO
     """In a watch of a set or map, the timestamp below which the client considers elements expired."""
 
+    def writers(self) -> set[ReplicaId]:
+        """Return the writers of all writes that the client may have received."""
+        clock = self.clock if self.required is None else self.required
+        return set(clock.ranges)
+
 
 def encode_token(
     secret: ClusterSecret, token: WatchToken, gc_horizon: GcHorizon, checkpoints: Checkpoints | None = None
@@ -150,6 +155,13 @@ def decode_token(
         None if required is None else _apply_delta(base, required),
         cutoff=optional[0] if optional else STAMP_ZERO,
     )
+
+
+def read_base_id(secret: ClusterSecret, text: str) -> int:
+    """Return the ID of the base of a token that ``decode_token`` has accepted."""
+    sealed, _, _ = text.partition(".")
+    _format, _scope, base_id, *_ = msgpack.unpackb(unseal(secret, _LABEL, sealed))
+    return int(base_id)
 
 
 def _decode_key(text: str) -> bytes:

@@ -1,8 +1,9 @@
 """The procedures that keep data safe when a node joins, restarts or leaves.
 
 * ``bootstrap.py``: a new or restored node copies the cluster's data before it serves clients.
-  It uses ``seed_wait.py`` (how long to wait for seeds), ``bootstrap_peers.py`` (which peers have a complete
-  copy), ``source_wait.py`` (how long to wait for one) and ``partial_copies.py`` (what to do if none is left).
+  It uses ``seed_wait.py`` (how long to wait for seeds), ``bootstrap_peers.py`` (which peers have data),
+  ``source_tracker.py`` (which have a complete copy), ``source_wait.py`` (how long to wait for one) and
+  ``partial_copies.py`` (what to do if none is left).
 * ``writer_id_check.py``: a restarted node verifies that it can reuse its writer ID.
 * ``graceful_leave.py``: a stopping node hands its writes over to peers that remain.
   ``handover_estimate.py`` counts the writes that they may still lack.

@@ -1,46 +1,30 @@
 """Bootstrap: a node that may be missing data stays unready until it has a complete copy.
 
 A missing key looks deleted. A client that finds nothing may write a default, which would replace the real
-value on every node. Empty nodes and nodes restored from a backup therefore bootstrap.
+value on every node. A node restored from a backup has a similar problem: a client could read a value that has
+since been deleted, and write it back. Empty and restored nodes therefore bootstrap.
 
-This module moves no data. It requests ordinary anti-entropy exchanges, and decides when they have produced a
-complete copy. The phase is persisted, so a restart resumes the bootstrap.
+This module moves no data. It requests ordinary anti-entropy exchanges, and finishes after one with a
+*source*, a peer that has a complete copy. The phase is persisted, so a restart resumes the bootstrap.
 
-**An empty node** learns from a peer's Hello (the handshake message) whether the cluster has data. If not, it
-starts serving. If so, it serves only after an exchange with a *source*, a peer that has a complete copy:
+For example, an empty node starts in ``DISCOVERING``. Its seed's Hello (the handshake message) says that the
+cluster has data, so it enters ``COPYING``. After an exchange with that seed it is ``COMPLETE``, and serves.
 
-    DISCOVERING ── no response, or no data ──> ALONE ── peers have no data ──> COMPLETE
-         │                                       │                                ^
-         │                      a peer has data, and this node has none           │
-         │                                       v                                │
-         └────────── a peer has data ───────> COPYING ── synced with a source ────┘
+    phase         serves   ends when                                          next phase
+    DISCOVERING   no       a peer announces data                              COPYING
+                           the seeds are silent, or have no data              ALONE
+    ALONE         yes      a live peer appears                                CONFIRMING
+    CONFIRMING    yes      the peers have had time to announce data           COMPLETE
+    COPYING       no       it has synced with a source                        COMPLETE
+    RESTORED      no       it has synced with a peer, or none has survived    COMPLETE
+    COMPLETE      yes
 
-``ALONE`` means "serving, with no data known to copy". It lasts until shortly after the first peer appears.
-Joining another cluster that has data leads to ``COPYING`` from any phase in the diagram, even ``COMPLETE``.
-
-Being unready (``is_bootstrapping``) differs from knowing that data is missing (``is_incomplete``):
-
-    phase              unready   incomplete
-    DISCOVERING        yes       no
-    COPYING            usually   yes
-    RESTORED           yes       yes
-    ALONE, COMPLETE    no        no
-
-A copying node serves its partial data in two cases:
-
-* No source has been reachable for ``SOURCE_TIMEOUT_MS``. The node becomes unready again when one returns.
-* Two clusters are merging, and the node was already serving the data of one (``_handle_join``).
-
-**A node restored from a backup** has outdated data. If a client read a value that has since been deleted and
-wrote it back, the delete would be undone permanently. The node therefore stays in ``RESTORED`` until it has
-synced with a peer, or finds that no other node has survived.
+A serving node can still enter ``COPYING``: before ``COMPLETE`` if it is empty and a peer announces data, and
+at any time if it joins another cluster. ``is_bootstrapping`` lists the two cases in which a copying node
+serves its partial data.
 
 A node announces its bootstrap as a health problem (``troubles``) in its *member record*, the metadata that
 SWIM gossips about it. ``DISCOVERY_MS`` is the time allowed for such a record, or for a Hello, to arrive.
-
-This module has the transitions. It delegates how long to wait (``SeedWait``, ``SourceWait``,
-``SurvivorWait``), which peers are sources (``BootstrapPeers``), and what to do if no source is left anywhere
-(``PartialCopies``).
 """
 
 from collections.abc import Callable, Sequence
@@ -53,9 +37,11 @@ from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_peers import BOOTSTRAP_PROBLEMS, BootstrapPeers
 from kvgossip.node.lifecycle.partial_copies import PartialCopies
 from kvgossip.node.lifecycle.seed_wait import DISCOVERY_MS, SeedWait
+from kvgossip.node.lifecycle.source_tracker import SourceTracker
 from kvgossip.node.lifecycle.source_wait import SourceWait, SurvivorWait
-from kvgossip.node.membership.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
 from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.introducer import META_BOOTSTRAP_SOURCE, Introducer, IntroducerRecord
+from kvgossip.node.membership.local_cluster import Join
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -78,16 +64,14 @@ class BootstrapPhase(StrEnum):
 
     DISCOVERING = "is empty and is checking whether its seeds hold data"
     ALONE = "has not yet reached any of its seeds, which may hold data that it lacks"
-    """Serving, since no peer is known to have data. Unlike in ``COMPLETE``, a Hello can still start a copy.
-
-    The status text is shown only until the first peer appears.
-    """
+    CONFIRMING = "is confirming that its first peers hold no data that it lacks"
     COPYING = "is still bootstrapping and has no complete copy of the data yet"
     RESTORED = "was restored from a backup and has not yet synced with another node"
     COMPLETE = ""
 
 
 _INCOMPLETE = (BootstrapPhase.COPYING, BootstrapPhase.RESTORED)
+_NO_DATA_FOUND = (BootstrapPhase.ALONE, BootstrapPhase.CONFIRMING)
 
 
 class Bootstrap:
@@ -110,16 +94,19 @@ class Bootstrap:
         self._group_commit = group_commit
         self._effects = effects
         self._table = table
-        self._cluster_check = cluster_check
+        self._cluster = cluster_check.local_cluster
+        self._discovery = cluster_check.seed_discovery
         self._scheduler = scheduler
         self._send_hello = send_hello
         """Sends a Hello to which the peer always responds with its own."""
-        self._peers = BootstrapPeers(
+        self._peers = BootstrapPeers(table, cluster_check, scheduler)
+        """Which peers this node has met, and which of them have data."""
+        self._sources = SourceTracker(
             table,
-            cluster_check,
+            self._peers,
             scheduler,
-            is_local_incomplete=lambda: self.is_incomplete,
-            is_local_alone=lambda: self.phase is BootstrapPhase.ALONE,
+            knows_data_is_missing=lambda: self.is_incomplete,
+            has_found_no_data=lambda: self.phase in _NO_DATA_FOUND,
         )
         self._seed_wait = SeedWait(
             table,
@@ -135,13 +122,8 @@ class Bootstrap:
         self._now_ms = now_ms
         """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
-        """When the current phase began or, in the phase ``ALONE``, when the first live peer appeared."""
-        self._has_seen_peer = False
-        """True once a live peer has appeared in the phase ``ALONE``."""
         self._has_own_data = self._store.tree.root.row_count > 0
         """True if this node already had rows before it met any peer."""
-        self._handled_join: BootstrapSource | None = None
-        """The last switch to another cluster (``ClusterCheck.joined_through``) that has been handled."""
         self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
         self.phase = self._read_phase()
@@ -149,21 +131,19 @@ class Bootstrap:
         self._partial_copies = PartialCopies(
             table, cluster_check.seed_discovery, self._peers, self._source_wait, is_resumed=is_resumed
         )
-        stored = store.get_meta(META_BOOTSTRAP_SOURCE) if is_resumed else None
-        self._introducer = None if stored is None else BootstrapSource.decode(stored)
-        """The peer that told this node that the cluster has data.
-
-        It need not be a source, since it may still be copying. But it is evidence that a complete copy
-        exists, so this node does not accept partial copies as complete while the introducer is unreachable.
-        """
+        self._introducer: Introducer | None = None
+        """The peer that told this node that the cluster has data."""
+        self._serves_while_copying = False
+        """True if two clusters merged, and this node stays ready for the clients that it already had."""
+        if is_resumed and (stored := store.get_meta(META_BOOTSTRAP_SOURCE)) is not None:
+            self._introducer, self._serves_while_copying = IntroducerRecord.decode(stored)
         # ``member.peer`` is the address of a member.
         known = frozenset(peer.member.peer for peer in table.peers.values())
-        self._unverified_peers = known if self.phase in _INCOMPLETE else frozenset()
-        """The peers whose exchanges do not count during the first ``DISCOVERY_MS`` of this phase.
+        self._peers_with_old_records = known if self.phase in _INCOMPLETE else frozenset()
+        """The peers that may be copying too, although their member records cannot show that yet.
 
-        These are the peers known at startup, or when this node joined a cluster with data. They may be
-        copying too, but their member records do not show that yet: health problems are not stored on disk,
-        and take time to arrive by gossip.
+        Their exchanges do not count until current records have had time to arrive. At startup this applies to
+        all known peers, because records are stored on disk without their health problems.
         """
         if self.phase is BootstrapPhase.RESTORED:
             effects.log(
@@ -186,9 +166,15 @@ class Bootstrap:
 
     @property
     def is_bootstrapping(self) -> bool:
-        """True if this node must not serve yet."""
-        if self._introducer is not None and self._introducer.keeps_serving:
-            return False  # an established node that has joined another cluster (see ``_handle_join``)
+        """True if this node must not serve yet.
+
+        A copying node serves its partial data in two cases:
+
+        * Two clusters are merging, and it was already serving the clients of one.
+        * The wait for a reachable source has timed out. It becomes unready again when one returns.
+        """
+        if self._serves_while_copying:
+            return False
         if self.phase is BootstrapPhase.COPYING:
             return not self._source_wait.has_timed_out
         return self.phase in (BootstrapPhase.DISCOVERING, BootstrapPhase.RESTORED)
@@ -205,18 +191,15 @@ class Bootstrap:
     @property
     def has_source(self) -> bool:
         """True if this node is incomplete and a live peer has a complete copy."""
-        return self.is_incomplete and self._peers.has_source
+        return self.is_incomplete and self._sources.has_source
 
     @property
     def incomplete_reason(self) -> str | None:
         """Why this node may be missing data, phrased to follow "the node". None if it is complete."""
-        if self.phase is BootstrapPhase.COMPLETE:
+        if self.phase in (BootstrapPhase.COMPLETE, BootstrapPhase.CONFIRMING):
             return None
-        if self.phase is BootstrapPhase.ALONE:
-            # Such a node can be missing data only while it has seeds, other than itself, and has met nobody.
-            seeds = self._cluster_check.seed_discovery.seeds
-            if self._has_seen_peer or not self._peers.has_remote_address(seeds):
-                return None
+        if self.phase is BootstrapPhase.ALONE and not self._peers.has_remote_address(self._discovery.seeds):
+            return None  # a node without seeds has nowhere to miss data from
         return str(self.phase)
 
     @property
@@ -235,7 +218,7 @@ class Bootstrap:
         A peer without health problems (``troubles``) always qualifies. A peer whose only problem is its own
         bootstrap has little data to give, so it qualifies only if this node has nothing to copy itself.
         """
-        if self.phase in (BootstrapPhase.ALONE, BootstrapPhase.COMPLETE):
+        if self.phase is BootstrapPhase.COMPLETE or self.phase in _NO_DATA_FOUND:
             return BOOTSTRAP_PROBLEMS.issuperset(other.troubles)
         return not other.troubles
 
@@ -243,11 +226,11 @@ class Bootstrap:
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 return self._seed_wait.next_check_ms(started_ms=self._phase_started_ms)
-            case BootstrapPhase.ALONE if self._has_seen_peer and not self._peers.has_incomplete_peer:
+            case BootstrapPhase.CONFIRMING if not self._sources.has_bootstrapping_peer:
                 return self._peers_known_at_ms
-            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._unverified_peers:
+            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._peers_with_old_records:
                 return self._peers_known_at_ms
-            case BootstrapPhase.COPYING if not self._peers.has_source:
+            case BootstrapPhase.COPYING if not self._sources.has_source:
                 return self._source_wait.next_step_ms()
         return None
 
@@ -255,8 +238,8 @@ class Bootstrap:
 
     def start(self, now_ms: int) -> None:
         """Start discovery if this node is empty. Call this once the seeds are set."""
-        # ``is_configured`` means that the operator has asked this node to wait for seeds.
-        if self.phase is BootstrapPhase.ALONE and (self._peers.has_seeds() or self._seed_wait.is_configured):
+        should_wait = self._peers.has_seeds() or self._seed_wait.is_requested_by_operator
+        if self.phase is BootstrapPhase.ALONE and should_wait:
             self.phase = BootstrapPhase.DISCOVERING
             self.stage_records()
         self.announce()
@@ -274,12 +257,9 @@ class Bootstrap:
         is_first = sender not in self._peers.hellos
         if not self._peers.hellos:
             self._has_own_data = self._store.tree.root.row_count > 0
-        self._peers.handle_hello(sender, hello, now_ms)
+        self._sources.handle_hello(sender, hello, now_ms)
         if is_first and hello.has_data and self._must_copy():
-            # ``is_upstream`` would mean that the sender was in the cluster first, which makes it safe to wait
-            # for the sender's own bootstrap. A Hello does not show that, and if two copying nodes both
-            # assumed it, they would wait for each other forever.
-            self._introducer = BootstrapSource(sender, hello.sender.replica, is_upstream=False)
+            self._introducer = Introducer(sender, hello.sender.replica)
             self._start_copying(sender, now_ms)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
@@ -290,7 +270,7 @@ class Bootstrap:
         """Recompute which peers can be a source, after a membership change."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
-        self._peers.refresh(now_ms)
+        self._sources.refresh(now_ms)
 
     def handle_rejected(self, now_ms: int) -> None:
         """Record that a peer rejected this node, for example over its secret, and so is still running."""
@@ -303,69 +283,52 @@ class Bootstrap:
             self._finish("an operator has declared this node's copy complete")
 
     def handle_synced(self, peer: Address, at_ms: int) -> None:
-        """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible.
-
-        The exchange yields a complete copy only if the peer was itself complete at ``at_ms``. The peer's
-        member record can mislead about that in two ways:
-
-        * The record may be too old to show a bootstrap. Such a peer is *unverified* for a fixed time.
-        * The record may be newer than the exchange. So ``doubt`` marks a peer at any sign that it is
-          incomplete, and ``is_trusted_since`` requires that the mark was cleared by ``at_ms``.
-
-        For example, an exchange covers what B had at 10:00:01, and B finishes its own copy at 10:00:02. B is
-        complete now, but the exchange does not count. Clearing B's mark triggers a new one.
-        """
+        """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
-        # ``is_changing`` means that this node is in the middle of adopting another cluster identity.
-        is_same_cluster = not self._cluster_check.is_changing and self._peers.has_same_cluster_id(peer)
+        is_same_cluster = not self._cluster.is_changing and self._peers.has_same_cluster_id(peer)
         if self.is_incomplete and not is_same_cluster:
-            self._peers.doubt(peer)  # sync again once both are in one cluster
+            self._sources.handle_synced_across_clusters(peer)
             return
+        self._sources.handle_synced(peer)
+        has_current_record = peer not in self._peers_with_old_records
+        peer_was_complete = has_current_record and self._sources.was_complete_at(peer, at_ms)
 
-        # Was the peer complete at ``at_ms``?
-        if not self._peers.is_live_and_complete(peer):
-            self._peers.doubt(peer)  # it is bootstrapping, down or not yet a member
-        is_verified = peer not in self._unverified_peers
-        peer_was_complete = is_verified and self._peers.is_trusted_since(peer, at_ms)
-
-        # Does that end the current phase?
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 # A serving peer has nothing that this node lacks, so discovery can end early.
                 if peer_was_complete and not self._seed_wait.must_wait():
                     self._enter(BootstrapPhase.ALONE, self._now_ms)
             case BootstrapPhase.COPYING:
-                has_rows = self._store.tree.root.row_count > 0
-                # ``record_sync`` returns True if this node now has the data that was announced. The peer must
-                # have announced data. If the store is still empty, this node must also have synced with every
-                # other live source, since the first write may not have reached this one.
-                if peer_was_complete and self._peers.record_sync(peer, has_rows=has_rows):
-                    self._finish(_SYNCED_REASON)
+                if peer_was_complete and self._peers.has_data(peer):
+                    self._handle_source_sync(peer, at_ms)
                 else:
                     self._handle_partial_sync(peer, at_ms)
             case BootstrapPhase.RESTORED:
                 # Without a source, as when all nodes were restored, an incomplete peer has to suffice.
-                if peer_was_complete or (is_verified and not self._peers.has_source):
+                if peer_was_complete or (has_current_record and not self._sources.has_source):
                     self._finish(_SYNCED_REASON)
 
     def advance(self, now_ms: int) -> None:
         """Apply the timeouts and phase transitions that are due. Call this after every input."""
         self._now_ms = now_ms
-        joined = self._cluster_check.joined_through
-        if joined is not None and joined is not self._handled_join:
-            self._handle_join(joined, now_ms)
+        if self._cluster.unhandled_join is not None:
+            self._handle_join(self._cluster.take_join(), now_ms)
         if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._request_missing_hellos(now_ms)
         if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._peers_known_at_ms:
             self._advance_discovery(now_ms)
         # Current member records have had time to arrive. Repeat the exchanges that did not count so far.
-        if self._unverified_peers and now_ms >= self._peers_known_at_ms:
-            self._unverified_peers = frozenset()
+        if self._peers_with_old_records and now_ms >= self._peers_known_at_ms:
+            self._peers_with_old_records = frozenset()
             self._scheduler.request_each(now_ms)
         match self.phase:
             case BootstrapPhase.ALONE:
-                self._advance_alone(now_ms)
+                if self._table.has_live:
+                    self.phase = BootstrapPhase.CONFIRMING
+                    self._phase_started_ms = now_ms
+            case BootstrapPhase.CONFIRMING:
+                self._advance_confirming(now_ms)
             case BootstrapPhase.COPYING:
                 self._advance_copying(now_ms)
             case BootstrapPhase.RESTORED:
@@ -388,9 +351,10 @@ class Bootstrap:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_DISCOVERING)
             case BootstrapPhase.COPYING:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_COPYING)
-                self._group_commit.stage_meta(
-                    META_BOOTSTRAP_SOURCE, self._introducer.encode() if self._introducer else None
-                )
+                record = None
+                if self._introducer is not None:
+                    record = IntroducerRecord(self._introducer, self._serves_while_copying).encode()
+                self._group_commit.stage_meta(META_BOOTSTRAP_SOURCE, record)
             case BootstrapPhase.COMPLETE:
                 for name in (META_BOOTSTRAP, META_RESTORED, META_BOOTSTRAP_SOURCE):
                     if self._group_commit.is_meta_staged(name) or self._store.get_meta(name) is not None:
@@ -402,7 +366,7 @@ class Bootstrap:
         serves_partial_data = (
             self.phase is BootstrapPhase.COPYING
             and self._source_wait.has_timed_out
-            and self._peers.has_source
+            and self._sources.has_source
         )
         assert not serves_partial_data, "partial data is served although a source is reachable"
 
@@ -413,7 +377,7 @@ class Bootstrap:
         has_received_rows = self._store.tree.root.row_count > 0 and not self._has_own_data
         if self._peers.hellos and has_received_rows:
             # Rows that arrived by gossip show that the cluster has data, even if no Hello said so.
-            self._peers.with_data.update(self._peers.live_addresses())
+            self._peers.assume_live_peers_have_data()
             self._start_copying("another node", now_ms)
             self._scheduler.request_each(now_ms)
         elif not self._seed_wait.must_wait():
@@ -424,20 +388,16 @@ class Bootstrap:
         else:
             self._seed_wait.retry_if_due(now_ms)
 
-    def _advance_alone(self, now_ms: int) -> None:
+    def _advance_confirming(self, now_ms: int) -> None:
         """Finish once peers have been live for a while, and none has given this node a reason to copy."""
-        if not self._has_seen_peer:
-            self._has_seen_peer = self._table.has_live
-            self._phase_started_ms = now_ms  # the wait begins only with the first peer
-            return
         # A peer that is bootstrapping may know of data elsewhere.
-        if now_ms >= self._peers_known_at_ms and not self._peers.has_incomplete_peer:
+        if now_ms >= self._peers_known_at_ms and not self._sources.has_bootstrapping_peer:
             self._finish(reason=None)
 
     def _advance_copying(self, now_ms: int) -> None:
-        if self._peers.has_source:
+        if self._sources.has_source:
             self._source_wait.restart(now_ms)  # the timeout counts only the time without a source
-        elif self._introducer is not None or self._peers.may_exist():
+        elif self._introducer is not None or self._peers.may_another_node_exist():
             # Some other node is known or configured, so a source may yet appear. Keep the timeout running.
             self._source_wait.escalate_if_due(now_ms)
         else:
@@ -447,7 +407,7 @@ class Bootstrap:
         if self._survivor_wait.is_sole_survivor(started_ms=self._phase_started_ms, now_ms=now_ms):
             self._finish("there is no other node to catch up with")
 
-    # -- details
+    # -- starting and finishing a copy
 
     @property
     def _peers_known_at_ms(self) -> int:
@@ -459,58 +419,64 @@ class Bootstrap:
 
         The announced data may be this node's own. For example, A starts a cluster and accepts a write, and B
         joins A. The Hello of B now announces data, but A has nothing to copy. So rows from before the first
-        peer rule out a copy. In ``ALONE``, later rows do too, since the node has been accepting writes.
+        peer rule out a copy. If the node is serving, later rows do too, since it has been accepting writes.
         """
-        if self.phase is BootstrapPhase.ALONE:
+        if self.phase in _NO_DATA_FOUND:
             return not (self._has_own_data or self._store.tree.root.row_count)
         return self.phase is BootstrapPhase.DISCOVERING and not self._has_own_data
 
-    def _handle_join(self, joined: BootstrapSource, now_ms: int) -> None:
+    def _handle_join(self, join: Join, now_ms: int) -> None:
         """Start to copy the data of the cluster whose ID this node has just adopted.
 
         This can happen in any phase. For example, empty nodes A and B are partitioned from their seeds,
         become complete among themselves and accept writes. When the partition heals, both join the seeds'
         cluster (``node/membership/cluster_check.py``) and bootstrap. Having been complete in the old cluster
         does not count: only a peer with the new cluster ID can be a source.
-
-        ``joined.keeps_serving`` is True if this node's former cluster was established: it had data, and was
-        the older of the two or had finished seed discovery. Such a node counts as incomplete too, but stays
-        ready for its clients while it copies.
         """
-        self._handled_join = joined
         self._hellos_requested_ms = now_ms
         self._peers.handle_cluster_changed()
+        self._sources.handle_cluster_changed()
         if self.phase is not BootstrapPhase.RESTORED:
             # A node that was serving only because its seeds were silent becomes unready after all.
             has_missed_seeds = self.phase is BootstrapPhase.ALONE and self.incomplete_reason is not None
             may_stay_ready = not self.is_bootstrapping and not has_missed_seeds
-            self._introducer = replace(joined, keeps_serving=joined.keeps_serving and may_stay_ready)
+            self._serves_while_copying = join.may_have_clients and may_stay_ready
+            self._introducer = join.introducer
             self._start_copying("the cluster that this node has joined", now_ms)
         self.handle_members(now_ms)
 
     def _request_missing_hellos(self, now_ms: int) -> None:
         """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""
         self._hellos_requested_ms = now_ms
-        if self._cluster_check.is_changing:
+        if self._cluster.is_changing:
             return
         for peer in self._table.live():
             if not self._peers.has_same_cluster_id(peer.member.peer):
                 self._send_hello(peer.member.peer)
         self.handle_members(now_ms)
 
-    def _start_copying(self, source: str, now_ms: int) -> None:
-        """Enter the phase ``COPYING``. ``source`` says who has the data, and is used only for logging."""
+    def _start_copying(self, data_holder: str, now_ms: int) -> None:
+        """Enter the phase ``COPYING``. ``data_holder`` describes who has the data, for the log."""
         self._enter(BootstrapPhase.COPYING, now_ms)
         self._source_wait.restart(now_ms)
-        if self._cluster_check.has_joined_cluster_with_data:
+        if self._cluster.has_adopted_identity_with_data:
             # The peers met so far may have joined along with this node, and be just as incomplete.
-            self._unverified_peers = frozenset(self._peers.hellos)
+            self._peers_with_old_records = frozenset(self._peers.hellos)
         self.stage_records()
         self.handle_members(now_ms)
         # A node that serves while it copies cannot yet tell an absent key from one that it has not copied.
         deferred_action = "serve clients" if self.is_bootstrapping else "report keys as absent only"
-        reason = f"{source} holds data: this node will {deferred_action} once it has a complete copy"
+        reason = f"{data_holder} holds data: this node will {deferred_action} once it has a complete copy"
         self._effects.log("catching-up", reason=reason)
+
+    def _handle_source_sync(self, source: Address, at_ms: int) -> None:
+        """Finish the copy, unless it brought no rows and another source may still have some."""
+        if self._store.tree.root.row_count == 0:
+            self._peers.record_sync_without_rows(source)
+            if not self._peers.is_cluster_confirmed_empty():
+                self._handle_partial_sync(source, at_ms)
+                return
+        self._finish(_SYNCED_REASON)
 
     def _handle_partial_sync(self, peer: Address, at_ms: int) -> None:
         """If no complete copy is left, finish once this node has synced with every copying peer.
@@ -530,7 +496,7 @@ class Bootstrap:
             self._finish(_SYNCED_REASON)
 
     def _enter(self, phase: BootstrapPhase, now_ms: int) -> None:
-        self._unverified_peers = frozenset()
+        self._peers_with_old_records = frozenset()
         self._partial_copies.discard_syncs()
         self.phase = phase
         self._phase_started_ms = now_ms
@@ -540,6 +506,7 @@ class Bootstrap:
         """Mark the copy as complete. ``reason`` is None if the start of the bootstrap was not logged."""
         self._enter(BootstrapPhase.COMPLETE, self._now_ms)
         self._introducer = None
+        self._serves_while_copying = False
         self._partial_copies.handle_bootstrap_finished()
         self._peers.handle_bootstrap_finished()
         self.stage_records()

@@ -14,14 +14,6 @@ unreplicated.
 The *staying members* are those that have not left and are not known to be leaving. They include members that
 are down, because a crashed node may return, but only the live ones are queried. The *targets* of the handover
 are the staying members' addresses, or the seeds if no member is known.
-
-If no staying member responds, the node leaves before the timeout only in these cases:
-
-    the targets are      the node leaves
-    none (all stopping)  once gossip has delivered the latest writes, or else after ``GRACE_MS``
-    staying members      after ``GRACE_MS``, if all are unreachable or earlier syncs show the writes are safe
-    seeds                once all are unreachable
-    members or seeds     at once, if it has no writes
 """
 
 from dataclasses import dataclass, field
@@ -46,7 +38,7 @@ from kvgossip.wire.messages import HandoverAsk, HandoverTold
 LEAVE_TIMEOUT_MS = 5_000
 """The maximum time to wait for a remaining peer to confirm this node's writes."""
 GRACE_MS = 1_000
-"""The shorter wait that applies if no peer is likely to respond (see the table above)."""
+"""The shorter wait that applies if no peer is likely to respond."""
 RETRY_MS_MIN, RETRY_MS_MAX = 5, 250
 """The delay between two rounds of requests doubles from the first value up to the second."""
 PEERS_PER_ROUND = 4
@@ -71,14 +63,14 @@ class _LeaveState:
     started_ms: int
     deadline_ms: int
     retry_at_ms: int
-    initially_present: set[Address]
+    up_at_start: set[Address]
     """The members that were alive or suspect when the leave began. Their silence may be temporary."""
     round_count: int = 0
     peer_clocks: dict[_InstanceId, NodeClock] = field(default_factory=dict)
     """The node clocks of the peers that are staying, in the order of their first responses."""
     leaving: set[_InstanceId] = field(default_factory=set)
     """The peers that responded that they are leaving too."""
-    unreachable: set[Address] = field(default_factory=set)
+    send_failed: set[Address] = field(default_factory=set)
     """The addresses to which a send has failed during the leave."""
 
     def responders_among(self, members: list[Member]) -> list[Member]:
@@ -91,9 +83,9 @@ class _LeaveState:
         self.retry_at_ms = now_ms + min(RETRY_MS_MIN * 2**doublings, RETRY_MS_MAX)
         self.round_count += 1
 
-    def are_all_unreachable(self, targets: list[Address]) -> bool:
+    def have_all_stayed_down(self, targets: list[Address]) -> bool:
         """Return True if every target was down when the leave began, and a send to each has failed since."""
-        return self.initially_present.isdisjoint(targets) and self.unreachable.issuperset(targets)
+        return self.up_at_start.isdisjoint(targets) and self.send_failed.issuperset(targets)
 
 
 class GracefulLeave:
@@ -126,12 +118,24 @@ class GracefulLeave:
     def is_active(self) -> bool:
         return self._leave is not None
 
+    # -- the responding peers
+
+    def handle_request(self, sender: Address) -> None:
+        """Tell a leaving peer whether this node is staying and, if so, which writes it has committed."""
+        # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
+        self._exchanges.zone_router.handle_leaving(sender)
+        clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
+        sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
+        self._outbox.send(
+            sender, HandoverTold(self._table.local_member.generation, self._is_staying, sent_clock)
+        )
+
     # -- the node that leaves
 
     def begin(self, ticket: Ticket, now_ms: int, timeout_ms: int) -> None:
         """Start the handover: gossip pending writes now, and try to reconnect if no peer is live."""
         # ``member.peer`` is a member's address, and ``is_present`` means alive or suspect.
-        present = {peer.member.peer for peer in self._table.known() if peer.claim.is_present}
+        up_at_start = {peer.member.peer for peer in self._table.known() if peer.claim.is_present}
         self._is_staying = False
         leave = _LeaveState(
             ticket,
@@ -139,13 +143,13 @@ class GracefulLeave:
             started_ms=now_ms,
             deadline_ms=now_ms + timeout_ms,
             retry_at_ms=now_ms,
-            initially_present=present,
+            up_at_start=up_at_start,
         )
         self._leave = leave
         self._disseminator.flush_now(now_ms)
         if not self._table.has_live:
             for address in self._handover_targets(leave):
-                self._peers.send_hello(address)
+                self._peers.handshake.send_hello(address)
 
     def handle_response(self, sender: Address, response: HandoverTold) -> None:
         """Record a peer's node clock, or that it is leaving too. Raises ``EncodingError``."""
@@ -164,7 +168,7 @@ class GracefulLeave:
 
     def handle_send_failed(self, to: Address) -> None:
         if self._leave is not None:
-            self._leave.unreachable.add(to)
+            self._leave.send_failed.add(to)
 
     def advance(self, now_ms: int) -> None:
         """Announce the leave if the handover is finished. Otherwise repeat the requests when due."""
@@ -178,7 +182,7 @@ class GracefulLeave:
             # ``a.count_beyond(b)`` counts the writes that are in ``a`` but not in ``b``.
             unreplicated_count = leave.to_hand_over.count_beyond(confirmed)
         else:
-            unreplicated_count = self.estimate.count_unreplicated(leave.to_hand_over, targets)
+            unreplicated_count = self.estimate.count_pessimistically(leave.to_hand_over, targets)
         is_finished = self._is_finished(
             leave,
             targets,
@@ -197,18 +201,6 @@ class GracefulLeave:
     def check_invariants(self) -> None:
         assert self._leave is None or not self._is_staying, "a leaving node reports that it is staying"
 
-    # -- the responding peers
-
-    def handle_request(self, sender: Address) -> None:
-        """Tell a leaving peer whether this node is staying and, if so, which writes it has committed."""
-        # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
-        self._exchanges.zone_router.handle_leaving(sender)
-        clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
-        sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
-        self._outbox.send(
-            sender, HandoverTold(self._table.local_member.generation, self._is_staying, sent_clock)
-        )
-
     # -- the steps of the node that leaves
 
     def _is_finished(
@@ -220,21 +212,26 @@ class GracefulLeave:
         is_replicated: bool,
         now_ms: int,
     ) -> bool:
-        """Return True if the writes are handed over, or if waiting any longer is pointless."""
+        """Return True if the writes are handed over, or if waiting for the timeout is pointless.
+
+        The first case that applies decides:
+
+        1. The whole cluster is stopping. Wait up to ``GRACE_MS`` for gossip to deliver the latest writes.
+        2. A staying member has responded (the normal case), or this node has no writes. Leave once all writes
+           are replicated.
+        3. No staying member responds. Allow ``GRACE_MS`` for one to come back. Then leave if earlier
+           exchanges show that the writes are replicated, or if all members have been down throughout.
+        4. Only seeds are known. Leave once a send to each has failed.
+        """
         is_grace_over = now_ms >= leave.started_ms + GRACE_MS
-        if not targets:
-            # The whole cluster is stopping. Wait only for gossip to deliver the latest writes.
+        if not targets:  # case 1
             is_gossiping = self._table.has_live and self._disseminator.unreplicated_count > 0
             return is_grace_over or not is_gossiping
-        if has_response or not leave.to_hand_over.ranges:
-            # The normal case: a staying peer has responded, or there is nothing to hand over.
+        if has_response or not leave.to_hand_over.ranges:  # case 2
             return is_replicated
-        if self.estimate.knows_members():
-            # No staying member has responded, so earlier exchanges are the only evidence.
-            return is_grace_over and (is_replicated or leave.are_all_unreachable(targets))
-        # Only seeds are known. Keep trying while any of them may still respond. The grace period is for
-        # members that may come back, so it does not apply here.
-        return leave.are_all_unreachable(targets)
+        if self.estimate.knows_members():  # case 3
+            return is_grace_over and (is_replicated or leave.have_all_stayed_down(targets))
+        return leave.have_all_stayed_down(targets)  # case 4
 
     def _announce_departure(
         self, leave: _LeaveState, targets: list[Address], unreplicated_count: int
@@ -242,7 +239,7 @@ class GracefulLeave:
         notified_count = len(self._peers.membership.live_addresses())
         self._peers.membership.leave()
         # A node is alone if it has never met another one, and nothing listens at its seeds.
-        is_alone = bool(targets) and leave.are_all_unreachable(targets) and not self.estimate.knows_members()
+        is_alone = bool(targets) and leave.have_all_stayed_down(targets) and not self.estimate.knows_members()
         self._effects.add(Done(leave.ticket, LeaveResult(notified_count, unreplicated_count, is_alone)))
         self._leave = None
 

@@ -6,8 +6,10 @@ compares this node's writes with those clocks: ``a.count_beyond(b)`` counts the 
 
 There are two estimates. Suppose that three live peers lack 0, 3 and 8 of this node's writes:
 
-* ``count_backlog`` gives 0. It is used before a leave, which will still ask the first peer to confirm.
-* ``count_unreplicated`` gives 3. It is used when no peer has confirmed, so the first peer may be gone.
+* The optimistic estimate is 0, because one peer has everything. That is good enough to start a leave, which
+  will still ask that peer to confirm.
+* The pessimistic estimate is 3. It is used when no peer has confirmed. The first peer may then be gone, so 0
+  would wrongly tell the operator that the data is safe. The next best peer lacks 3.
 
 The *expected* members are all that have not left, even if they are down. ``member.peer`` is an address.
 """
@@ -29,22 +31,14 @@ class HandoverEstimate:
         self._group_commit = group_commit
         self._peer_clocks = peer_clocks
 
-    def count_unconfirmed(self) -> int:
-        """Return ``count_unreplicated`` for all committed writes and all expected members.
-
-        ``LeaveResult`` reports this number if the node cannot query its peers.
-        """
-        members = [peer.member.peer for peer in self._table.expected_members()]
-        return self.count_unreplicated(self._group_commit.committed_clock, members)
-
-    def count_backlog(self, to_hand_over: NodeClock) -> int:
+    def count_optimistically(self, to_hand_over: NodeClock) -> int:
         """Count the writes in ``to_hand_over`` that the most up-to-date live peer lacks.
 
-        Peers that are stopping do not count. If no live peer remains, fall back on ``count_unreplicated``.
+        Peers that are stopping do not count. If no live peer remains, use the pessimistic estimate.
         """
         if not self.knows_members():
             # The writes would have to go to the seeds.
-            return self.count_unreplicated(to_hand_over, self.seeds())
+            return self.count_pessimistically(to_hand_over, self.seeds())
         # A member announces its shutdown by gossiping ``STOPPING`` among its health problems (``troubles``).
         staying = [
             peer
@@ -54,9 +48,9 @@ class HandoverEstimate:
         clocks = [self._peer_clocks.get(peer.member.peer) for peer in staying if peer.is_live]
         if clocks:
             return min(map(to_hand_over.count_beyond, clocks))
-        return self.count_unreplicated(to_hand_over, [peer.member.peer for peer in staying])
+        return self.count_pessimistically(to_hand_over, [peer.member.peer for peer in staying])
 
-    def count_unreplicated(self, to_hand_over: NodeClock, targets: list[Address]) -> int:
+    def count_pessimistically(self, to_hand_over: NodeClock, targets: list[Address]) -> int:
         """Estimate the unreplicated writes from the clocks that ``targets`` last reported in anti-entropy.
 
         The result is 0 only if every target has every write, because an up-to-date target may have left
@@ -66,6 +60,11 @@ class HandoverEstimate:
         clocks = self._peer_clocks
         missing_counts = (to_hand_over.count_beyond(clocks.get(address)) for address in targets)
         return min((count for count in missing_counts if count > 0), default=0)
+
+    def count_all_pessimistically(self) -> int:
+        """Return the pessimistic estimate for all committed writes and all expected members."""
+        members = [peer.member.peer for peer in self._table.expected_members()]
+        return self.count_pessimistically(self._group_commit.committed_clock, members)
 
     def knows_members(self) -> bool:
         """Return True if this node knows any member that is not evictable."""

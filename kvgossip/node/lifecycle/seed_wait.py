@@ -76,7 +76,7 @@ class SeedWait:
         """The seeds that may still respond: their DNS lookup is running, or a connection may yet succeed."""
 
     @property
-    def is_configured(self) -> bool:
+    def is_requested_by_operator(self) -> bool:
         """True if ``--wait-for-seeds`` is set and applies to this node."""
         return self._wait_for_seeds_ms != 0
 
@@ -84,7 +84,7 @@ class SeedWait:
         """Return True if this node cannot tell yet that its seeds hold no data."""
         if self._is_connecting():
             return True
-        if not self.is_configured:
+        if not self.is_requested_by_operator:
             return False
         if self._has_remote_seeds():
             return bool(self._unresponsive_seeds())
@@ -124,7 +124,7 @@ class SeedWait:
         """Return True if a peer has finished its own wait and is empty, so that there is nothing to copy."""
         # ``reports_complete`` means that the peer's gossiped state shows no bootstrap in progress.
         serving_peers = (peer for peer in self._members.live() if reports_complete(peer))
-        return any(self._peers.announced_no_data(peer) for peer in serving_peers)
+        return any(self._peers.is_known_empty(peer) for peer in serving_peers)
 
     def _is_connecting(self) -> bool:
         """Return True if this node has no rows of its own, and a seed is still being connected to."""

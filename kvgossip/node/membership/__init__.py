@@ -4,14 +4,16 @@ The failure detector and the member table are in ``protocol/swim/``. ``node/peer
 changes on to the other components.
 
 * ``local_member.py``: this node's own member record.
-* ``peer_registry.py``: the handshake, and the member table on disk.
+* ``peer_registry.py``: creates the components below, and keeps the member table on disk.
+* ``handshake.py``: exchanges Hellos, and holds back data until then.
 * ``absent_members.py``: ages out the members that are gone.
 * ``member_statuses.py``: describes the members for status queries.
 * ``seed_discovery.py``: whether the seeds may still lead this node into another cluster.
 * ``merge_rules.py``: whether this node may merge with a peer that has another cluster ID.
 * ``identity_precedence.py``: whose identity survives that merge.
-* ``cluster_check.py``: this node's cluster identity, and how it changes in a merge.
+* ``cluster_check.py``: applies both rules to each Hello.
+* ``local_cluster.py``: this node's cluster identity, and how it changes in a merge.
 * ``foreign_nodes.py``: the nodes that were rejected because they belong to another cluster.
-* ``bootstrap_source.py``: the peer through which this node joined a cluster with data.
+* ``introducer.py``: the peer through which this node joined a cluster with data.
 * ``zone_members.py``, ``full_disks.py``: views of the member table for replication.
 """

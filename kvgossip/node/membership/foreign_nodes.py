@@ -39,7 +39,7 @@ class ForeignNodes:
 
     def is_at(self, address: Address) -> bool:
         """Return True if dialing ``address`` leads to a node whose last Hello was rejected."""
-        return any(self._seed_discovery.is_reached_via(advertised, (address,)) for advertised in self._nodes)
+        return any(self._seed_discovery.is_among(advertised, (address,)) for advertised in self._nodes)
 
     def record(self, sender: Address, cluster: bytes, now_ms: int) -> None:
         """Record that the node at ``sender`` was rejected because it belongs to ``cluster``."""
@@ -69,7 +69,7 @@ class ForeignNodes:
         assert len(self._nodes) <= REMEMBERED_MAX
 
     def _log(self, sender: Address) -> None:
-        is_seed = self._seed_discovery.leads_to(sender)
+        is_seed = self._seed_discovery.is_seed(sender)
         explanation = (
             "seeds only add new nodes to a cluster" if is_seed else "no merge of the two was requested"
         )

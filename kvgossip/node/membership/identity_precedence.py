@@ -28,6 +28,10 @@ class Contender(NamedTuple):
     has_data: bool
 
     @property
+    def is_settled(self) -> bool:
+        return self.discovery is DiscoveryState.SETTLED
+
+    @property
     def rank(self) -> int:
         return self.discovery if self.has_data else _NO_DATA_RANK
 

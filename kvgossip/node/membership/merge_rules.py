@@ -2,25 +2,20 @@
 
 Every new node creates its own cluster ID, so even joining a cluster is a merge. But unrelated clusters must
 stay apart, although their names and secrets may be the same defaults, and one may reuse an address of the
-other. So a node *settles* once it has found its cluster, typically by joining one that has data
-(``node/membership/seed_discovery.py``). Seeds never merge two settled nodes that both have data.
+other. Each node therefore says in its Hello (the handshake message) whether it has found its cluster:
 
-A merge needs a reason. These reasons are *unconditional*, which means that they also hold for settled nodes:
+    LOOKING   Not yet: one of its seeds has not responded.
+    ALONE     Not yet: it has no seed left to wait for, but still lacks either data or peers.
+    SETTLED   Yes: it belongs to a cluster with data.
 
-* The peer is a known member, so the two shared a cluster before their IDs diverged.
-* An operator has requested the merge with ``kvgossip join``.
-* This node settled only to keep its cluster ID in this very merge (``exempt``).
+Two nodes merge if either has a reason to. There are two kinds of reason:
 
-The only other reason is that the peer is one of this node's seeds:
-
-    this node is              it merges with
-    not settled               any seed
-    settled                   a seed that is empty, awaits its own seeds, or is a member with a new disk
-    restored from a backup    no seed, because a test of the backup must not join the live cluster
+* The peer is one of its seeds. This never merges two settled nodes (``_is_eligible_seed``).
+* An *unconditional* reason, such as an operator's ``kvgossip join``, merges even those.
 
 Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
-*proposes* the merge by setting ``is_same_cluster`` in its Hello (the handshake message), and B accepts.
-``node/membership/cluster_check.py`` then carries the merge out.
+proposes the merge in its Hello, and says whether its reason is unconditional. B accepts the proposal.
+``cluster_check.py`` then decides which of the two IDs survives.
 """
 
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
@@ -35,15 +30,14 @@ class MergeRules:
         self._discovery = discovery
         self.join_targets: list[Address] = []
         """The addresses that an operator has passed to ``kvgossip join``."""
-        self._exempt_process: StartNumber | None = None
+        self._merging_process: StartNumber | None = None
 
-    def exempt(self, process: StartNumber) -> None:
-        """Allow the merge with this peer process even if both nodes are settled.
+    def continue_merge_with(self, process: StartNumber) -> None:
+        """Keep allowing a merge that has begun, although this node is about to settle.
 
-        In a merge, the cluster ID of a settled node wins over that of an unsettled one. To avoid losing to a
-        younger and much smaller cluster, this node settles in mid-merge, and calls this to keep merging.
+        A merge takes several Hellos, and each is checked anew. ``process`` identifies the peer's current run.
         """
-        self._exempt_process = process
+        self._merging_process = process
 
     def allows(self, sender: Address, hello: Hello, *, local_start: StartNumber, is_settled: bool) -> bool:
         """Return True if either node has a valid reason to merge.
@@ -58,35 +52,32 @@ class MergeRules:
 
     def is_unconditional(self, address: Address, replica: ReplicaId | None, process: StartNumber) -> bool:
         """Return True if this node and the given peer must merge even if both have settled."""
-        is_member = replica in self._table.peers
-        is_join_target = self._discovery.is_reached_via(address, self.join_targets)
-        return is_member or is_join_target or process == self._exempt_process
+        is_member = replica in self._table.peers  # the two shared a cluster before their IDs diverged
+        is_join_target = self._discovery.is_among(address, self.join_targets)
+        return is_member or is_join_target or process == self._merging_process
 
     def _is_eligible_seed(self, sender: Address, hello: Hello, *, is_settled: bool) -> bool:
-        if not self._discovery.leads_to(sender):
-            return False  # the sender is not one of this node's seeds
-        if not self._discovery.admits_seeds:
-            return False  # this node was restored from a backup
-        if not is_settled or not hello.has_data:
+        if not self._discovery.is_seed(sender):
+            return False
+        if self._discovery.is_restored:
+            return False  # an operator who tests a backup must not join the live cluster by accident
+        if not is_settled:
             return True
-        is_waiting_for_its_seeds = hello.discovery is DiscoveryState.LOOKING
-        return is_waiting_for_its_seeds or self._is_replacement(sender, hello)
+        # This node has found its cluster, so it accepts only a seed that is not a cluster in its own right.
+        if not hello.has_data or hello.discovery is DiscoveryState.LOOKING:
+            return True
+        # A member whose disk was replaced may have accepted writes before its old cluster found it.
+        return hello.discovery is DiscoveryState.ALONE and self._has_member(sender, hello.name)
 
-    def _is_replacement(self, sender: Address, hello: Hello) -> bool:
-        """True if ``sender`` is a member whose disk was replaced: a new node with its name and address.
-
-        ``ALONE`` means that the sender has not settled and has no seed to wait for. It may therefore have
-        accepted writes before its old cluster found it.
-        """
-        return hello.discovery is DiscoveryState.ALONE and any(
-            (peer.member.peer, peer.member.name) == (sender, hello.name) for peer in self._table.known()
-        )
+    def _has_member(self, address: Address, name: str) -> bool:
+        members = (known.member for known in self._table.known())
+        return any(member.peer == address and member.name == name for member in members)
 
 
 def _is_valid_proposal(hello: Hello, local_start: StartNumber, *, is_settled: bool) -> bool:
     # ``NO_START`` means that the sender knows no run of this process yet.
     is_for_earlier_run = hello.receiver_start not in (NO_START, local_start)
-    if not hello.is_same_cluster or is_for_earlier_run:
+    if not hello.proposes_merge or is_for_earlier_run:
         return False
     # The proposal may date from before this node settled in a different cluster.
     are_both_settled = is_settled and hello.discovery is DiscoveryState.SETTLED

@@ -1,27 +1,21 @@
-"""Tracks which replica is at each address, gates traffic on the handshake, and persists members.
+"""Connects SWIM membership to the rest of the node, and keeps the member table on disk.
 
-This module links the address book (the Hello handshake with each address) to SWIM membership. A frame counts
-as a sign of life only for the replica that sent a Hello from its address.
+``PeerRegistry`` creates the components that know about other nodes, and passes events between them:
 
-The handshake is complete once each side has reported what it knows about the other. No data is sent before
-that, because the report may reveal that a data directory is a clone: a copy that shares its replica ID with
-the original, and would issue the same write IDs for different writes.
+* ``membership``: SWIM's failure detector and member table.
+* ``handshake`` and ``address_book``: the exchange of Hellos, and which replica it found at each address.
+* ``local_cluster`` and ``cluster_check``: the identity of this node's cluster, and which peers belong to it.
+* ``absent_members``: removes the members that have been gone for a long time.
 
-For example, a gossip push to a new peer B is buffered, and B is sent a Hello instead. Once B's Hellos have
-completed the handshake, the push follows. SWIM's own messages carry no data, so they never wait.
-
-A *node identity* is a node's replica ID and generation. The *cluster identity* is shared by all members, and
-a node adopts a new one when it joins another cluster.
-
-Membership changes are *staged*, that is, added to the next commit, so that a restarted node still knows its
-members. ``absent_members.py`` removes the members that have been gone for a long time.
+For example, a ping from a new peer goes through ``receive`` to SWIM, which goes on to add the peer to its
+table. ``take_changes`` then logs the new member and *stages* it, that is, adds it to the next disk commit, so
+that a restarted node still knows its members.
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
 from random import Random
 from shlex import quote
-from typing import NamedTuple
 
 from kvgossip.config import TYPES_SINCE, Tuning
 from kvgossip.errors import EncodingError
@@ -34,39 +28,22 @@ from kvgossip.node.interface.effects import MemberEvent, Now
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.membership.absent_members import AbsentMembers
 from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.handshake import Handshake
+from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.local_member import LocalMember
+from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.node.membership.ttl_format import TtlFormat
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.address_book import AddressBook, needs_response
-from kvgossip.protocol.swim.clone_detection import indicates_clone
+from kvgossip.protocol.swim.address_book import AddressBook
 from kvgossip.protocol.swim.member_table import MemberChange
 from kvgossip.protocol.swim.membership import MemberMessage, Membership
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 
 META_MEMBERS = "member/"
-BUFFERED_MESSAGES_MAX = 32
-"""How many messages are buffered per address until the handshake completes.
-
-Further messages are dropped, and the components that sent them retry.
-"""
-
-MEMBER_TABLE_MESSAGES = (messages.MemberSyn, messages.MemberAck, messages.MemberAck2, messages.MemberNews)
-MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack, *MEMBER_TABLE_MESSAGES)
-AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
-"""The gossip that computes cluster-wide aggregates."""
-PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
-"""The messages that may be sent before the Hello handshake is complete. None of them carries data."""
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 """The messages that carry full member records."""
-
-
-class HelloOutcome(NamedTuple):
-    is_new: bool
-    """True if the sender is new at its address or has restarted."""
-    clone_reason: str | None = None
-    """The evidence, if any, that this node's data directory is a copy of another."""
 
 
 class PeerRegistry:
@@ -90,9 +67,7 @@ class PeerRegistry:
         self._local_member = local_member
         self._group_commit = group_commit
         self._clock = clock
-        self._outbox = outbox
         self._effects = effects
-        self._buffered: dict[Address, list[messages.Message]] = {}
         self.address_book = AddressBook(
             outbox, lambda writer: group_commit.committed_clock.max_counter(writer)
         )
@@ -101,105 +76,17 @@ class PeerRegistry:
             local_member.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
         self.absent_members = AbsentMembers(self.membership, rows, tuning)
-        # Decides whether a peer belongs to this cluster, and which identity two merging clusters keep.
-        self.cluster_check = ClusterCheck(
-            store,
-            group_commit,
-            effects,
-            name=cluster,
-            is_new=local_member.identity.is_new,
-            rng=rng,
-            wall_ms=now.wall_ms,
-            table=self.membership.table,
+        table, is_new = self.membership.table, local_member.identity.is_new
+        discovery = SeedDiscovery(store, group_commit, knows_members=lambda: bool(table.peers))
+        self.local_cluster = LocalCluster(
+            store, group_commit, effects, discovery, name=cluster, is_new=is_new, rng=rng, wall_ms=now.wall_ms
         )
-        # Decides from the member table whether all nodes can read the current format of TTLs.
-        self.ttl_format = TtlFormat(
-            self.membership.table,
-            self.cluster_check.seed_discovery,
-            group_commit,
-            effects,
-            is_new=local_member.identity.is_new,
+        self.cluster_check = ClusterCheck(self.local_cluster, discovery, table, store, effects)
+        self.handshake = Handshake(
+            local_member, self.address_book, self.membership, self.cluster_check, outbox
         )
-
-    # -- the handshake
-
-    def send_hello(self, to: Address) -> None:
-        """Start the handshake, as on every new connection."""
-        self.address_book.greet(to, self._local_member.replica_info())
-
-    def request_hello(self, to: Address) -> None:
-        """Send a Hello that the peer responds to even if the handshake is already complete."""
-        hello = self.address_book.hello_for(to, self._local_member.replica_info())
-        # Pretend that the peer's half of the handshake is missing, so that the peer repeats it.
-        self._outbox.send(to, replace(hello, has_receiver_report=False))
-
-    def receive_hello(self, sender: Address, hello: messages.Hello, now_ms: int) -> HelloOutcome:
-        """Admit or reject the sender, and send its buffered messages once the handshake is complete."""
-        local = self._local_member.replica_info()
-        if hello.sender.replica == local.replica:
-            return HelloOutcome(is_new=False, clone_reason=f"the node at {sender} has the same replica ID")
-        # A sender is admitted if it is in this cluster and hashes rows with the same seed. ``start_number``
-        # identifies this run of the process.
-        if not self.cluster_check.admit(sender, hello, local.start_number, now_ms):
-            if self.cluster_check.will_notify(sender):
-                # This node is adopting a cluster identity, and will greet the sender once that is durable.
-                self.address_book.forget(sender)  # responding now would start the handshake twice
-            else:
-                self.address_book.reject(sender, hello, local)
-            return HelloOutcome(is_new=False)
-        clone_reason = None
-        # ``hello.receiver`` is what the sender knows about this node.
-        if hello.receiver is not None and indicates_clone(local, hello.receiver):
-            clone_reason = f"the node at {sender} knows a later state of this replica"
-        is_new = self.address_book.handle_hello(sender, hello, local)
-        if is_new:
-            self.membership.handle_handshake(sender, hello.sender.replica)
-        has_responded = needs_response(hello, local)  # if so, ``handle_hello`` has sent the response
-        if hello.cluster != self.cluster_check.identity.id and not has_responded:
-            self.send_hello(sender)  # the sender will adopt this node's cluster identity
-        if self.address_book.is_handshake_complete(sender):
-            for message in self._buffered.pop(sender, ()):
-                self._outbox.send(sender, message)
-        return HelloOutcome(is_new, clone_reason)
-
-    def accepts(self, sender: Address, message: messages.Message) -> bool:
-        """Return True if the handshake with ``sender`` is far enough along for this message."""
-        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
-            return self.address_book.replica_at(sender) is not None
-        return self.address_book.is_handshake_complete(sender)
-
-    def outgoing(self, to: Address, message: messages.Message) -> list[messages.Message]:
-        """Return the messages to send now. A Hello goes first, and data waits for the handshake.
-
-        Nothing is sent to this node's own address. A node that loses its data directory returns under a new
-        replica ID, so the member table may still list the old ID as a peer at that address.
-        """
-        if to == self.membership.table.local_member.peer:
-            return []
-        if isinstance(message, messages.Hello):
-            return [self._with_cluster_info(to, message)]
-        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
-            # A Hello normally precedes only the first message to an address (``is_unknown``). A seed may
-            # respond under another address, so it is greeted for as long as no replica is known at ``to``.
-            is_unidentified_seed = (
-                self.address_book.replica_at(to) is None and to in self.cluster_check.contact_addresses
-            )
-            if self.address_book.is_unknown(to) or is_unidentified_seed:
-                return [self._new_hello(to), message]
-            return [message]
-        if self.address_book.is_handshake_complete(to):
-            return [message]
-        buffered = self._buffered.setdefault(to, [])
-        if len(buffered) < BUFFERED_MESSAGES_MAX:
-            buffered.append(message)
-        return [self._new_hello(to)]
-
-    def _new_hello(self, to: Address) -> messages.Hello:
-        hello = self.address_book.hello_for(to, self._local_member.replica_info())
-        return self._with_cluster_info(to, hello)
-
-    def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
-        return self.cluster_check.add_cluster_info(hello, to, self.address_book.replica_at(to))
+        self.ttl_format = TtlFormat(table, discovery, group_commit, effects, is_new=is_new)
+        """Decides from the member table whether all nodes can read the current format of TTLs."""
 
     # -- finding and joining a cluster
 
@@ -212,31 +99,42 @@ class PeerRegistry:
         """Merge with the cluster of the node at ``address``, at an operator's request."""
         self.cluster_check.add_join_target(address)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
-        self.send_hello(address)
+        self.handshake.send_hello(address)
 
-    def adopt_identity(self) -> bool:
-        """Adopt a pending cluster identity, and announce it to all peers once it is durable.
+    def continue_joining(self) -> bool:
+        """Take the next step, if any, in joining another cluster. Return True if all members were dropped.
 
-        An identity is pending when this node has decided to join a peer's cluster (``cluster_check.py``).
-        This method is called repeatedly: one call stages the identity, and a call after the commit announces
-        it.
-
-        An empty node that joins a cluster with data first drops all its members, because they may be joining
-        a different cluster. Return True in that case.
+        The node first adopts that cluster's identity. Once the identity is on disk, it tells its peers.
         """
-        drops_members = self.cluster_check.must_drop_members
+        cluster = self.local_cluster
+        if not cluster.is_next_step_ready:
+            return False
+        if not cluster.is_adoption_planned:
+            self._announce_adopted_identity()
+            return False
+        drops_members = cluster.is_joining_data_while_empty
         if drops_members:
-            known = [peer.member.peer for peer in self.membership.table.known()]
-            self.membership.reset()
-            self._buffered.clear()
-            for address in known:
-                self.address_book.forget(address)
-            self.cluster_check.notify_after_adoption(known)
-        peers_to_notify = self.cluster_check.adopt()  # empty until the identity is durable
-        if peers_to_notify:
-            for address in sorted({*self.membership.live_addresses(), *peers_to_notify}):
-                self.request_hello(address)
+            self._drop_members()
+        cluster.apply_adoption()
         return drops_members
+
+    def _drop_members(self) -> None:
+        """Forget the members that this node met while it was empty.
+
+        They may be joining a different cluster. Nodes that know each other as members always merge their
+        clusters, so keeping them could merge two unrelated ones.
+        """
+        addresses = [peer.member.peer for peer in self.membership.table.known()]
+        self.membership.reset()
+        self.handshake.discard_all_buffered()
+        for address in addresses:
+            self.address_book.forget(address)
+        self.local_cluster.notify_after_adoption(addresses)
+
+    def _announce_adopted_identity(self) -> None:
+        addresses = {*self.local_cluster.take_peers_to_notify(), *self.membership.live_addresses()}
+        for address in sorted(addresses):
+            self.handshake.request_hello(address)
 
     # -- inputs to SWIM
 
@@ -257,7 +155,7 @@ class PeerRegistry:
             self.membership.handle_peer_activity(replica, now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        self._buffered.pop(to, None)
+        self.handshake.discard_buffered(to)
         self.membership.handle_send_failed(to, now_ms)
 
     def handle_new_identity(self) -> None:
@@ -285,7 +183,7 @@ class PeerRegistry:
         address = dropped.peer
         if self.address_book.replica_at(address) in (dropped.replica, None):
             self.address_book.forget(address)
-            self._buffered.pop(address, None)
+            self.handshake.discard_buffered(address)
 
     # -- persistence
 
@@ -310,7 +208,7 @@ class PeerRegistry:
     def stage(self) -> None:
         """Stage the node's identity, the cluster identity and the entire member table."""
         self._local_member.stage()
-        self.cluster_check.stage()
+        self.local_cluster.stage()
         self.ttl_format.stage()
         for replica in self.membership.table.peers:
             self._stage(replica)
@@ -333,13 +231,7 @@ class PeerRegistry:
         )
         assert is_current, "the member record has an outdated identity"
         self.absent_members.check_invariants()
-        for address, buffered in self._buffered.items():
-            assert len(buffered) <= BUFFERED_MESSAGES_MAX
-            assert not self.address_book.is_handshake_complete(address), (
-                "messages are still buffered after the handshake"
-            )
-        for address in self.cluster_check.foreign_nodes.addresses:
-            assert self.address_book.replica_at(address) is None, "a foreign node was admitted"
+        self.handshake.check_invariants()
 
     # -- queries
 

@@ -76,9 +76,9 @@ class SeedDiscovery:
         return self._record is not DiscoveryRecord.NEW
 
     @property
-    def admits_seeds(self) -> bool:
-        """True if a seed that is not yet a member may be admitted to this cluster."""
-        return self._record is not DiscoveryRecord.RESTORED
+    def is_restored(self) -> bool:
+        """True if the data directory was restored from a backup."""
+        return self._record is DiscoveryRecord.RESTORED
 
     @property
     def state(self) -> DiscoveryState:
@@ -92,11 +92,11 @@ class SeedDiscovery:
             return DiscoveryState.SETTLED
         return DiscoveryState.LOOKING if self._has_silent_seeds() else DiscoveryState.ALONE
 
-    def leads_to(self, address: Address) -> bool:
+    def is_seed(self, address: Address) -> bool:
         """True if a seed leads to the node that advertises ``address``."""
-        return self.is_reached_via(address, self._seeds)
+        return self.is_among(address, self._seeds)
 
-    def is_reached_via(self, address: Address, dialed: Sequence[Address]) -> bool:
+    def is_among(self, address: Address, dialed: Sequence[Address]) -> bool:
         """Return True if dialing one of ``dialed`` reaches the node that advertises ``address``."""
         return address in dialed or any(
             self._advertised_by_dialed.get(target) == address for target in dialed

@@ -14,7 +14,7 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState
-from kvgossip.node.membership.peer_registry import MEMBER_MESSAGES, MEMBER_TABLE_MESSAGES
+from kvgossip.node.membership.handshake import MEMBER_MESSAGES, MEMBER_TABLE_MESSAGES
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberChange
 from kvgossip.protocol.swim.membership import Membership

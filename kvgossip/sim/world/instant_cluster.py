@@ -16,7 +16,7 @@ from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.interface.effects import Commit, Done, Now, Send
 from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.interface.results import Result, Ticket
-from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.replica import Replica
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
-from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
 from tests.node.manual_replica import SECRET, WALL_MS, ManualReplica, kv, roots, run

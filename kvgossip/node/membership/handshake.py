@@ -1,0 +1,157 @@
+"""Runs the Hello handshake with each peer, and holds back data until it is complete.
+
+In its Hello, a node says who it is, which cluster it is in, and what it knows about the receiver. The
+handshake is complete once each side has that report from the other. No data is sent before then, because the
+report may reveal that a data directory is a clone: a copy that shares its replica ID with the original, and
+would issue the same write IDs for different writes.
+
+For example, a gossip push to a new peer B is buffered, and B is sent a Hello instead. Once B's Hellos have
+completed the handshake, the push follows. SWIM's own messages carry no data, so they never wait.
+
+``AddressBook`` keeps the progress of the handshake with each address. ``ClusterCheck`` decides whether the
+sender of a Hello belongs to this cluster.
+"""
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from kvgossip.model.ids import Address
+from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.local_member import LocalMember
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.address_book import AddressBook, needs_response
+from kvgossip.protocol.swim.clone_detection import indicates_clone
+from kvgossip.protocol.swim.membership import Membership
+from kvgossip.wire import messages
+
+BUFFERED_MESSAGES_MAX = 32
+"""How many messages are buffered per address until the handshake completes.
+
+Further messages are dropped, and the components that sent them retry.
+"""
+
+MEMBER_TABLE_MESSAGES = (messages.MemberSyn, messages.MemberAck, messages.MemberAck2, messages.MemberNews)
+MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack, *MEMBER_TABLE_MESSAGES)
+AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
+"""The gossip that computes cluster-wide aggregates."""
+PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
+"""The messages that may be sent before the Hello handshake is complete. None of them carries data."""
+
+
+class HelloOutcome(NamedTuple):
+    is_new: bool
+    """True if the sender is new at its address or has restarted."""
+    clone_reason: str | None = None
+    """The evidence, if any, that this node's data directory is a copy of another."""
+
+
+class Handshake:
+    """The gate through which all messages to and from peers pass."""
+
+    def __init__(
+        self,
+        local_member: LocalMember,
+        address_book: AddressBook,
+        membership: Membership,
+        cluster_check: ClusterCheck,
+        outbox: Outbox,
+    ) -> None:
+        self._local_member = local_member
+        self._address_book = address_book
+        self._membership = membership
+        self._cluster_check = cluster_check
+        self._cluster = cluster_check.local_cluster
+        self._outbox = outbox
+        self._buffered: dict[Address, list[messages.Message]] = {}
+
+    def send_hello(self, to: Address) -> None:
+        """Start the handshake, as on every new connection."""
+        self._address_book.greet(to, self._local_member.replica_info())
+
+    def request_hello(self, to: Address) -> None:
+        """Send a Hello that the peer responds to even if the handshake is already complete."""
+        hello = self._address_book.hello_for(to, self._local_member.replica_info())
+        # Pretend that the peer's half of the handshake is missing, so that the peer repeats it.
+        self._outbox.send(to, replace(hello, has_receiver_report=False))
+
+    def receive_hello(self, sender: Address, hello: messages.Hello, now_ms: int) -> HelloOutcome:
+        """Admit or reject the sender, and send its buffered messages once the handshake is complete."""
+        local = self._local_member.replica_info()
+        if hello.sender.replica == local.replica:
+            return HelloOutcome(is_new=False, clone_reason=f"the node at {sender} has the same replica ID")
+        if not self._cluster_check.admit(sender, hello, local.start_number, now_ms):
+            if self._cluster.will_notify(sender):
+                # This node is switching clusters, and will greet the sender once the switch is on disk.
+                self._address_book.forget(sender)  # responding now would start the handshake twice
+            else:
+                self._address_book.reject(sender, hello, local)
+            return HelloOutcome(is_new=False)
+        clone_reason = None
+        # ``hello.receiver`` is what the sender knows about this node.
+        if hello.receiver is not None and indicates_clone(local, hello.receiver):
+            clone_reason = f"the node at {sender} knows a later state of this replica"
+        is_new = self._address_book.handle_hello(sender, hello, local)
+        if is_new:
+            self._membership.handle_handshake(sender, hello.sender.replica)
+        # The address book responds only if the sender asks for it. An admitted sender with another cluster ID
+        # must get a Hello in any case, so that it can adopt this node's ID.
+        if hello.cluster != self._cluster.identity.id and not needs_response(hello, local):
+            self.send_hello(sender)
+        if self._address_book.is_handshake_complete(sender):
+            for message in self._buffered.pop(sender, ()):
+                self._outbox.send(sender, message)
+        return HelloOutcome(is_new, clone_reason)
+
+    def accepts(self, sender: Address, message: messages.Message) -> bool:
+        """Return True if the handshake with ``sender`` is far enough along for this message."""
+        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
+            return self._address_book.replica_at(sender) is not None
+        return self._address_book.is_handshake_complete(sender)
+
+    def outgoing(self, to: Address, message: messages.Message) -> list[messages.Message]:
+        """Return the messages to send now. A Hello goes first, and data waits for the handshake.
+
+        Nothing is sent to this node's own address. A node that loses its data directory returns under a new
+        replica ID, so the member table may still list the old ID as a peer at that address.
+        """
+        if to == self._membership.table.local_member.peer:
+            return []
+        if isinstance(message, messages.Hello):
+            return [self._with_cluster_info(to, message)]
+        if isinstance(message, PRE_HANDSHAKE_MESSAGES):
+            # A Hello normally precedes only the first message to an address (``is_unknown``). A seed may
+            # respond under another address, so it is greeted for as long as no replica is known at ``to``.
+            is_unidentified_seed = (
+                self._address_book.replica_at(to) is None and to in self._cluster_check.contact_addresses
+            )
+            if self._address_book.is_unknown(to) or is_unidentified_seed:
+                return [self._new_hello(to), message]
+            return [message]
+        if self._address_book.is_handshake_complete(to):
+            return [message]
+        buffered = self._buffered.setdefault(to, [])
+        if len(buffered) < BUFFERED_MESSAGES_MAX:
+            buffered.append(message)
+        return [self._new_hello(to)]
+
+    def discard_buffered(self, address: Address) -> None:
+        self._buffered.pop(address, None)
+
+    def discard_all_buffered(self) -> None:
+        self._buffered.clear()
+
+    def check_invariants(self) -> None:
+        for address, buffered in self._buffered.items():
+            assert len(buffered) <= BUFFERED_MESSAGES_MAX
+            assert not self._address_book.is_handshake_complete(address), (
+                "messages are still buffered after the handshake"
+            )
+        for address in self._cluster_check.foreign_nodes.addresses:
+            assert self._address_book.replica_at(address) is None, "a foreign node was admitted"
+
+    def _new_hello(self, to: Address) -> messages.Hello:
+        hello = self._address_book.hello_for(to, self._local_member.replica_info())
+        return self._with_cluster_info(to, hello)
+
+    def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
+        return self._cluster_check.add_cluster_info(hello, to, self._address_book.replica_at(to))
