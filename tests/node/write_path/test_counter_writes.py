@@ -254,7 +254,7 @@ def test_rumor_does_not_resurrect_a_collected_shard():
             break
     assert node.replica.get(VISITS) is None
     node.meet(peer)
-    node.receive(peer, messages.RumorPush(2, (counter_entry(first._replace(last=6, total=11)),), ()))
+    node.receive(peer, messages.RumorPush(2, (counter_entry(first._replace(latest_seq=6, total=11)),), ()))
     node.commit()
     assert node.replica.get(VISITS) is None, "the old sum is back"
     node.receive(
