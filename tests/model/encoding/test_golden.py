@@ -183,7 +183,7 @@ def test_collection_expiry_and_gc_horizon_encodings_are_stable() -> None:
     assert GcHorizon.decode(bytes.fromhex(GOLDEN["frontier with ends"])) == gc_horizon
 
 
-def test_lifetimes_and_expired_totals_have_stable_encodings() -> None:
+def test_ttl_history_and_expired_totals_have_stable_encodings() -> None:
     period = TtlPeriod(Stamp(7), Stamp(8), Dot(ReplicaId(2), 9), 10, Stamp(6))
     expiry = Expiry(period.dot, Stamp(8), 10, Stamp(1), (period,), Stamp(3))
     shard = CounterShard(ReplicaId(2), 5, 7, Stamp(8), 1, 2, (Snapshot(4, -1, Stamp(3)),))

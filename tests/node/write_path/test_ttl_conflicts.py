@@ -197,7 +197,7 @@ def test_cleared_ttl_of_a_forgotten_node_does_not_open_a_gap_before_a_later_ttl(
 
 
 @pytest.mark.parametrize("node_count", [1, 2])
-def test_only_nodes_with_peers_write_lifetimes_and_raise_the_disk_format(node_count):
+def test_only_nodes_with_peers_write_ttl_history_and_raise_the_disk_format(node_count):
     cluster = ThreeNodeCluster(1, skews_ms=[0] * node_count)
     writer = cluster.nodes[0]
     cluster.change(writer, Increment(COUNTER, 1, cluster.wall_ms(writer) + LONG_MS))
