@@ -12,8 +12,8 @@ value:
 
     old entry                            what happens at 13:00     records kept, counting from 13:00
     PUT 10                               a peer's PUT wins         the 10
-    PUT 10, incremented by 2             a peer's PUT wins         the 10, and a snapshot of the 12
     PUT 10, TTL renewed until 13:00      it expires                the 10, and a snapshot with the last TTL
+    PUT 10, incremented by 2             a peer's PUT wins         the 10, and a snapshot of the 12
 """
 
 from collections.abc import Callable

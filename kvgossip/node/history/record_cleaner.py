@@ -21,10 +21,7 @@ from kvgossip.model.history.record_encoding import decode_record
 from kvgossip.model.ids import Key
 from kvgossip.node.history.cleanup_cost import CleanupCost
 from kvgossip.node.history.history_rows import HistoryRow, HistoryRows
-from kvgossip.node.history.record_lifecycle import (
-    has_retention_begun,
-    needs_purge,
-)
+from kvgossip.node.history.record_lifecycle import has_retention_begun, needs_purge
 from kvgossip.node.history.record_rows import RecordRows
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit

@@ -66,23 +66,12 @@ class WriteRecorder:
             # GC may have removed an earlier PUT or DELETE, so look for the parent in the history.
             ancestry = self._collected_parents.find(key, new.id, policy, include_staged=has_staged_removal)
         snapshot = snapshot_of(old, now.wall_ms, new.retention)
-        if snapshot is not None:
-            self._records.update_for_late_increments(key, snapshot, _retention_end_ms(new), now)
-            replaced.append(snapshot)
-
-        parents, old_count = list(ancestry.parents), ancestry.record_count
-        for version in replaced:
-            last_state = snapshot or version  # a snapshot has the value's latest TTL
-            was_live = last_state.is_live(now.wall_ms)
-            ended_ms = stamp_ms(new.id.stamp) if was_live else value_ends_ms(last_state)
-            stored = self._start_retention(key, version, now, ended_ms=ended_ms, successor=new)
-            parents.append(Parent(version.id, had_value=was_live and version.value is not None))
-            old_count = max(old_count, 1 if stored is None else record_count_of(stored.body))
-
+        retired_parents, retired_count = self._retire(key, replaced, snapshot, now, new=new)
+        parents = list(ancestry.parents) + retired_parents
         new = new._replace(parents=tuple(parents), unknown_parents_until=ancestry.unknown_parents_until)
-        if snapshot is None:
+        if snapshot is None:  # otherwise the value has changed since its PUT, so ``new`` is no mere repeat
             new = new._replace(repeat_of=self._find_repeated(key, new, replaced))
-        self._append(key, new, old_count, now)
+        self._append(key, new, now, old_count=max(ancestry.record_count, retired_count))
 
     def _replaced_writes(self, key: Key, old: Entry | None, retention: Retention) -> list[Record]:
         """Reconstruct the PUTs and DELETEs in ``old`` that the write just staged has replaced."""
@@ -92,6 +81,27 @@ class WriteRecorder:
         # Siblings that have survived the write are concurrent with it, so they are not its parents.
         surviving_dots = decode_entry(key, self._group_commit.find(key) or b"").dots()
         return [write for write in writes if write.id.dot not in surviving_dots]
+
+    def _retire(
+        self, key: Key, writes: list[Record], snapshot: Record | None, now: Now, *, new: Record
+    ) -> tuple[list[Parent], int]:
+        """Step 1: give the replaced versions a TTL. Return them as parents, and their highest record count.
+
+        Retention counts from when a value stopped being visible: its overwrite, or an earlier expiry.
+        """
+        versions = list(writes)
+        if snapshot is not None:
+            self._records.update_for_late_increments(key, snapshot, _retention_end_ms(new), now)
+            versions.append(snapshot)
+        parents, old_count = [], 0
+        for version in versions:
+            last_state = snapshot or version  # a snapshot has the value's latest TTL
+            was_live = last_state.is_live(now.wall_ms)
+            ended_ms = stamp_ms(new.id.stamp) if was_live else value_ends_ms(last_state)
+            stored = self._start_retention(key, version, now, ended_ms=ended_ms, successor=new)
+            parents.append(Parent(version.id, had_value=was_live and version.value is not None))
+            old_count = max(old_count, 1 if stored is None else record_count_of(stored.body))
+        return parents, old_count
 
     def _start_retention(
         self, key: Key, version: Record, now: Now, *, ended_ms: int, successor: Record
@@ -134,7 +144,8 @@ class WriteRecorder:
             return None
         return stored.repeat_of or parent
 
-    def _append(self, key: Key, new: Record, old_count: int, now: Now) -> None:
+    def _append(self, key: Key, new: Record, now: Now, *, old_count: int) -> None:
+        """Steps 2 and 3: store the new record, and have old ones trimmed if necessary."""
         # Count the new record, plus one for each parent beyond the first, such as a sibling or a snapshot.
         new_count = old_count + max(len(new.parents), 1)
         row = HistoryRow(record_key(key, new.id, Source.WRITE))
