@@ -110,7 +110,7 @@ async def count_request(request: bytes, accounts: Path | None = None, authorizat
     A session continues with the token from each response.
     """
     node = memory_node(accounts=accounts)
-    node.read_cache.admit = lambda keys: ()  # these are the costs of a miss
+    node.read_cache.record_misses = lambda keys: ()  # these are the costs of a miss
     if node.guard is not None:
         await node.guard.authenticate(authorization, "127.0.0.1")
     await node.start()
