@@ -60,7 +60,6 @@ class WallClock:
     def vote(self, live: Collection[ReplicaId], now: Now) -> None:
         """Recompute the correction from the ``live`` peers' clocks, and log a significant change."""
         self.offsets.update(live, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms)
-        # ``correction_to_save_ms`` is the provisional correction if there is one, and else the applied one.
         if self._is_significant_change(self.offsets.correction_to_save_ms, self._persisted_ms):
             self._persisted_ms = self.offsets.correction_to_save_ms
             self.stage()

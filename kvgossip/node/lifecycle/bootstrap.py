@@ -118,7 +118,9 @@ class Bootstrap:
             wait_for_seeds_ms=wait_for_seeds_ms,
         )
         self._source_wait = SourceWait(scheduler, effects, now_ms)
+        """Limits how long a copying node stays unready without a reachable source."""
         self._survivor_wait = SurvivorWait(self._peers)
+        """Decides when a restored node may conclude that no other node is left."""
         self._now_ms = now_ms
         """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
@@ -198,8 +200,8 @@ class Bootstrap:
         """Why this node may be missing data, phrased to follow "the node". None if it is complete."""
         if self.phase in (BootstrapPhase.COMPLETE, BootstrapPhase.CONFIRMING):
             return None
-        if self.phase is BootstrapPhase.ALONE and not self._peers.has_remote_address(self._discovery.seeds):
-            return None  # a node without seeds has nowhere to miss data from
+        if self.phase is BootstrapPhase.ALONE and not self._has_remote_seeds():
+            return None  # there is no other node whose data it could lack
         return str(self.phase)
 
     @property
@@ -227,9 +229,9 @@ class Bootstrap:
             case BootstrapPhase.DISCOVERING:
                 return self._seed_wait.next_check_ms(started_ms=self._phase_started_ms)
             case BootstrapPhase.CONFIRMING if not self._sources.has_bootstrapping_peer:
-                return self._peers_known_at_ms
+                return self._records_due_ms
             case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._peers_with_old_records:
-                return self._peers_known_at_ms
+                return self._records_due_ms
             case BootstrapPhase.COPYING if not self._sources.has_source:
                 return self._source_wait.next_step_ms()
         return None
@@ -316,10 +318,10 @@ class Bootstrap:
             self._handle_join(self._cluster.take_join(), now_ms)
         if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._request_missing_hellos(now_ms)
-        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._peers_known_at_ms:
+        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._records_due_ms:
             self._advance_discovery(now_ms)
         # Current member records have had time to arrive. Repeat the exchanges that did not count so far.
-        if self._peers_with_old_records and now_ms >= self._peers_known_at_ms:
+        if self._peers_with_old_records and now_ms >= self._records_due_ms:
             self._peers_with_old_records = frozenset()
             self._scheduler.request_each(now_ms)
         match self.phase:
@@ -370,7 +372,7 @@ class Bootstrap:
         )
         assert not serves_partial_data, "partial data is served although a source is reachable"
 
-    # -- the passage of time, by phase
+    # -- finding out whether there is data to copy
 
     def _advance_discovery(self, now_ms: int) -> None:
         """Start to copy, start to serve or keep waiting, once the first ``DISCOVERY_MS`` has passed."""
@@ -391,28 +393,8 @@ class Bootstrap:
     def _advance_confirming(self, now_ms: int) -> None:
         """Finish once peers have been live for a while, and none has given this node a reason to copy."""
         # A peer that is bootstrapping may know of data elsewhere.
-        if now_ms >= self._peers_known_at_ms and not self._sources.has_bootstrapping_peer:
+        if now_ms >= self._records_due_ms and not self._sources.has_bootstrapping_peer:
             self._finish(reason=None)
-
-    def _advance_copying(self, now_ms: int) -> None:
-        if self._sources.has_source:
-            self._source_wait.restart(now_ms)  # the timeout counts only the time without a source
-        elif self._introducer is not None or self._peers.may_another_node_exist():
-            # Some other node is known or configured, so a source may yet appear. Keep the timeout running.
-            self._source_wait.escalate_if_due(now_ms)
-        else:
-            self._finish("there is no other node to catch up with")
-
-    def _advance_restored(self, now_ms: int) -> None:
-        if self._survivor_wait.is_sole_survivor(started_ms=self._phase_started_ms, now_ms=now_ms):
-            self._finish("there is no other node to catch up with")
-
-    # -- starting and finishing a copy
-
-    @property
-    def _peers_known_at_ms(self) -> int:
-        """When the Hellos and member records from the start of this phase have had time to arrive."""
-        return self._phase_started_ms + DISCOVERY_MS
 
     def _must_copy(self) -> bool:
         """Return True if this node must bootstrap on learning that its own cluster has data.
@@ -425,34 +407,31 @@ class Bootstrap:
             return not (self._has_own_data or self._store.tree.root.row_count)
         return self.phase is BootstrapPhase.DISCOVERING and not self._has_own_data
 
+    def _has_remote_seeds(self) -> bool:
+        return self._peers.has_remote_address(self._discovery.seeds)
+
+    # -- starting a copy
+
     def _handle_join(self, join: Join, now_ms: int) -> None:
         """Start to copy the data of the cluster whose ID this node has just adopted.
 
-        This can happen in any phase. For example, empty nodes A and B are partitioned from their seeds,
-        become complete among themselves and accept writes. When the partition heals, both join the seeds'
-        cluster (``node/membership/cluster_check.py``) and bootstrap. Having been complete in the old cluster
-        does not count: only a peer with the new cluster ID can be a source.
+        Every new node starts with a cluster ID of its own, so most copies begin here. But a join can happen
+        in any phase. For example, empty nodes A and B are partitioned from their seeds, become complete among
+        themselves and accept writes. When the partition heals, both join the seeds' cluster and bootstrap.
+        Having been complete in the old cluster does not count: only a peer with the new ID can be a source.
+
+        A restored node stays in its phase, since it is already waiting for a sync.
         """
         self._hellos_requested_ms = now_ms
         self._peers.handle_cluster_changed()
         self._sources.handle_cluster_changed()
         if self.phase is not BootstrapPhase.RESTORED:
             # A node that was serving only because its seeds were silent becomes unready after all.
-            has_missed_seeds = self.phase is BootstrapPhase.ALONE and self.incomplete_reason is not None
+            has_missed_seeds = self.phase is BootstrapPhase.ALONE and self._has_remote_seeds()
             may_stay_ready = not self.is_bootstrapping and not has_missed_seeds
             self._serves_while_copying = join.may_have_clients and may_stay_ready
             self._introducer = join.introducer
             self._start_copying("the cluster that this node has joined", now_ms)
-        self.handle_members(now_ms)
-
-    def _request_missing_hellos(self, now_ms: int) -> None:
-        """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""
-        self._hellos_requested_ms = now_ms
-        if self._cluster.is_changing:
-            return
-        for peer in self._table.live():
-            if not self._peers.has_same_cluster_id(peer.member.peer):
-                self._send_hello(peer.member.peer)
         self.handle_members(now_ms)
 
     def _start_copying(self, data_holder: str, now_ms: int) -> None:
@@ -469,6 +448,33 @@ class Bootstrap:
         reason = f"{data_holder} holds data: this node will {deferred_action} once it has a complete copy"
         self._effects.log("catching-up", reason=reason)
 
+    # -- waiting for a source
+
+    def _advance_copying(self, now_ms: int) -> None:
+        if self._sources.has_source:
+            self._source_wait.restart(now_ms)  # the timeout counts only the time without a source
+        elif self._introducer is not None or self._peers.may_another_node_exist():
+            # Some other node is known or configured, so a source may yet appear. Keep the timeout running.
+            self._source_wait.escalate_if_due(now_ms)
+        else:
+            self._finish("there is no other node to catch up with")
+
+    def _advance_restored(self, now_ms: int) -> None:
+        if self._survivor_wait.is_sole_survivor(started_ms=self._phase_started_ms, now_ms=now_ms):
+            self._finish("there is no other node to catch up with")
+
+    def _request_missing_hellos(self, now_ms: int) -> None:
+        """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""
+        self._hellos_requested_ms = now_ms
+        if self._cluster.is_changing:
+            return
+        for peer in self._table.live():
+            if not self._peers.has_same_cluster_id(peer.member.peer):
+                self._send_hello(peer.member.peer)
+        self.handle_members(now_ms)
+
+    # -- finishing a copy
+
     def _handle_source_sync(self, source: Address, at_ms: int) -> None:
         """Finish the copy, unless it brought no rows and another source may still have some."""
         if self._store.tree.root.row_count == 0:
@@ -484,7 +490,7 @@ class Bootstrap:
         Suppose that the only source is lost for good while B and C are copying. Each would wait forever for
         the other to become complete, although together they hold all the data that still exists.
         """
-        are_member_records_in_flight = at_ms < self._peers_known_at_ms
+        are_member_records_in_flight = at_ms < self._records_due_ms
         if are_member_records_in_flight or self._partial_copies.may_complete_copy_exist(self._introducer):
             self._partial_copies.discard_syncs()
             return
@@ -494,13 +500,6 @@ class Bootstrap:
             self._scheduler.request_at(unsynced[0], self._now_ms)
         else:
             self._finish(_SYNCED_REASON)
-
-    def _enter(self, phase: BootstrapPhase, now_ms: int) -> None:
-        self._peers_with_old_records = frozenset()
-        self._partial_copies.discard_syncs()
-        self.phase = phase
-        self._phase_started_ms = now_ms
-        self.announce()
 
     def _finish(self, reason: str | None) -> None:
         """Mark the copy as complete. ``reason`` is None if the start of the bootstrap was not logged."""
@@ -512,3 +511,17 @@ class Bootstrap:
         self.stage_records()
         if reason:
             self._effects.log("caught-up", reason=reason)
+
+    # -- all phases
+
+    def _enter(self, phase: BootstrapPhase, now_ms: int) -> None:
+        self._peers_with_old_records = frozenset()
+        self._partial_copies.discard_syncs()
+        self.phase = phase
+        self._phase_started_ms = now_ms
+        self.announce()
+
+    @property
+    def _records_due_ms(self) -> int:
+        """When the Hellos and member records from the start of this phase have had time to arrive."""
+        return self._phase_started_ms + DISCOVERY_MS

@@ -12,7 +12,7 @@ For example, a new node A contacts its seed B, whose cluster has data:
 3. Once the identity is on disk, ``take_peers_to_notify`` returns the peers to repeat the handshake with. Each
    of them then decides whether to adopt the identity too.
 
-Because B's cluster has data, step 2 has two more effects. A *settles*, which means that its other seeds can
+Because B's cluster has data, step 2 has two more effects. Node A *settles*: its other seeds can
 no longer lead it into a different cluster. It also records a ``Join``, which makes it copy the data
 (``node/lifecycle/bootstrap.py``).
 """

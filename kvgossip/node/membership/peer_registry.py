@@ -7,9 +7,9 @@
 * ``local_cluster`` and ``cluster_check``: the identity of this node's cluster, and which peers belong to it.
 * ``absent_members``: removes the members that have been gone for a long time.
 
-For example, a ping from a new peer goes through ``receive`` to SWIM, which goes on to add the peer to its
-table. ``take_changes`` then logs the new member and *stages* it, that is, adds it to the next disk commit, so
-that a restarted node still knows its members.
+For example, gossip about a new member goes through ``receive`` to SWIM, which adds the member to its table.
+``take_changes`` then logs the new member and *stages* it, that is, adds it to the next disk commit, so that
+a restarted node still knows its members.
 """
 
 from collections.abc import Sequence
