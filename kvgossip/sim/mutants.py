@@ -340,8 +340,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-backup-takes-its-cluster-to-its-seeds",
         "node/membership/seed_discovery.py",
-        "        return self._record is not DiscoveryRecord.RESTORED\n",
-        "        return True\n",
+        "        return self._record is DiscoveryRecord.RESTORED\n",
+        "        return False\n",
         "ClustersStayApart",
         first_seed=284,
     ),
