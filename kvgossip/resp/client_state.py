@@ -126,7 +126,7 @@ class ClientOutput(Protocol):
     def push_nowait(self, data: bytes) -> None:
         """Like ``push``, but disconnect a client that has too much unread output instead of waiting."""
 
-    def end(self, error: str = "") -> None:
+    def close_gracefully(self, error: str = "") -> None:
         """Close the connection, after the replies that are ready and this error."""
 
 

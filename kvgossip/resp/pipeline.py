@@ -5,45 +5,36 @@
 
 1. ``run()`` answers ``GET a`` from the committed rows, stops before the write, and returns ``TRANSACTION``.
 2. ``run(transaction)`` executes the other two commands, which share one commit. ``GET b`` sees the write.
-3. Their replies wait until the commit is durable. The connection then calls ``confirm``, or else ``fail``,
-   which replaces both replies with errors.
+3. Their replies are *provisional* until the commit is durable. The connection then calls ``confirm``, or else
+   ``fail``, which replaces both replies with errors.
 
 A run is limited in time and in *cost*, which handlers add to ``Keyspace.cost`` in units of one row read. A
-handler that may take long is a generator (``Steps``), which can be paused at a ``yield`` in two ways:
-
-* *Suspended*: it keeps its transaction, so it stays atomic. Other clients can read, but their writes wait.
-  This applies to EXEC and scripts (``Keyspace.is_atomic``), and to any write of moderate size.
-* *Interrupted*: its writes so far are committed, and it continues in the next run.
+handler that may take long is a generator (``Steps``), so a run can end in the middle of a command. That
+command is then either suspended, which keeps its transaction open, or interrupted, which commits its writes
+so far. ``resp/execution.py`` decides which. A command that has written nothing can also be restarted: if its
+reply must wait for memory, or if it may have read only a part of another client's transaction.
 """
 
 from collections.abc import Coroutine
-from dataclasses import dataclass
 from enum import Enum, auto
 from time import monotonic
 
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.resp import cached_replies
-from kvgossip.resp.client_state import CommandMode, RedisClient, RedisCommand, as_steps
+from kvgossip.resp.client_state import CommandMode, RedisClient, as_steps
 from kvgossip.resp.command_reader import CommandReader
 from kvgossip.resp.commands.pubsub import SUBSCRIPTION_COMMANDS
-from kvgossip.resp.replies import AGGREGATE_TYPES, CHUNK_BYTES, EncodedReply, Reply
+from kvgossip.resp.execution import Execution, Pause
+from kvgossip.resp.replies import CHUNK_BYTES, EncodedReply, Reply
 from kvgossip.resp.reply_buffer import ReplyBuffer
-from kvgossip.resp.reply_encoder import ReplyEncoder
+from kvgossip.resp.reply_encoder import with_encoding
 from kvgossip.service.caller import check_ready
 from kvgossip.service.errors import partly_applied
-from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, NoMemoryError, Steps
+from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps
 
 RUN_S = 0.015
 RUN_COST = 2_000
 """The cost limit of a run: a few hundred writes, or 2,000 row reads."""
-ATOMIC_COST = 10_000
-"""In a transaction, a command is not interrupted before it has cost this much, which covers 500 keys."""
-ATOMIC_READ_COST = 1_500
-"""Covers 500 elements, even for a command such as SINTER that counts them before it reads them."""
-ATOMIC_READ_COST_PER_KEY = 10
-ATOMIC_KEYS = 500
-ATOMIC_BYTES = 16 << 20
-"""Outside a transaction, a read cannot be suspended, so it stays atomic only as long as these require."""
 MANY_ARGUMENTS = 5_000
 """Parsing this many takes a good part of a run, so such a command starts in the next one."""
 UNTIMED_COST = 200
@@ -73,24 +64,6 @@ class NextStep(Enum):
     CLOSE = auto()
 
 
-@dataclass(slots=True)
-class _Execution:
-    """A command that is next, running or paused."""
-
-    command: RedisCommand
-    arguments: list[bytes]
-    steps: Steps[Reply] | None = None
-    """The rest of its work, once it has started."""
-    cost: int = 0
-    was_interrupted: bool = False
-    was_restarted: bool = False
-    needs_write_lock: bool = False
-    """True for a read that is repeated because a transaction changed its keys (``resp/torn_reads.py``)."""
-    first_write_index: int = 0
-    """Where its writes of this run start in ``Keyspace.staged``."""
-    has_committed_writes: bool = False
-
-
 class CommandPipeline:
     def __init__(self, client: RedisClient, reader: CommandReader, replies: ReplyBuffer) -> None:
         self._client = client
@@ -98,7 +71,8 @@ class CommandPipeline:
         self._torn_reads = client.server.torn_reads
         self._reader = reader
         self._replies = replies
-        self.current: _Execution | None = None
+        self.current: Execution | None = None
+        """The command that is next, running or paused."""
         self.is_subscribing = False
         """True while confirmations wait until the other nodes know of the changed subscriptions."""
         self._deadline_s = 0.0
@@ -122,7 +96,175 @@ class CommandPipeline:
         """Continue the suspended command, even if its client has gone, and then the rest of the run."""
         assert self.current is not None
         self._deadline_s = monotonic() + RUN_S
-        return self._execute(self.current) or self._run_commands()
+        return self._continue(self.current) or self._run_commands()
+
+    @property
+    def is_retrying_command(self) -> bool:
+        return self.current is not None and self.current.is_retry
+
+    def drop_command(self) -> None:
+        if self.current is not None:
+            self.current.release()
+            self.current = None
+
+    # -- the result of a transaction
+
+    def confirm(self) -> None:
+        """Record that the transaction is durable, which makes its replies final."""
+        if self._keyspace.atomic_names:  # the keys that EXEC and scripts have written
+            self._torn_reads.end_commit(self._client.id)
+        self._keyspace.on_committed()
+        execution = self.current
+        if execution is not None and execution.was_interrupted and execution.has_written:
+            execution.has_committed_writes = True
+        self._keyspace.staged.clear()
+
+    def fail(self, error: Exception, *, has_run: bool) -> None:
+        """Handle a rejected or lost transaction: replace all replies that depend on it with errors.
+
+        ``has_run`` is False if the transaction was rejected before ``run`` was called. The command that
+        needed it then fails. A command that was paused in the transaction fails too.
+        """
+        self._keyspace.staged.clear()
+        self._torn_reads.end_commit(self._client.id)
+        # The first reply belongs to the command with which the run began, whose earlier commits remain.
+        first_error = partly_applied(error, _PARTLY_APPLIED) if self._continues_partial_write else error
+        self._replies.fail_provisional(error, first_error=first_error)
+        execution = self.current
+        if execution is not None and (execution.steps is not None or not has_run):
+            self._abort(execution, error)
+
+    # -- the commands of a run
+
+    def _run_commands(self) -> NextStep:
+        # Outside a transaction, ``Keyspace.begin`` is put off, because many runs only find a write.
+        has_begun = self._is_in_transaction
+        while not self._client.is_quitting:
+            execution = self.current or self._read_next()
+            if execution is None:
+                return NextStep.INPUT if self._reader.needs_input else NextStep.YIELD
+            mode = execution.command.mode
+            if mode is CommandMode.WAIT:
+                return NextStep.WAIT
+            if not self._is_in_transaction and (mode is CommandMode.WRITE or execution.needs_write_lock):
+                return NextStep.TRANSACTION
+            if not has_begun:
+                self._keyspace.begin()
+                has_begun = True
+            execution.first_write_index = len(self._keyspace.staged)
+            pause = self._start(execution) if execution.steps is None else self._continue(execution)
+            if pause is not None:
+                return pause
+        return NextStep.CLOSE
+
+    def _read_next(self) -> Execution | None:
+        """Return the next command, or None if the input or the run is at its end."""
+        keyspace, reader = self._keyspace, self._reader
+        reader.needs_input = False
+        while self._replies.size_bytes < CHUNK_BYTES:
+            if keyspace.cost >= UNTIMED_COST and (keyspace.cost >= RUN_COST or self._is_out_of_time()):
+                break
+            request = reader.read()
+            keyspace.cost += 1
+            if request is not None:
+                command, arguments = request
+                self.current = Execution(self._client, command, arguments)
+                if len(arguments) < MANY_ARGUMENTS:
+                    return self.current
+                self._client.node.on_large_request()
+                break
+            if reader.needs_input or self._client.is_quitting:
+                break
+            if self._is_out_of_time() and not self._is_in_transaction:  # parsing can be slow too
+                break
+        return None
+
+    def _is_out_of_time(self) -> bool:
+        return monotonic() >= self._deadline_s
+
+    # -- one command. These methods return None once it has a reply, or else the step that it waits for.
+
+    def _start(self, execution: Execution) -> NextStep | None:
+        client, command = self._client, execution.command
+        uses_data = command.mode is not CommandMode.NO_DATA
+        result: Reply | Steps[Reply] | Coroutine[None, None, Reply]
+        try:
+            if uses_data and not client.node.is_ready:
+                check_ready(client.node)
+            self._keyspace.result_bytes = 0
+            reads_committed_rows = not self._is_in_transaction and client.queue is None
+            if reads_committed_rows and command.name in cached_replies.CACHEABLE_COMMANDS:
+                result = cached_replies.execute(client, command, execution.arguments)
+            else:
+                result = command.handler(client, *execution.arguments[1:])
+            if isinstance(result, _SCALAR_TYPES):  # most commands are done at once
+                self._replies.add(result, is_provisional=uses_data and self._is_in_transaction)
+                self.current, self._keyspace.reserved_bytes = None, 0
+                return None
+        except Exception as error:
+            return self._handle_error(execution, error)
+        execution.steps = with_encoding(client, as_steps(result))
+        return self._take_steps(execution)
+
+    def _continue(self, execution: Execution) -> NextStep | None:
+        """Continue a paused command. An atomic one goes on even if the node is no longer ready."""
+        uses_data = execution.command.mode is not CommandMode.NO_DATA
+        if uses_data and not execution.must_stay_atomic(is_in_transaction=self._is_in_transaction):
+            try:
+                check_ready(self._client.node)
+            except Exception as error:
+                return self._handle_error(execution, error)
+        if execution.was_interrupted and self._torn_reads.is_torn(self._client.id):
+            # An EXEC or a script wrote its keys during the pause, so it would mix old and new values.
+            self.current = execution.restart()
+            self.current.needs_write_lock = True
+            return NextStep.YIELD
+        return self._take_steps(execution)
+
+    def _take_steps(self, execution: Execution) -> NextStep | None:
+        try:
+            outcome = execution.take_steps(
+                deadline_s=self._deadline_s, cost_max=RUN_COST, is_in_transaction=self._is_in_transaction
+            )
+        except Exception as error:
+            return self._handle_error(execution, error)
+        if isinstance(outcome, Pause):
+            if self._is_in_transaction and execution.is_large:
+                self._client.node.on_large_request()
+            return NextStep.SUSPEND if outcome is Pause.SUSPENDED else NextStep.YIELD
+        uses_data = execution.command.mode is not CommandMode.NO_DATA
+        self._replies.add(outcome, is_provisional=uses_data and self._is_in_transaction)
+        execution.release()
+        self.current = None
+        if self._keyspace.atomic_names:
+            self._report_atomic_writes()
+        return None
+
+    def _handle_error(self, execution: Execution, error: Exception) -> NextStep | None:
+        if isinstance(error, NoMemoryError) and not execution.has_written:
+            self.current = execution.restart()
+            return NextStep.MEMORY
+        uses_data = execution.command.mode is not CommandMode.NO_DATA
+        self._abort(execution, error, is_provisional=uses_data and self._is_in_transaction)
+        if self._keyspace.atomic_names:
+            self._report_atomic_writes()
+        return None
+
+    def _abort(self, execution: Execution, error: Exception, *, is_provisional: bool = False) -> None:
+        """Fail a command. Any writes that it has staged will still be committed."""
+        if execution.command.name == "exec":
+            self._client.queue, self._client.watched = None, {}
+        if execution.has_written:
+            error = partly_applied(error, _PARTLY_APPLIED)
+        self._replies.add_error(error, is_provisional=is_provisional)
+        self.drop_command()
+
+    def _report_atomic_writes(self) -> None:
+        """Make other clients restart their interrupted reads of the keys that EXEC or a script wrote."""
+        if self._is_in_transaction:
+            self._torn_reads.begin_commit(self._client.id, self._keyspace.atomic_names)
+
+    # -- blocking commands
 
     async def wait(self) -> None:
         """Execute a blocking command, such as AUTH or WAIT."""
@@ -154,205 +296,3 @@ class CommandPipeline:
         except Exception as error:
             self._replies.add_error(error)
         self.current = None
-
-    @property
-    def is_repeating_command(self) -> bool:
-        return self.current is not None and self.current.was_restarted
-
-    def drop_command(self) -> None:
-        if self.current is not None:
-            self._release(self.current)
-            self.current = None
-
-    # -- the result of a transaction
-
-    def confirm(self) -> None:
-        """Record that the transaction is durable, which makes its replies final."""
-        if self._keyspace.atomic_names:
-            self._torn_reads.end_commit(self._client.id)
-        self._keyspace.on_committed()
-        execution = self.current
-        if execution is not None and execution.was_interrupted and self._has_staged_writes(execution):
-            execution.has_committed_writes = True
-        self._keyspace.staged.clear()
-
-    def fail(self, error: Exception, *, has_run: bool) -> None:
-        """Handle a rejected or lost transaction: replace all replies that depend on it with errors.
-
-        ``has_run`` is False if the transaction was rejected before ``run`` was called. The command that
-        needed it then fails. A command that was paused in the transaction fails too.
-        """
-        self._keyspace.staged.clear()
-        self._torn_reads.end_commit(self._client.id)
-        first_error = partly_applied(error, _PARTLY_APPLIED) if self._continues_partial_write else error
-        self._replies.fail_provisional(error, first_error=first_error)
-        execution = self.current
-        if execution is not None and (execution.steps is not None or not has_run):
-            self._abort(execution, error)
-
-    # -- private
-
-    def _run_commands(self) -> NextStep:
-        # Outside a transaction, ``Keyspace.begin`` is put off, because many runs only find a write.
-        has_begun = self._is_in_transaction
-        while not self._client.is_quitting:
-            execution = self.current or self._read_next()
-            if execution is None:
-                return NextStep.INPUT if self._reader.needs_input else NextStep.YIELD
-            mode = execution.command.mode
-            if mode is CommandMode.WAIT:
-                return NextStep.WAIT
-            if not self._is_in_transaction and (mode is CommandMode.WRITE or execution.needs_write_lock):
-                return NextStep.TRANSACTION
-            if not has_begun:
-                self._keyspace.begin()
-                has_begun = True
-            execution.first_write_index = len(self._keyspace.staged)
-            pause = self._execute(execution)
-            if pause is not None:
-                return pause
-        return NextStep.CLOSE
-
-    def _read_next(self) -> _Execution | None:
-        """Return the next command, or None if the input or the run is at its end."""
-        keyspace, reader = self._keyspace, self._reader
-        reader.needs_input = False
-        while self._replies.size_bytes < CHUNK_BYTES:
-            if keyspace.cost >= UNTIMED_COST and (keyspace.cost >= RUN_COST or self._is_out_of_time()):
-                break
-            request = reader.read()
-            keyspace.cost += 1
-            if request is not None:
-                self.current = _Execution(*request)
-                if len(self.current.arguments) < MANY_ARGUMENTS:
-                    return self.current
-                self._client.node.on_large_request()
-                break
-            if reader.needs_input or self._client.is_quitting:
-                break
-            if self._is_out_of_time() and not self._is_in_transaction:  # parsing can be slow too
-                break
-        return None
-
-    def _execute(self, execution: _Execution) -> NextStep | None:
-        """Start or continue a command. Return None once it has a reply, or else why it was paused."""
-        client, command = self._client, execution.command
-        uses_data = command.mode is not CommandMode.NO_DATA
-        is_provisional = uses_data and self._is_in_transaction
-        try:
-            if uses_data and not client.node.is_ready and not self._is_atomic(execution):
-                check_ready(client.node)
-            if execution.steps is None:
-                self._keyspace.result_bytes = 0
-                result: Reply | Steps[Reply] | Coroutine[None, None, Reply]
-                reads_committed_rows = not self._is_in_transaction and client.queue is None
-                if reads_committed_rows and command.name in cached_replies.CACHEABLE_COMMANDS:
-                    result = cached_replies.execute(client, command, execution.arguments)
-                else:
-                    result = command.handler(client, *execution.arguments[1:])
-                if isinstance(result, _SCALAR_TYPES):  # fast path
-                    self._replies.add(result, is_provisional=is_provisional)
-                    self.current, self._keyspace.reserved_bytes = None, 0
-                    return None
-                execution.steps = self._with_encoding(as_steps(result))
-            elif execution.was_interrupted and self._torn_reads.is_torn(client.id):
-                self._restart(execution, needs_write_lock=True)
-                return NextStep.YIELD
-            pause = self._run_until_pause(execution, execution.steps)
-            if self._is_in_transaction and execution.cost >= ATOMIC_COST:
-                client.node.on_large_request()
-            return pause
-        except StopIteration as finished:
-            self._replies.add(finished.value, is_provisional=is_provisional)
-            self.drop_command()
-        except Exception as error:
-            if isinstance(error, NoMemoryError) and not self._has_written(execution):
-                self._restart(execution, needs_write_lock=execution.needs_write_lock)
-                return NextStep.MEMORY
-            self._abort(execution, error, is_provisional=is_provisional)
-        if self._keyspace.atomic_names and self._is_in_transaction:
-            self._torn_reads.begin_commit(client.id, self._keyspace.atomic_names)
-        return None
-
-    def _with_encoding(self, steps: Steps[Reply]) -> Steps[Reply]:
-        """Extend a handler's steps with those that encode its reply, if that is an array or a map."""
-        reply = yield from steps
-        if type(reply) not in AGGREGATE_TYPES:
-            return reply
-        encoder = ReplyEncoder(self._keyspace, self._client.protocol)
-        encoder.add(reply)
-        del reply  # lets the encoder free each item
-        yield from encoder.encode_added()
-        return encoder.finish()
-
-    def _run_until_pause(self, execution: _Execution, steps: Steps[Reply]) -> NextStep:
-        """Take steps until the command must pause. Raises ``StopIteration`` with the reply if it finishes."""
-        keyspace = self._keyspace
-        while True:
-            cost_before = keyspace.cost
-            next(steps)
-            execution.cost += 1 + keyspace.cost - cost_before
-            is_out_of_time = self._is_out_of_time()
-            if not is_out_of_time and keyspace.cost < RUN_COST:
-                continue
-            if not self._is_atomic(execution):
-                self._record_interruption(execution)
-                return NextStep.YIELD
-            if is_out_of_time and self._is_in_transaction:
-                return NextStep.SUSPEND
-
-    def _is_atomic(self, execution: _Execution) -> bool:
-        """Return True if a command has started, and must not be interrupted."""
-        if execution.steps is None or execution.was_interrupted:
-            return False
-        if not self._is_in_transaction:
-            return execution.cost < self._atomic_read_cost(execution)
-        return self._keyspace.is_atomic or execution.needs_write_lock or execution.cost < ATOMIC_COST
-
-    def _atomic_read_cost(self, execution: _Execution) -> int:
-        key_count = len(execution.arguments) - 2  # without the command, and the name of a hash or set
-        if key_count > ATOMIC_KEYS:
-            return 0
-        value_cost = min(self._keyspace.result_bytes, ATOMIC_BYTES) // BYTES_PER_COST
-        return ATOMIC_READ_COST + key_count * ATOMIC_READ_COST_PER_KEY + value_cost
-
-    def _record_interruption(self, execution: _Execution) -> None:
-        command = execution.command
-        if command.mode is CommandMode.READ and not execution.was_interrupted:
-            self._torn_reads.begin_read(self._client.id, command.keys_in(execution.arguments))
-        if (recorder := self._keyspace.caller.recorder) is not None:
-            recorder.track_commits()
-        execution.was_interrupted = True
-
-    def _restart(self, execution: _Execution, *, needs_write_lock: bool) -> None:
-        """Discard the progress of a command that has changed nothing, so that the next run repeats it."""
-        self._release(execution)
-        self.current = _Execution(
-            execution.command, execution.arguments, was_restarted=True, needs_write_lock=needs_write_lock
-        )
-
-    def _abort(self, execution: _Execution, error: Exception, *, is_provisional: bool = False) -> None:
-        """Fail a command. Any writes that it has staged will still be committed."""
-        if execution.command.name == "exec":
-            self._client.queue, self._client.watched = None, {}
-        if self._has_written(execution):
-            error = partly_applied(error, _PARTLY_APPLIED)
-        self._replies.add_error(error, is_provisional=is_provisional)
-        self.drop_command()
-
-    def _release(self, execution: _Execution) -> None:
-        if execution.steps is not None:
-            execution.steps.close()
-        if execution.was_interrupted:
-            self._torn_reads.end_read(self._client.id)
-        self._keyspace.is_atomic = False
-        self._keyspace.reserved_bytes = 0
-
-    def _has_written(self, execution: _Execution) -> bool:
-        return execution.has_committed_writes or self._has_staged_writes(execution)
-
-    def _has_staged_writes(self, execution: _Execution) -> bool:
-        return len(self._keyspace.staged) > execution.first_write_index
-
-    def _is_out_of_time(self) -> bool:
-        return monotonic() >= self._deadline_s

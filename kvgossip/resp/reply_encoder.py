@@ -8,6 +8,7 @@ Each item is freed once it is encoded, provided that the caller has kept no refe
     return encoder.finish()
 """
 
+from kvgossip.resp.client_state import RedisClient
 from kvgossip.resp.replies import AGGREGATE_TYPES, CHUNK_BYTES, ChunkedReply, Reply, encode, header_and_items
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 
@@ -69,3 +70,15 @@ class ReplyEncoder:
     def _close_chunk(self) -> None:
         self._chunks.append(bytes(self._open_chunk))
         self._open_chunk.clear()
+
+
+def with_encoding(client: RedisClient, steps: Steps[Reply]) -> Steps[Reply]:
+    """Extend a handler's steps with those that encode its reply, if that is an array or a map."""
+    reply = yield from steps
+    if type(reply) not in AGGREGATE_TYPES:
+        return reply
+    encoder = ReplyEncoder(client.keyspace, client.protocol)
+    encoder.add(reply)
+    del reply  # lets the encoder free each item
+    yield from encoder.encode_added()
+    return encoder.finish()

@@ -32,7 +32,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
 BUFFERED_BYTES_MAX = 128 << 20
-"""The memory budget equals that of streams, which follows the memory limit, up to this size."""
+"""The largest memory budget for all connections together. A node with a low memory limit gets less."""
 COMMAND_TIMEOUT_S = 60.0
 """How long one command may take to arrive. It also times out after ``HEAD_TIMEOUT_S`` without any data."""
 LINGERING_MAX = 100
@@ -49,12 +49,31 @@ class _Activity:
     """A connection's counters at the last sweep. Counting is cheaper than reading the clock per command."""
 
     progress: int = 0
+    """Grows whenever the client completes a command or reads replies."""
     received_bytes: int = 0
     unsent_bytes: int = 0
-    received_s: float = 0.0
+    last_input_s: float = 0.0
     """When the current command last received bytes."""
-    last_idle_s: float = 0.0
-    """When the connection was last idle or made progress, which is about when the current command began."""
+    command_start_s: float = 0.0
+    """About when the current command began to arrive: when the connection was last idle or active."""
+
+    def update(self, connection: RedisConnection, now_s: float) -> None:
+        """Take over the connection's counters, and move the timestamps of those that have changed."""
+        has_read_replies = connection.writer.unsent_bytes < self.unsent_bytes
+        is_active = connection.progress != self.progress or connection.is_busy or has_read_replies
+        if is_active:
+            connection.client.active_s = now_s
+        if is_active or connection.is_idle:
+            self.last_input_s = self.command_start_s = now_s
+        elif connection.received_bytes != self.received_bytes:
+            self.last_input_s = now_s
+        self.progress = connection.progress
+        self.received_bytes = connection.received_bytes
+        self.unsent_bytes = connection.writer.unsent_bytes
+
+    def is_command_late(self, now_s: float) -> bool:
+        has_stalled = now_s - self.last_input_s >= HEAD_TIMEOUT_S
+        return has_stalled or now_s - self.command_start_s >= COMMAND_TIMEOUT_S
 
 
 class RedisConnections:
@@ -93,7 +112,7 @@ class RedisConnections:
             self._rejected.add(connection)
             return False
         self._counts["accepted"] += 1
-        self._activity[connection] = _Activity(received_s=monotonic(), last_idle_s=monotonic())
+        self._activity[connection] = _Activity(last_input_s=monotonic(), command_start_s=monotonic())
         self.server.clients[connection.client] = None
         if self._timer is None:
             self._schedule_sweep()
@@ -123,11 +142,11 @@ class RedisConnections:
         while self.server.clients:
             for connection in list(self._activity):
                 if connection.is_idle:
-                    connection.end()
+                    connection.close_gracefully()
             await asyncio.sleep(_POLL_S)
         deadline_s = monotonic() + SHUTDOWN_LINGER_S
         while self._activity and (
-            monotonic() < deadline_s or any(candidate.unsent_bytes for candidate in self._activity)
+            monotonic() < deadline_s or any(candidate.writer.unsent_bytes for candidate in self._activity)
         ):
             await asyncio.sleep(_POLL_S)
 
@@ -140,10 +159,10 @@ class RedisConnections:
 
     def _close_for_memory(self, connection: RedisConnection, cause: str) -> None:
         self.memory.remove(connection)
-        if connection.unsent_bytes:
+        if connection.writer.unsent_bytes:
             connection.abort()
         else:
-            connection.end(
+            connection.close_gracefully(
                 f"OOM the clients of this node have used up its budget of {self.memory.bytes_max >> 20} MiB"
                 f" for commands and replies, and {cause}"
             )
@@ -160,7 +179,7 @@ class RedisConnections:
             if not candidate.client.is_disconnected and not candidate.client.subscription_count
         ]
         if idle:
-            min(idle, key=lambda candidate: candidate.client.active_s).end()
+            min(idle, key=lambda candidate: candidate.client.active_s).close_gracefully()
         return bool(idle)
 
     def _schedule_sweep(self) -> None:
@@ -171,8 +190,11 @@ class RedisConnections:
     def _sweep(self) -> None:
         self._timer, now_s = None, monotonic()
         for connection, activity in list(self._activity.items()):
-            if not connection.is_closing:
+            if not connection.is_lingering:
+                activity.update(connection, now_s)
                 self._check_timeouts(connection, activity, now_s)
+        # When memory is scarce, connections take turns to use it. One whose turn lasts too long is closed,
+        # unless it is waiting for the node rather than for its client.
         overdue = self.memory.find_overdue()
         if overdue is not None and not overdue.is_busy:
             self._close_for_memory(overdue, "this one kept the others waiting; send large commands promptly")
@@ -182,25 +204,15 @@ class RedisConnections:
     def _check_timeouts(self, connection: RedisConnection, activity: _Activity, now_s: float) -> None:
         """Close a connection that stays idle, does not read its replies, or sends a command too slowly."""
         client = connection.client
-        has_read = connection.unsent_bytes < activity.unsent_bytes
-        if connection.progress != activity.progress or connection.is_busy or has_read:
-            client.active_s = activity.received_s = activity.last_idle_s = now_s
-        elif connection.received_bytes != activity.received_bytes:
-            activity.received_s = now_s
-        activity.progress, activity.received_bytes = connection.progress, connection.received_bytes
-        activity.unsent_bytes = connection.unsent_bytes
         if connection.is_idle:
-            activity.received_s = activity.last_idle_s = now_s
             timeout_s = self._login_timeout_s if client.needs_auth else self._idle_timeout_s
             if now_s - client.active_s >= timeout_s and not client.subscription_count:
-                connection.end()
-        elif connection.blocked_since_s <= now_s:
-            if now_s - max(client.active_s, connection.blocked_since_s) >= UNREAD_TIMEOUT_S:
+                connection.close_gracefully()
+        elif connection.writer.is_blocked:
+            if now_s - max(client.active_s, connection.writer.last_blocked_s) >= UNREAD_TIMEOUT_S:
                 connection.abort()
-        elif (
-            now_s - activity.received_s >= HEAD_TIMEOUT_S or now_s - activity.last_idle_s >= COMMAND_TIMEOUT_S
-        ):
-            connection.end("ERR Protocol error: the rest of the command did not arrive in time")
+        elif activity.is_command_late(now_s):
+            connection.close_gracefully("ERR Protocol error: the rest of the command did not arrive in time")
 
 
 async def start_redis(node: Node, listening: socket.socket) -> ClientListener:

@@ -6,6 +6,7 @@ import pytest
 
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.resp import pipeline
+from kvgossip.resp.execution import Execution
 from kvgossip.runtime import startup
 from kvgossip.store import element_index
 from kvgossip.store.memory import MemoryStore
@@ -147,6 +148,6 @@ def test_an_intersection_of_500_members_in_total_is_atomic(monkeypatch, set_coun
         redis = port.connect()
         redis.pipeline(*[("SADD", name, *NAMES[:size]) for name in names])
         monkeypatch.setattr(pipeline, "RUN_COST", 0)
-        monkeypatch.setattr(pipeline.CommandPipeline, "_record_interruption", interrupted.append)
+        monkeypatch.setattr(Execution, "_record_interruption", lambda self: interrupted.append(self.command))
         assert redis("SINTERCARD", set_count, *names) == size
     assert not interrupted

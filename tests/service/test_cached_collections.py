@@ -19,6 +19,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from kvgossip.resp import pipeline
 from kvgossip.resp.cached_replies import CACHEABLE_COMMANDS
+from kvgossip.resp.execution import Execution
 from kvgossip.resp.server import RedisConnections
 from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
@@ -241,7 +242,7 @@ def test_a_reply_is_not_cached_if_its_data_changed_while_the_command_was_interru
                     await ends.node.change([changes.pop()])
 
             monkeypatch.setattr(pipeline, "RUN_COST", 0)
-            monkeypatch.setattr(pipeline.CommandPipeline, "_atomic_read_cost", lambda *_: 0)
+            monkeypatch.setattr(Execution, "_is_read_within_guarantee", lambda _: False)
             monkeypatch.setattr(type(ends.node.streams.time_slices), "take", write_in_the_pause)
             assert [await ends.redis(command) for _ in range(2)] == [b":0\r\n", b":1\r\n"]
 

@@ -217,7 +217,7 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
         credentials = f"Basic {b64encode(name + b':' + secret).decode()}"
 
     def revoke(_: object, error: OperationError) -> None:
-        client.output.end(error_text(error))
+        client.output.close_gracefully(error_text(error))
 
     permit = await access.authenticate(credentials, address, revoke)
     permit.track_key_permissions()

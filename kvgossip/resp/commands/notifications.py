@@ -66,7 +66,7 @@ async def _notify(client: RedisClient, events: KeyEvents) -> None:
             if pushes:
                 await client.output.push(encode(pushes, client.protocol))
     except KvGossipError as error:
-        client.output.end(error_text(error))
+        client.output.close_gracefully(error_text(error))
 
 
 def _add_messages(client: RedisClient, pushes: PushMessages, key: DatabaseKey, event: str) -> None:

@@ -1,0 +1,72 @@
+"""One connection's account with the memory budget that all Redis clients share (``resp/memory_budget.py``).
+
+A connection that holds little memory is not tracked by the budget at all. One that receives a large command
+or builds a large reply reports what it holds, and must ask before it grows.
+
+Once half of the budget is in use, only one connection at a time may grow. It is said to have the *overdraft*,
+and passes that on by reporting that it has shrunk. For example, a large HGETALL is refused more memory,
+discards its partial reply, waits for the overdraft, and is then retried.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Generic
+
+from kvgossip.resp.client_state import RedisClient
+from kvgossip.resp.memory_budget import SETTLED_BYTES, C, MemoryBudget
+
+UNTRACKED_BYTES_MAX = 32 << 10
+"""A connection that holds no more than this does not count toward the budget."""
+
+
+@dataclass(slots=True)
+class MemoryAccount(Generic[C]):
+    budget: MemoryBudget[C]
+    connection: C
+    client: RedisClient
+    report_to_server: Callable[[C, int], None]
+    """Records a size in the budget, and closes the largest connection if the budget is then exceeded."""
+    is_tracked: bool = False
+    is_waiting: bool = False
+    """True while the connection waits for the overdraft."""
+
+    def report(self, held_bytes: int, *, is_retrying_command: bool) -> None:
+        """Tell the server how much the connection holds, or that it no longer needs to be tracked."""
+        # A retry that has just got the overdraft holds almost nothing yet. Reporting that would pass the
+        # overdraft on before the command could use it.
+        must_keep_overdraft = is_retrying_command and not self.is_waiting
+        if held_bytes > UNTRACKED_BYTES_MAX:
+            self.is_tracked = True
+            self.report_to_server(self.connection, held_bytes)
+        elif self.is_tracked and not must_keep_overdraft:
+            self.is_tracked = False
+            self.report_to_server(self.connection, 0)
+
+    def try_grow_input(self, unfinished_bytes: int) -> bool:
+        """Return True if more may be received of a command or MULTI block that has reached this size."""
+        return unfinished_bytes <= UNTRACKED_BYTES_MAX or self.budget.try_grow(self.connection)
+
+    def try_grow_reply(self, *, held_bytes: int, extra_bytes: int) -> bool:
+        """Reserve ``extra_bytes`` for the reply of the running command, or return False."""
+        if self.client.is_disconnected:
+            return self._may_finish_after_disconnect()
+        self.is_tracked = True
+        self.budget.record(self.connection, held_bytes + extra_bytes)
+        if self.budget.try_grow(self.connection):
+            return True
+        self.budget.record(self.connection, held_bytes)
+        return False
+
+    async def wait_for_overdraft(self) -> None:
+        await self.budget.wait_for_overdraft(self.connection)
+        self.is_waiting = False
+        self.is_tracked = True  # so that a later report passes the overdraft on
+
+    def _may_finish_after_disconnect(self) -> bool:
+        """Allow a small EXEC or script to go on, and any other command while memory is plentiful.
+
+        The connection has left the budget and its reply will never be read, so nothing is recorded.
+        """
+        keyspace = self.client.keyspace
+        is_small_transaction = keyspace.is_atomic and keyspace.result_bytes <= SETTLED_BYTES
+        return is_small_transaction or self.budget.used_bytes <= self.budget.bytes_max // 2
