@@ -4,14 +4,16 @@ Responses are cached by request line. A hit requires exactly such a line, follow
 earlier and do not affect the response. The cache is filled with the responses of the fast path
 (``api/fast_path.py``) for keys and of the router for sets and maps, so a hit matches them byte for byte.
 
-A cached response is split into ``head``, which ends in ``Date: ``, and ``tail``, which follows the date. A
-hit inserts the current date between them, and the caller's session token if there is one.
-``runtime/read_cache.py`` drops a response when its data changes.
+Only *hot* requests are cached: those that have missed the cache twice within a short time. A response is
+stored without its date and session token, and a hit inserts the current ones. A ``ReadRecorder`` notes the
+rows from which it was built, so that ``runtime/read_cache.py`` can drop it when one of them changes.
 """
 
 import re
 from collections.abc import Callable, Collection, Sequence
 from time import time
+
+from msgspec import Struct
 
 from kvgossip.api.http.head import FastPathHeaders, RequestHead
 from kvgossip.api.http.keep_alive import keep_alive_lines
@@ -44,6 +46,14 @@ _COLLECTION_TARGET = re.compile(
 """A read of a set or map that neither waits nor watches."""
 
 
+class HotKeys(Struct, gc=False):
+    """The keys in a batch of reads whose responses should be cached."""
+
+    keys: Collection[bytes]
+    wall_ms: int
+    """A time just before the read. A response is not cached if its value has expired since then."""
+
+
 class CachedGets:
     """Stores and replays encoded GET responses.
 
@@ -60,8 +70,7 @@ class CachedGets:
         self._requests = node.measures.requests
         self._eligible_headers: dict[bytes, tuple[FastPathHeaders, bool]] = {}
         """Maps raw header blocks that allow a hit to their parsed form and whether to check the caller."""
-        self._admitted_ms = 0
-        self._second = 0.0
+        self._date_second = 0.0
         self._date = b""
 
     def respond(self, cached: CachedResponse, rest: bytes, client: str) -> bytes | None:
@@ -73,7 +82,7 @@ class CachedGets:
         if eligible is None:
             return None
         headers, must_check_caller = eligible
-        head = cached.encoded
+        before_date = cached.encoded
         # Most hits need no checks. Accounts, TLS, a session or a value with a TTL require them.
         if must_check_caller or cached.valid_period_ms:
             caller = self._find_caller(headers, client)
@@ -81,30 +90,34 @@ class CachedGets:
                 return None
             if caller.has_session:
                 # Put the token where the fast path does: before the headers that it adds last.
-                offset = head.rindex(b"\r\nVary:" if self._node.allowed_origins else b"\r\nCache-Control:")
-                head = b"".join((head[:offset], _SESSION, caller.token().encode(), head[offset:]))
+                offset = before_date.rindex(
+                    b"\r\nVary:" if self._node.allowed_origins else b"\r\nCache-Control:"
+                )
+                before_date = b"".join(
+                    (before_date[:offset], _SESSION, caller.token().encode(), before_date[offset:])
+                )
         # Format the date once per second, and again if the clock was set back.
-        if not 0.0 <= time() - self._second < 1.0:
-            self._second, self._date = time() // 1, http_date().encode()
+        if not 0.0 <= time() - self._date_second < 1.0:
+            self._date_second, self._date = time() // 1, http_date().encode()
         cached.is_used = True
         self._cache.hit_count += 1
         self._requests[cached.metric_labels] += 1
-        return self._date.join((head, cached.after_date))
+        return self._date.join((before_date, cached.after_date))
 
-    def admit(self, keys: Sequence[Key]) -> Collection[bytes]:
-        """Return the keys whose responses should be passed to ``store``. Call it before reading them."""
+    def find_hot_keys(self, keys: Sequence[Key]) -> HotKeys | None:
+        """Count a miss for each key, and return the hot ones, if any. Call it before reading them."""
         hot_keys = self._cache.record_misses(keys)
-        if hot_keys:
-            self._admitted_ms = self._wall_ms()
-        return hot_keys
+        return HotKeys(hot_keys, self._wall_ms()) if hot_keys else None
 
-    def store(self, target: bytes, view: View, status: int, response: bytes) -> None:
+    def store(self, target: bytes, view: View, status: int, response: bytes, *, wall_ms: int) -> None:
         """Cache the fast path's response to an unconditional GET."""
         if view.key[0] == Kind.KV and (view.value is None or len(view.value.body) <= VALUE_BYTES_MAX):
-            recorder = ReadRecorder(self._node, self._admitted_ms)
+            recorder = ReadRecorder(self._node, wall_ms)
             recorder.record_row(view.key, view.entry)
             recorder.record_dots(view.dots())
-            recorder.store(_request_line(target), _split(response, "/v1/kv/", name_of(view.key), status))
+            recorder.store(
+                _request_line(target), _to_cached_response(response, "/v1/kv/", name_of(view.key), status)
+            )
 
     def begin_routed(self, request: Request) -> bool:
         """Start recording a frequent read of a set or map. If True, pass its response to ``store_routed``."""
@@ -125,7 +138,7 @@ class CachedGets:
         encoded = response.encode(
             is_head=False, connection=keep_alive_lines(request.connection.idle_timeout_s)
         )
-        cached = _split(encoded, target["path"], decode_name(target["name"]), response.status)
+        cached = _to_cached_response(encoded, target["path"], decode_name(target["name"]), response.status)
         request[RECORDER].store(_request_line(request.target), cached)
 
     def _wall_ms(self) -> int:
@@ -149,27 +162,24 @@ class CachedGets:
 
 
 def _cacheable_headers(head: RequestHead) -> FastPathHeaders | None:
-    """Return None if the headers may affect the response."""
-    if (
-        head.has_body
-        or head.fast_path_headers is None
-        or head.fast_path_headers.condition is not NO_CONDITION
-    ):
+    """Return the parsed headers, or None if any of them may affect the response."""
+    headers = head.fast_path_headers
+    if head.has_body or headers is None or headers.condition is not NO_CONDITION:
         return None
-    return None if JSON_LINES_TYPE in head.headers.get("Accept", "").lower() else head.fast_path_headers
+    return None if JSON_LINES_TYPE in head.headers.get("Accept", "").lower() else headers
 
 
 def _request_line(target: bytes) -> bytes:
     return b"GET %b HTTP/1.1" % target
 
 
-def _split(response: bytes, path: str, name: bytes, status: int) -> CachedResponse:
+def _to_cached_response(response: bytes, path: str, name: bytes, status: int) -> CachedResponse:
     """Split an encoded response at its date, and remove its session token."""
     end = response.index(HEAD_TERMINATOR)
     date_offset = response.rindex(_DATE, 0, end) + len(_DATE)
-    head = response[:date_offset]
-    session_start = head.find(_SESSION)
+    before_date = response[:date_offset]
+    session_start = before_date.find(_SESSION)
     if session_start >= 0:
-        session_end = head.index(b"\r\n", session_start + len(_SESSION))
-        head = head[:session_start] + head[session_end:]
-    return CachedResponse((name,), head, response[end:], (path, "GET", status))
+        session_end = before_date.index(b"\r\n", session_start + len(_SESSION))
+        before_date = before_date[:session_start] + before_date[session_end:]
+    return CachedResponse((name,), before_date, response[end:], (path, "GET", status))

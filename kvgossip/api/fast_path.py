@@ -17,13 +17,14 @@ key is unreadable, a precondition fails, or an ``mv`` key has several large sibl
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import TypeVar
 
-from kvgossip.api.cached_gets import CachedGets
+from msgspec import Struct
+
+from kvgossip.api.cached_gets import CachedGets, HotKeys
 from kvgossip.api.collections.element import key_from_plain_target
 from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.errors import problem_of
@@ -60,11 +61,18 @@ _KV_KIND_BYTE, _MV_KIND_BYTE, _SET_KIND_BYTE = int(Kind.KV), int(Kind.MV), int(K
 _READ_METHODS = ("GET", "HEAD")
 _PATH_LABELS: Mapping[int, str] = {int(kind): f"/v1/{kind.name.lower()}/" for kind in CLIENT_KINDS}
 """The ``path`` label for metrics, by the first byte of the key."""
-_PendingRequest = tuple[Request, Key, FastPathHeaders, Caller, FastPathResponder]
-"""A simple request with its key, headers and caller, and the connection to respond on."""
-T = TypeVar("T")
 
 _log = logging.getLogger("kvgossip.api")
+
+
+class _PendingRequest(Struct):
+    """A simple request that waits for its read or write. A ``Struct`` is created without a Python call."""
+
+    request: Request
+    key: Key
+    headers: FastPathHeaders
+    caller: Caller
+    responder: FastPathResponder
 
 
 class FastPath:
@@ -80,8 +88,6 @@ class FastPath:
         """The caller of all requests without a session, unless the node has accounts or TLS."""
         self._cached = CachedGets(service.node, head_cache, self._find_caller)
         self.respond_from_cache = self._cached.respond
-        self._keys_to_cache: Collection[bytes] = ()
-        """The keys of the current batch that are read often enough for their responses to be cached."""
         self._pending_reads: list[_PendingRequest] = []
         """The GETs and HEADs received in this event loop iteration."""
 
@@ -92,23 +98,23 @@ class FastPath:
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
         """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
-        simple, key, method = request.head.fast_path_headers, request.key, request.method
-        if key is None and method == "PUT" and simple is not None and simple.condition is NO_CONDITION:
+        headers, key, method = request.head.fast_path_headers, request.key, request.method
+        if key is None and method == "PUT" and headers is not None and headers.condition is NO_CONDITION:
             key = key_from_plain_target(request.target)  # a map field or a set member
-        if simple is None or key is None or request.body is None:
+        if headers is None or key is None or request.body is None:
             return False
         caller: Caller | None = self._anonymous_caller
         has_accounts = self._node.guard is not None
         has_tls = self._node.settings.tls_cert is not None
-        if simple.session or has_accounts or has_tls:
-            caller = self._find_caller(simple, request.connection.client)
+        if headers.session or has_accounts or has_tls:
+            caller = self._find_caller(headers, request.connection.client)
         if caller is None:
             return False
         # If the node is not ready or lacks writes of the session, the router rejects the request or waits.
-        can_serve_now = caller.can_serve_now() if simple.session else self._node.is_ready
+        can_serve_now = caller.can_serve_now() if headers.session else self._node.is_ready
         if not can_serve_now:
             return False
-        pending = (request, key, simple, caller, responder)
+        pending = _PendingRequest(request, key, headers, caller, responder)
         if method == "PUT":
             return self._begin_put(pending, request.body)
         if method not in _READ_METHODS or request.ttl is not None:
@@ -127,18 +133,20 @@ class FastPath:
             self._cached.store_routed(request, response)
         return response
 
-    def _find_caller(self, simple: FastPathHeaders, client: str) -> Caller | None:
+    def _find_caller(self, headers: FastPathHeaders, client: str) -> Caller | None:
         """Return None unless the host is allowed, the credentials are cached and the token is valid."""
         node = self._node
         checks_host = node.guard is not None or node.settings.tls_cert is not None
-        if checks_host and not self._allowed_hosts.allows(simple.host):
+        if checks_host and not self._allowed_hosts.allows(headers.host):
             return None
-        permit = self._service.access.authenticate_cached(simple.authorization, client)
+        permit = self._service.access.authenticate_cached(headers.authorization, client)
         try:
-            session = self._service.sessions.read(simple.session) if simple.session else None
+            session = self._service.sessions.read(headers.session) if headers.session else None
         except TokenError:
             return None
         return None if permit is None else Caller(self._node, permit, session)
+
+    # -- GET and HEAD
 
     def _serve_pending_reads(self) -> None:
         """Serve reads for one time slice, and defer the rest to the next event loop iteration."""
@@ -154,102 +162,108 @@ class FastPath:
 
     def _serve_read_batch(self, batch: list[_PendingRequest]) -> None:
         views: Sequence[View | Exception]
-        keys = [key for _, key, _, _, _ in batch]
-        callers = [caller for _, _, _, caller, _ in batch]
+        keys = [pending.key for pending in batch]
+        callers = [pending.caller for pending in batch]
         # Cache nothing during shutdown, because a cache hit would not close the connection.
         is_shutting_down = self._connection_headers is CONNECTION_CLOSE
         try:
-            self._keys_to_cache = () if is_shutting_down else self._cached.admit(keys)
+            hot = None if is_shutting_down else self._cached.find_hot_keys(keys)
             views = operations.read_many(callers, keys)
         except Exception as error:
-            views = [error] * len(batch)
+            hot, views = None, [error] * len(batch)
         for pending, view in zip(batch, views, strict=True):
-            self._send_response(pending, self._read_response, view)
+            try:
+                is_served = isinstance(view, View) and self._finish_read(pending, view, hot)
+                if not is_served:
+                    asyncio.get_running_loop().call_soon(
+                        pending.responder.dispatch_to_router, pending.request
+                    )
+            except Exception:
+                self._send_internal_error(pending)
 
-    def _read_response(self, pending: _PendingRequest, view: View | Exception) -> BufferedResponse | None:
-        """Build the response to a GET or HEAD, or return None to fall back to the router."""
-        request, key, simple, _, _ = pending
-        if not isinstance(view, View):
-            return None
-        is_multi_value = key[0] != _KV_KIND_BYTE
+    def _finish_read(self, pending: _PendingRequest, view: View, hot: HotKeys | None) -> bool:
+        """Send the response, and cache it if the key is hot. Return False if the request needs the router."""
+        request, key, condition = pending.request, pending.key, pending.headers.condition
         try:
-            if not is_multi_value:
-                return kv.build_get_response(view, simple.condition)
-            response = mv.build_get_response(self._node.secret, request, view, simple.condition)
+            if key[0] == _KV_KIND_BYTE:
+                response = kv.build_get_response(view, condition)
+            else:
+                siblings = mv.build_get_response(self._node.secret, request, view, condition)
+                if not isinstance(siblings, BufferedResponse):
+                    return False
+                response = siblings
         except (ProblemError, KvGossipError):
-            return None
-        return response if isinstance(response, BufferedResponse) else None
+            return False
+        encoded = self._finalize(pending, response)
+        if hot is not None and key in hot.keys and request.method == "GET" and condition is NO_CONDITION:
+            self._cached.store(request.target, view, response.status, encoded, wall_ms=hot.wall_ms)
+        pending.responder.send_fast_response(encoded, is_last=False)
+        return True
+
+    # -- PUT
 
     def _begin_put(self, pending: _PendingRequest, body: bytes) -> bool:
         """Submit a PUT. On any error, return False, so that the router repeats and reports it."""
-        request, key, simple, caller, _ = pending
-        condition, context = simple.condition, None
+        request, key, headers, caller = pending.request, pending.key, pending.headers, pending.caller
+        condition, context = headers.condition, None
         kind = key[0]
         try:
             if kind == _MV_KIND_BYTE:
                 context = mv.read_context(self._node.secret, request, key)
                 condition = write_condition(condition)
-            elif simple.context:
+            elif headers.context:
                 return False  # only ``mv`` keys take a causal context
             expires_ms = 0
             if request.ttl is not None:
                 expires_ms = validation.expiry_after(caller.wall_ms(), request.ttl.decode())
-            value = Value(body, simple.content_type, expires_ms)
+            value = Value(body, headers.content_type, expires_ms)
             if kind == _SET_KIND_BYTE:
                 if body:
                     return False
                 value = Value(b"")  # a member has neither a body nor a content type
-            reply = partial(self._send_response, pending, self._write_response)
+            reply = partial(self._finish_put, pending)
             operations.begin_put(caller, key, value, context, condition, reply)
         except Exception:
             return False
         return True
 
-    def _write_response(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> BufferedResponse:
-        request, key, _, caller, _ = pending
-        if isinstance(outcome, Written):
-            return build_write_response(caller, key, outcome, 201 if outcome.created else 204)
-        assert isinstance(outcome, Exception)  # a PUT always writes
-        problem = problem_of(outcome)
+    def _finish_put(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> None:
+        try:
+            if isinstance(outcome, Written):
+                status = 201 if outcome.created else 204
+                response = build_write_response(pending.caller, pending.key, outcome, status)
+            else:
+                assert isinstance(outcome, Exception)  # a PUT always writes
+                response = self._failed_put_response(pending, outcome)
+            pending.responder.send_fast_response(self._finalize(pending, response), is_last=False)
+        except Exception:
+            self._send_internal_error(pending)
+
+    def _failed_put_response(self, pending: _PendingRequest, error: Exception) -> BufferedResponse:
+        problem = problem_of(error)
         if problem.problem is Problem.PRECONDITION_FAILED:
             # The read fails if the key is absent and the node has not copied all of its cluster's data. The
             # generic message is then kept.
             with suppress(OperationError):
-                detail = explain_failure(request, operations.read(caller, key))
+                detail = explain_failure(pending.request, operations.read(pending.caller, pending.key))
                 problem = ProblemError(problem.problem, detail, headers=problem.headers)
         return problem.to_response()
 
-    def _send_response(
-        self,
-        pending: _PendingRequest,
-        build_response: Callable[[_PendingRequest, T], BufferedResponse | None],
-        outcome: T,
-    ) -> None:
-        """Count the request and send its response. An unexpected error becomes a 500, as in the router."""
-        request, key, simple, caller, responder = pending
-        method, path = request.method, _PATH_LABELS[key[0]]
-        is_head = method == "HEAD"
-        try:
-            response = build_response(pending, outcome)
-            if response is None:
-                asyncio.get_running_loop().call_soon(responder.dispatch_to_router, request)
-                return
-            if simple.session:
-                response.add_headers({SESSION_HEADER: caller.token()})
-            finalize_request(self._node, path, method, response)
-            encoded = response.encode(is_head=is_head, connection=self._connection_headers)
-            if (
-                key in self._keys_to_cache
-                and method == "GET"
-                and simple.condition is NO_CONDITION
-                and isinstance(outcome, View)
-            ):
-                self._cached.store(request.target, outcome, response.status, encoded)
-            responder.send_fast_response(encoded, is_last=False)
-        except Exception:
-            _log.exception("a request failed: %s %s", method, request.raw_path)
-            self._node.measures.requests[path, method, 500] += 1
-            response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
-            responder.send_fast_response(
-                response.encode(is_head=is_head, connection=CONNECTION_CLOSE), is_last=True
-            )
+    # -- responses
+
+    def _finalize(self, pending: _PendingRequest, response: BufferedResponse) -> bytes:
+        """Add the session token and the common headers, count the request, and encode the response."""
+        method = pending.request.method
+        if pending.headers.session:
+            response.add_headers({SESSION_HEADER: pending.caller.token()})
+        finalize_request(self._node, _PATH_LABELS[pending.key[0]], method, response)
+        return response.encode(is_head=method == "HEAD", connection=self._connection_headers)
+
+    def _send_internal_error(self, pending: _PendingRequest) -> None:
+        """Log the exception that is being handled, and respond with a 500, as the router does."""
+        method = pending.request.method
+        _log.exception("a request failed: %s %s", method, pending.request.raw_path)
+        self._node.measures.requests[_PATH_LABELS[pending.key[0]], method, 500] += 1
+        response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
+        encoded = response.encode(is_head=method == "HEAD", connection=CONNECTION_CLOSE)
+        pending.responder.send_fast_response(encoded, is_last=True)

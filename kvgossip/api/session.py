@@ -11,6 +11,8 @@ guarantees.
 
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from kvgossip.api.http.request import Request, RequestKey
 from kvgossip.errors import TokenError
 from kvgossip.service.caller import Caller
@@ -21,6 +23,14 @@ SESSION_COOKIE = "kv-session"
 HEADER_DELAY_S = 0.1
 HEADER_DELAY_BYTES = 64 << 10
 """A stream with a session delays its headers until it ends or reaches this time or size."""
+
+
+class RequestSession(Struct):
+    """The session token of a request, and where the request has carried one."""
+
+    token: SessionToken
+    in_header: bool
+    in_cookie: bool
 
 
 class SessionReply(NamedTuple):
@@ -52,8 +62,8 @@ class SessionReply(NamedTuple):
 SESSION = RequestKey[SessionReply]("session")
 
 
-def find_session(sessions: SessionCache, request: Request) -> tuple[SessionToken | None, bool, bool]:
-    """Return a request's session, and whether it has the session header and the session cookie.
+def find_session(sessions: SessionCache, request: Request) -> RequestSession | None:
+    """Return a request's session, if it has one. The header takes precedence over the cookie.
 
     Raises ``TokenError`` for an invalid header. An invalid cookie starts a new session.
     """
@@ -63,13 +73,13 @@ def find_session(sessions: SessionCache, request: Request) -> tuple[SessionToken
     if SESSION_COOKIE in cookies:
         cookie = dict(part.strip().partition("=")[::2] for part in cookies.split(";")).get(SESSION_COOKIE)
     if token is not None:
-        return sessions.read(token.strip()), True, cookie is not None
+        return RequestSession(sessions.read(token.strip()), in_header=True, in_cookie=cookie is not None)
     if cookie is None:
-        return None, False, False
+        return None
     try:
-        return sessions.read(cookie), False, True
+        return RequestSession(sessions.read(cookie), in_header=False, in_cookie=True)
     except TokenError:  # another cluster on this host may have set the cookie, and a page cannot clear it
-        return sessions.read(NEW), False, True
+        return RequestSession(sessions.read(NEW), in_header=False, in_cookie=True)
 
 
 def _cookie(token: str) -> dict[str, str]:

@@ -52,16 +52,15 @@ class BatchOperation(Struct, tag_field="op", forbid_unknown_fields=True, gc=Fals
 
     def key(self) -> Key:
         """Build the storage key. Raises ``ProblemError``, ``KeyNameError`` or ``LimitError``."""
-        kind, element_names = _KINDS[self.kind], (self.member, self.map_field)
-        if element_names == (UNSET, UNSET) and kind not in ELEMENT_NOUNS:
-            return make_key(kind, self.name.encode())
-        # ``ELEMENT_NOUNS`` contains only sets and maps. The pair is indexed by a bool: ``[kind is Kind.SET]``
-        # is the name that does not belong to this kind, and ``[kind is Kind.MAP]`` is the one that does.
-        if kind not in ELEMENT_NOUNS or element_names[kind is Kind.SET] is not UNSET:
+        kind = _KINDS[self.kind]
+        has_member, has_field = self.member is not UNSET, self.map_field is not UNSET
+        if (has_member and kind is not Kind.SET) or (has_field and kind is not Kind.MAP):
             detail = "member is valid only with kind set, and field only with kind map"
             raise ProblemError(Problem.BAD_LINE, detail)
+        if self.kind in ("kv", "mv"):
+            return make_key(kind, self.name.encode())
         collection = make_collection_key(kind, self.name.encode())
-        element = element_names[kind is Kind.MAP]
+        element = self.member if has_member else self.map_field
         if element is not UNSET:
             if isinstance(self, Touch):
                 detail = (

@@ -1,7 +1,9 @@
 """An HTTP client connection, which serves one request at a time with bounded time and memory.
 
-``states.py`` lists the states and their deadlines. A single lazy timer checks all deadlines, so a state that
-ends in time needs no timer of its own.
+A request normally takes the connection from IDLE to RESPONDING and back. It passes through READING_HEADERS
+if its headers arrive in pieces, STREAMING if it is a watch, and DISCARDING_BODY if the response was sent
+before its body ended. The last states are CLOSING and LOST. ``states.py`` gives the deadline of each state. A
+single lazy timer checks all deadlines, so a state that ends in time needs no timer of its own.
 
 ``request_reader.py`` parses the requests. A cached response is sent immediately (``api/cached_gets.py``).
 Other simple requests take the fast path (``api/fast_path.py``), which responds to a PUT once it is durable
@@ -28,12 +30,12 @@ from kvgossip.api.http_server.interfaces import Listener, encode_rejection, resp
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.api.http_server.states import (
     CLOSING,
-    DISCARDING,
-    HEAD,
+    DISCARDING_BODY,
     IDLE,
     LOST,
+    READING_HEADERS,
     RESPONDING,
-    STREAM,
+    STREAMING,
     TRANSITIONS,
     ConnectionState,
 )
@@ -123,8 +125,7 @@ class Connection(asyncio.Protocol):
             line, _, rest = data.partition(b"\r\n")
             cached = self._find_cached(line)
             is_between_requests = state is IDLE and not reader.buffer
-            is_write_buffer_full = self._write_timeout.deadline_s < inf
-            if cached is not None and is_between_requests and not is_write_buffer_full:
+            if cached is not None and is_between_requests and not self._write_timeout.is_buffer_full:
                 response = self._respond_from_cache(cached, rest, self.client)
                 if response is not None and self._transport is not None:
                     self._transport.write(response)
@@ -134,11 +135,11 @@ class Connection(asyncio.Protocol):
         if state is CLOSING:
             return
         reader.receive(data)
-        if state is IDLE or state is HEAD:
+        if state is IDLE or state is READING_HEADERS:
             self._start_next_request()
             if reader.buffer and reader.buffered_bytes > PIPELINED_BYTES_MAX:
                 self._update_flow_control()
-        elif state is DISCARDING:
+        elif state is DISCARDING_BODY:
             self._check_discarded_body()
         elif reader.buffered_bytes > PIPELINED_BYTES_MAX:
             self._update_flow_control()
@@ -151,7 +152,7 @@ class Connection(asyncio.Protocol):
         self._has_received_eof = True
         is_tls = self._transport is None or not self._transport.can_write_eof()
         has_queued_request = self._state is IDLE and bool(self._reader.buffer)
-        has_pending_responses = self._state in (RESPONDING, STREAM) or has_queued_request
+        has_pending_responses = self._state in (RESPONDING, STREAMING) or has_queued_request
         if is_tls or self._closes_on_eof or not has_pending_responses:
             return False
         self._reader.on_eof()
@@ -175,7 +176,7 @@ class Connection(asyncio.Protocol):
     @property
     def is_lost(self) -> bool:
         """True if a response can no longer reach the client."""
-        return self._state >= CLOSING
+        return self._state is CLOSING or self._state is LOST
 
     def write(self, data: bytes) -> None:
         """Queue data for sending. Raises ``ConnectionResetError`` if the client has disconnected."""
@@ -185,7 +186,7 @@ class Connection(asyncio.Protocol):
 
     async def drain(self) -> None:
         """Wait for the write buffer to drain. Raises ``ConnectionResetError`` on disconnect."""
-        while self._write_timeout.deadline_s < inf and not self.is_lost:
+        while self._write_timeout.is_buffer_full and not self.is_lost:
             await self._write_timeout.wait()
         if self.is_lost:
             raise ConnectionResetError("the client has disconnected")
@@ -228,7 +229,7 @@ class Connection(asyncio.Protocol):
             return False
         assert self._transport is not None
         limit_send_buffers(self._transport)
-        self._enter(STREAM, inf)
+        self._enter(STREAMING, inf)
         self._on_watch_disconnect = on_disconnect
         self._closes_on_eof = True
         return True
@@ -236,13 +237,13 @@ class Connection(asyncio.Protocol):
     def end_watch(self) -> None:
         self._on_watch_disconnect = None
         self._listener.on_watch_ended(self)
-        if self._state is STREAM:
+        if self._state is STREAMING:
             self._enter(RESPONDING, inf)
 
     # -- closing
 
-    def force_close(self) -> None:
-        """Start a lingering close, which discards any further input."""
+    def begin_lingering_close(self) -> None:
+        """Stop serving requests, and discard any further input while waiting for the client to close."""
         if self.is_lost:
             return
         self._enter(CLOSING, inf)
@@ -263,7 +264,7 @@ class Connection(asyncio.Protocol):
         """Close the connection and return True, unless a request is in progress or arriving."""
         if self._state is not IDLE or self._has_pending_input:
             return False
-        self.force_close()
+        self.begin_lingering_close()
         return True
 
     @property
@@ -278,7 +279,7 @@ class Connection(asyncio.Protocol):
     @property
     def awaits_first_request(self) -> bool:
         """True if the connection is so new that its first request may still be in transit."""
-        is_idle = self._state in (IDLE, HEAD)
+        is_idle = self._state in (IDLE, READING_HEADERS)
         return self._is_new and is_idle and self._loop.time() < self.free_since_s + FIRST_REQUEST_S
 
     # -- state transitions
@@ -293,10 +294,9 @@ class Connection(asyncio.Protocol):
     def _start_next_request(self) -> None:
         """Dispatch the next request if its headers have arrived."""
         state, reader = self._state, self._reader
-        if state is not IDLE and state is not HEAD:
+        if state is not IDLE and state is not READING_HEADERS:
             return
-        is_write_buffer_full = self._write_timeout.deadline_s < inf
-        if is_write_buffer_full:
+        if self._write_timeout.is_buffer_full:
             self._update_flow_control()
             return
         try:
@@ -317,9 +317,9 @@ class Connection(asyncio.Protocol):
             if not is_fast_path:
                 self.dispatch_to_router(request)
         elif self._has_received_eof:
-            self.force_close()
+            self.begin_lingering_close()
         elif state is IDLE and reader.buffer:
-            self._enter(HEAD, self._loop.time() + HEAD_TIMEOUT_S)
+            self._enter(READING_HEADERS, self._loop.time() + HEAD_TIMEOUT_S)
         if not self._is_reading:
             self._update_flow_control()
 
@@ -361,9 +361,9 @@ class Connection(asyncio.Protocol):
         self._is_new = self._closes_on_eof = False
         self.free_since_s = now_s = self._loop.time()
         if is_last or self._listener.is_shutting_down:
-            self.force_close()
+            self.begin_lingering_close()
         elif request is not None and self._reader.is_in_body:
-            self._enter(DISCARDING, now_s + LINGER_S)
+            self._enter(DISCARDING_BODY, now_s + LINGER_S)
             request.content.discard()
             self._check_discarded_body()
         else:
@@ -372,7 +372,7 @@ class Connection(asyncio.Protocol):
     def _check_discarded_body(self) -> None:
         """Wait for the next request once the discarded body has ended."""
         if self._has_received_eof or self._reader.has_failed:
-            self.force_close()
+            self.begin_lingering_close()
         elif not self._reader.is_in_body:
             self._await_request(self.free_since_s)
 
@@ -385,10 +385,9 @@ class Connection(asyncio.Protocol):
 
     def _update_flow_control(self) -> None:
         """Pause reading while too much input is buffered, and resume it otherwise."""
-        is_write_buffer_full = self._write_timeout.deadline_s < inf
         has_queued_request = self._state is IDLE and bool(self._reader.buffer)  # yielding to other clients
-        is_in_request = self._state in (RESPONDING, STREAM, DISCARDING)
-        is_busy = is_write_buffer_full or has_queued_request or is_in_request
+        is_in_request = self._state in (RESPONDING, STREAMING, DISCARDING_BODY)
+        is_busy = self._write_timeout.is_buffer_full or has_queued_request or is_in_request
         has_backlog = is_busy and self._reader.buffered_bytes > PIPELINED_BYTES_MAX
         should_read = not (self._is_body_buffer_full or has_backlog)
         if should_read == self._is_reading or self._transport is None or self._transport.is_closing():
@@ -403,7 +402,7 @@ class Connection(asyncio.Protocol):
         """Send an error and close, after an unparsable request or at the connection limit."""
         assert self._transport is not None
         self._transport.write(encode_rejection(self._listener, error))
-        self.force_close()
+        self.begin_lingering_close()
 
     def _fail(self, error: Exception) -> None:
         """Send an error response for an unexpected exception outside the router."""
@@ -439,15 +438,15 @@ class Connection(asyncio.Protocol):
                 # A request arrived just before the idle timeout, so allow time to read it.
                 self._deadline_s = now_s + HEAD_TIMEOUT_S
             else:
-                self.force_close()
+                self.begin_lingering_close()
         if not self.is_lost:
             self._arm_timer(min(self._deadline_s, self._write_timeout.deadline_s))
 
     def _on_write_timeout(self, now_s: float) -> None:
         """Abort the connection, unless it is a watch stream whose client has made progress."""
         unsent_bytes = 0 if self._transport is None else self._transport.get_write_buffer_size()
-        if self._state is STREAM and self._write_timeout.has_progressed(unsent_bytes):
+        if self._state is STREAMING and self._write_timeout.has_progressed(unsent_bytes):
             self._write_timeout.deadline_s = now_s + WRITE_TIMEOUT_S
         else:
-            self._write_timeout.deadline_s = inf
+            self._write_timeout.expire()
             self.abort()

@@ -45,11 +45,11 @@ class RequestReader:
     """Buffers and parses the requests of one connection."""
 
     __slots__ = (
-        "_content",
-        "_decoder",
+        "_body_stream",
+        "_chunked_decoder",
         "_head_cache",
+        "_head_parser",
         "_offset",
-        "_parser",
         "_remaining_bytes",
         "buffer",
     )
@@ -57,13 +57,14 @@ class RequestReader:
     def __init__(self, head_cache: HeadCache) -> None:
         self._head_cache = head_cache
         self.buffer = b""
-        """Input that is unparsed from ``_offset`` onward. Empty if everything has been consumed."""
+        """The received input. It is emptied as soon as all of it has been consumed."""
         self._offset = 0
-        self._parser: HeadParser | None = None
+        """Where the unconsumed input starts. Advancing it avoids copying the pipelined requests behind."""
+        self._head_parser: HeadParser | None = None
         """The parser of a partly received head."""
-        self._content: BodyStream | None = None
-        """The body being received, delimited by either ``_decoder`` or ``_remaining_bytes``."""
-        self._decoder: ChunkedDecoder | None = None
+        self._body_stream: BodyStream | None = None
+        """The body being received, delimited by either ``_chunked_decoder`` or ``_remaining_bytes``."""
+        self._chunked_decoder: ChunkedDecoder | None = None
         self._remaining_bytes = 0
 
     @property
@@ -73,35 +74,37 @@ class RequestReader:
     @property
     def is_in_body(self) -> bool:
         """True while a request body is incomplete."""
-        return self._content is not None
+        return self._body_stream is not None
 
     @property
     def has_failed(self) -> bool:
         """True after a framing error, which makes it impossible to locate the next request."""
-        return self._decoder is not None and self._decoder.has_failed
+        return self._chunked_decoder is not None and self._chunked_decoder.has_failed
 
     def receive(self, data: bytes) -> None:
         """Pass incoming data to the current body, and buffer the rest."""
-        content = self._content
+        content = self._body_stream
         if content is None:
             self.buffer = self.buffer[self._offset :] + data if self.buffer else data
             self._offset = 0
-        elif self._decoder is not None:
-            self.buffer = self._decoder.feed(data)
+        elif self._chunked_decoder is not None:
+            self.buffer = self._chunked_decoder.feed(data)
             if content.is_eof():
-                self._content = self._decoder = None
+                self._body_stream = self._chunked_decoder = None
         else:
             body, self.buffer = data[: self._remaining_bytes], data[self._remaining_bytes :]
             self._remaining_bytes -= len(body)
             content.feed(body)
             if not self._remaining_bytes:
-                self._content = None
+                self._body_stream = None
                 content.feed_eof()
 
     def on_eof(self, error: Exception | None = None) -> None:
         """Handle the end of input. Reading an incomplete body then raises ``error``."""
-        if self._content is not None:
-            self._content.set_exception(error or TruncatedBodyError("the client has closed its sending side"))
+        if self._body_stream is not None:
+            self._body_stream.set_exception(
+                error or TruncatedBodyError("the client has closed its sending side")
+            )
 
     def next(self, connection: ClientConnection) -> Request | None:
         """Return the next request once its head is complete. Its body may still be arriving.
@@ -111,13 +114,13 @@ class RequestReader:
         data = self.buffer
         line = _COMMON_REQUEST_LINE.match(data, self._offset)
         if line is None:
-            return self._parse(connection, None) if data else None
+            return self._parse_uncached(connection, None) if data else None
         headers_offset = line.end()
         end = data.find(HEAD_TERMINATOR, headers_offset, headers_offset + CACHED_HEAD_BYTES_MAX)
         head = self._head_cache.find(data[headers_offset:end]) if end > 0 else None
         if head is None:
-            return self._parse(connection, line)
-        self._parser = None
+            return self._parse_uncached(connection, line)
+        self._head_parser = None
         method, target, kind, name, ttl = line.groups()
         key = None if name is None else Key(_KINDS[kind] + name)
         body_offset = end + len(HEAD_TERMINATOR)
@@ -127,25 +130,24 @@ class RequestReader:
             return Request(connection, _METHODS[method], target, head, key, ttl, b"")
         return self._build_request(connection, _METHODS[method], target, head, key, ttl, body_offset)
 
-    def _parse(self, connection: ClientConnection, line: re.Match[bytes] | None) -> Request | None:
+    def _parse_uncached(self, connection: ClientConnection, line: re.Match[bytes] | None) -> Request | None:
         """Parse a head that is not cached. ``line`` is the match of ``_COMMON_REQUEST_LINE``, if any."""
         data = self.buffer
-        if self._parser is None:
+        if self._head_parser is None:
             if data[self._offset] in b"\r\n":  # old clients send an empty line after a body
-                first = _NO_LINE_END.search(data, self._offset)
-                if first is None:
-                    self.buffer, self._offset = b"", 0
+                self._skip_empty_lines()
+                if not self.buffer:
                     return None
-                self._offset = first.start()
-            self._parser = HeadParser()
+            self._head_parser = HeadParser()
         terminator_offset = data.find(HEAD_TERMINATOR, self._offset)
         body_offset = terminator_offset + len(HEAD_TERMINATOR)
         is_head_complete = terminator_offset >= 0
         raw = data[self._offset : body_offset] if is_head_complete else data[self._offset :]
-        parsed = self._parser.parse(raw)
+        # A partial head stays in the buffer until it is complete. The parser skips what it has seen.
+        parsed = self._head_parser.parse(raw)
         if parsed is None:
             return None
-        self._parser = None
+        self._head_parser = None
         method, target, head, headers_offset = parsed
         headers = raw[headers_offset : -len(HEAD_TERMINATOR)]
         if head.version == HTTP_1_1 and method != "CONNECT" and len(headers) <= CACHED_HEAD_BYTES_MAX:
@@ -154,6 +156,13 @@ class RequestReader:
         if line is not None and line["name"] is not None:
             key, ttl = Key(_KINDS[line["kind"]] + line["name"]), line["ttl"]
         return self._build_request(connection, method, target, head, key, ttl, body_offset)
+
+    def _skip_empty_lines(self) -> None:
+        first = _NO_LINE_END.search(self.buffer, self._offset)
+        if first is None:
+            self.buffer, self._offset = b"", 0
+        else:
+            self._offset = first.start()
 
     def _build_request(
         self,
@@ -175,10 +184,10 @@ class RequestReader:
             else:
                 self._offset = end
             return Request(connection, method, target, head, key, ttl, data[body_offset:end])
-        self._content = content = BodyStream(connection)
-        self._decoder = ChunkedDecoder(content) if head.is_chunked else None
-        self.buffer = b""
-        self._offset = 0
+        # The body is chunked or still arriving, so ``receive`` streams it to the handler.
+        self._body_stream = content = BodyStream(connection)
+        self._chunked_decoder = ChunkedDecoder(content) if head.is_chunked else None
+        self.buffer, self._offset = b"", 0
         self._remaining_bytes = length
         if body_offset < len(data):
             self.receive(data[body_offset:])

@@ -28,10 +28,10 @@ class WriteTimeout:
     ``deadline_s`` is in event loop time, and is infinite unless writing is paused.
     """
 
-    __slots__ = ("_drained", "_unsent_bytes", "deadline_s")
+    __slots__ = ("_drained", "_unsent_bytes", "deadline_s", "is_buffer_full")
 
     def __init__(self) -> None:
-        self.deadline_s = inf
+        self.is_buffer_full, self.deadline_s = False, inf
         self._unsent_bytes = 0
         """The size of the write buffer at the last check."""
         self._drained: asyncio.Future[None] | None = None
@@ -39,14 +39,19 @@ class WriteTimeout:
 
     def start(self, unsent_bytes: int, deadline_s: float) -> None:
         """Record that the write buffer is full."""
+        self.is_buffer_full = True
         self._unsent_bytes, self.deadline_s = unsent_bytes, deadline_s
 
     def clear(self) -> None:
         """Wake blocked writers, because the buffer has drained or the client has disconnected."""
-        self.deadline_s = inf
+        self.is_buffer_full, self.deadline_s = False, inf
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         self._drained = None
+
+    def expire(self) -> None:
+        """Stop timing a connection that is being aborted. Blocked writers wake once it is lost."""
+        self.is_buffer_full, self.deadline_s = False, inf
 
     def has_progressed(self, unsent_bytes: int) -> bool:
         """Return True if the buffer has shrunk since the last check."""

@@ -70,26 +70,20 @@ class DataAdapter:
         permit, is_read = permit_of(request), route.method in SAFE_METHODS
         key, query = self._read_target(route, request, path_suffix, raw_query, permit)
         if query and is_read and self.can_watch and self.scope is not TargetScope.NONE:
-            if watch.is_requested(
-                query,
-                extra_parameters=(ELEMENT_NOUNS[self.kind],) if self.scope is TargetScope.COLLECTION else (),
-            ):
-                return await watch.handle_watch(
-                    Caller(service.node, permit), request, key, query, not path_suffix
-                )
+            element_parameters = (ELEMENT_NOUNS[self.kind],) if self.scope is TargetScope.COLLECTION else ()
+            if watch.is_requested(query, extra_parameters=element_parameters):
+                watcher = Caller(service.node, permit)
+                return await watch.handle_watch(watcher, request, key, query, is_prefix=not path_suffix)
             if self.scope is TargetScope.KEY:
-                # This is not a watch, so parse again only to reject the parameters that watches alone take.
-                _parse_query_with_hints(route, request, path_suffix, raw_query, FRESHNESS_PARAMETERS)
-        # ``token_sources`` are two flags: whether the token came in the header, and whether in a cookie.
-        session, *token_sources = (
-            find_session(service.sessions, request) if SESSION_HEADER in route.headers else (None,)
-        )
-        caller = Caller(service.node, permit, session, lambda: request.connection.is_lost)
+                _reject_watch_parameters(route, request, path_suffix, raw_query)
+        session = find_session(service.sessions, request) if SESSION_HEADER in route.headers else None
+        token = None if session is None else session.token
+        caller = Caller(service.node, permit, token, is_disconnected=lambda: request.connection.is_lost)
         if is_read:
-            caller.recorder = request.get(RECORDER)
+            caller.recorder = request.get(RECORDER)  # present if the response will be cached
         reply = None
         if session is not None:
-            reply = request[SESSION] = SessionReply(caller, *token_sources)
+            reply = request[SESSION] = SessionReply(caller, session.in_header, session.in_cookie)
         try:
             response = await self._run(caller, request, key, query)
         except (ProblemError, OperationError) as error:
@@ -177,6 +171,11 @@ def admin_endpoint_with_name(handler: Callable[[Node, Request, str], Awaitable[R
 
 def admin_endpoint_with_query(handler: Callable[[Node, Request, Query], Awaitable[Response]]) -> AdminAdapter:
     return AdminAdapter(lambda node, request, name, query: handler(node, request, query))
+
+
+def _reject_watch_parameters(route: Route, request: Request, path_suffix: str, raw_query: str) -> None:
+    """Raise ``ProblemError`` if an ordinary read of a key has a parameter that only a watch takes."""
+    _parse_query_with_hints(route, request, path_suffix, raw_query, known=FRESHNESS_PARAMETERS)
 
 
 def _parse_query_with_hints(

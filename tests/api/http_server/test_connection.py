@@ -82,18 +82,18 @@ def test_each_state_has_its_deadline() -> None:
         assert client.state is ConnectionState.IDLE
         assert client.deadline_in_s() > HEAD_TIMEOUT_S
         assert await client.send(b"PUT /v1/kv/a?ttl=9 HTTP/1.1\r\n") == b""
-        assert client.state is ConnectionState.HEAD
+        assert client.state is ConnectionState.READING_HEADERS
         assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
         assert await client.send(b"Host: n\r\nContent-Length: 2\r\n\r\n") == b""
         assert client.state is ConnectionState.RESPONDING
         assert (await client.request(b"ok" + GET[:9])).startswith(b"HTTP/1.1 201 ")
-        assert client.state is ConnectionState.HEAD
+        assert client.state is ConnectionState.READING_HEADERS
         assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
         assert (await client.request(GET[9:])).startswith(b"HTTP/1.1 200 ")
         assert client.state is ConnectionState.IDLE
         half = b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\nx"
         assert (await client.request(half)).startswith(b"HTTP/1.1 204 ")
-        assert client.state is ConnectionState.DISCARDING
+        assert client.state is ConnectionState.DISCARDING_BODY
         assert 0 < client.deadline_in_s() <= connection.LINGER_S
         assert (await client.request(b"x" + GET)).startswith(b"HTTP/1.1 404 ")
         assert (await client.request(GET.replace(b"Host: n", b"Host: n\r\nConnection: close"))) != b""
@@ -109,7 +109,7 @@ def test_watch_enters_stream_state_and_ends_on_client_eof() -> None:
     async def scenario(connections: Connections) -> None:
         client = Client(connections)
         assert b'"event": "present"' in await client.request(b"GET /v1/kv?watch HTTP/1.1\r\nHost: n\r\n\r\n")
-        assert client.state is ConnectionState.STREAM
+        assert client.state is ConnectionState.STREAMING
         assert connections.count == 0, "it takes the place of no other client"
         assert not client.connection.eof_received()
         client.connection.connection_lost(None)
@@ -131,7 +131,7 @@ def test_partial_first_request_has_deadline() -> None:
     async def scenario(connections: Connections) -> None:
         client = Client(connections)
         client.connection.data_received(b"GET /livez HT")
-        assert client.state is ConnectionState.HEAD
+        assert client.state is ConnectionState.READING_HEADERS
         assert client.deadline_in_s() <= HEAD_TIMEOUT_S
         client.connection._deadline_s = 0.0
         client.connection._on_timer()
@@ -176,7 +176,7 @@ def test_excess_pipelining_pauses_reading(monkeypatch: pytest.MonkeyPatch) -> No
         response_count = 0
         while response_count < 12:
             response_count += (await client.request()).count(b"HTTP/1.1 ")
-        assert client.state is ConnectionState.HEAD
+        assert client.state is ConnectionState.READING_HEADERS
         assert reading[-1]
         assert (await client.request(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
         client.connection.connection_lost(None)

@@ -136,7 +136,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
 
         def close() -> None:
             sock.sendall(GET)
-            only_connection(server).force_close()
+            only_connection(server).begin_lingering_close()
 
         in_loop(server, close)
         assert sock.recv(1) == b""
