@@ -209,7 +209,7 @@ class RedisClient:
         """The channels and patterns to which the client subscribes."""
         self.patterns: dict[bytes, Callable[[bytes], object]] = {}
         """Its patterns in compiled form, for keyspace notifications."""
-        self.notifier: asyncio.Task[None] | None = None
+        self.keyspace_notifier: asyncio.Task[None] | None = None
         """The task that pushes keyspace notifications to this client, while it subscribes to any."""
 
     @property
@@ -237,9 +237,9 @@ class RedisClient:
         self.subscription_count -= 1
         if not self.subscription_count:
             self.server.subscriber_count -= 1
-            if self.notifier is not None:
-                self.notifier.cancel()
-                self.notifier = None
+            if self.keyspace_notifier is not None:
+                self.keyspace_notifier.cancel()
+                self.keyspace_notifier = None
 
     def discard_messages_after(self, count: int) -> None:
         """Keep only the first ``count`` held messages, because the rest come from an undone command."""

@@ -22,7 +22,8 @@ from typing import Protocol, cast
 from kvgossip.errors import KvGossipError
 from kvgossip.node.interface.results import Rejected, Result
 from kvgossip.node.write_path.transaction import Transaction
-from kvgossip.resp.cached_replies import REQUEST_BYTES_MAX, find_replies
+from kvgossip.resp.cache_shortcut import find_replies
+from kvgossip.resp.cached_replies import REQUEST_BYTES_MAX
 from kvgossip.resp.client_state import RedisClient, ServerState
 from kvgossip.resp.command_reader import CommandReader
 from kvgossip.resp.memory_account import UNTRACKED_BYTES_MAX, MemoryAccount

@@ -14,6 +14,7 @@ hiredis is no substitute: it rejects inline commands, and cannot skip an oversiz
 
 import re
 from collections import deque
+from typing import Final
 
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.resp.replies import CommandError
@@ -30,6 +31,8 @@ DECLARED_BYTES_MAX = 512 << 20
 ARGUMENT_OVERHEAD_BYTES = 48
 """The memory charged for each argument besides its bytes, so that many tiny arguments also hit the limit."""
 NOAUTH = "NOAUTH Authentication required."
+CALL_AGAIN: Final[list[bytes]] = []
+"""A command without arguments, which the caller skips. ``next`` returns it to bound the time of one call."""
 
 _SOLE_COMMAND_BYTES_MAX = 2_048
 """The limit of the fast path. Only an anonymous client can exceed a limit with so short a command."""
@@ -68,8 +71,10 @@ class CommandParser:
         self._offset = 0
         self._needed_bytes = 1
         """The number of bytes after ``_offset`` that the parser needs to make progress."""
-        self._arguments: list[bytes] | None = []
-        """The arguments of the current command so far, or None if it was rejected."""
+        self._arguments: list[bytes] = []
+        """The arguments of the current command so far."""
+        self._is_rejected = False
+        """True if the current command has exceeded a limit, so that its remaining arguments are skipped."""
         self._arguments_left = 0
         self._command_bytes = 0
         self._bytes_to_skip = 0
@@ -99,8 +104,7 @@ class CommandParser:
     def next(self) -> list[bytes] | None:
         """Return the next command, or None if more input is needed. Raises ``CommandError``.
 
-        An empty list means that the call completed no command, for example because it read a blank line. The
-        caller should call again. Returning early bounds the time that one call takes.
+        Return ``CALL_AGAIN`` after reading only a blank line or a part of a command.
         """
         needs_refill = self._bytes_to_skip > 0 or len(self._data) - self._offset < self._needed_bytes
         if needs_refill and not self._refill():
@@ -113,13 +117,13 @@ class CommandParser:
                 return sole_command
             self._read_count()
             if not self._arguments_left:  # an empty array, or an incomplete header
-                return []
+                return CALL_AGAIN
         is_complete = self._read_arguments()
-        arguments = self._arguments
-        if not is_complete or arguments is None:
-            return []
+        if not is_complete or self._is_rejected:
+            return CALL_AGAIN
         self.last_command_bytes = self._command_bytes
-        self._arguments, self._command_bytes = None, 0
+        self._command_bytes = 0
+        arguments, self._arguments = self._arguments, []
         return arguments
 
     def _refill(self) -> bool:
@@ -183,7 +187,7 @@ class CommandParser:
             if digits[:1] == b"-" and digits[1:].isdigit():
                 return  # an empty command
             raise ProtocolError("invalid multibulk length")
-        self._arguments_left, self._arguments = count, []
+        self._arguments_left, self._is_rejected = count, False
         if count > (ANONYMOUS_ARGUMENTS_MAX if self.needs_auth else ARGUMENTS_MAX):
             raise self._reject(
                 f"the command has {count} arguments, but the limit is {ARGUMENTS_MAX}; split it"
@@ -207,7 +211,7 @@ class CommandParser:
             next_offset = body_end + _CRLF_BYTES
 
             is_too_large = length > VALUE_BYTES_MAX or self._command_bytes + length > command_bytes_max
-            if is_too_large or arguments is None:
+            if is_too_large or self._is_rejected:
                 self._offset = body_start
                 self._arguments_left -= 1
                 self._skip(length)
@@ -240,7 +244,7 @@ class CommandParser:
         if length > DECLARED_BYTES_MAX:
             raise ProtocolError("invalid bulk length")
         self._bytes_to_skip = length + _CRLF_BYTES
-        if self._arguments is None:
+        if self._is_rejected:
             return
         if length > VALUE_BYTES_MAX:
             raise self._reject(
@@ -250,7 +254,8 @@ class CommandParser:
         raise self._reject(f"the command is larger than the limit of {COMMAND_BYTES_MAX >> 20} MiB; split it")
 
     def _reject(self, cause: str) -> CommandError:
-        self._arguments, self._command_bytes = None, 0
+        self._is_rejected = True
+        self._arguments, self._command_bytes = [], 0
         return CommandError(NOAUTH if self.needs_auth else f"ERR {cause}")
 
     def _await_header(self, cause: str) -> None:
@@ -266,7 +271,7 @@ class CommandParser:
             self._needed_bytes = len(data) - offset + 1
             if self._needed_bytes > INLINE_BYTES_MAX:
                 raise ProtocolError(f"too big inline request: the limit is {INLINE_BYTES_MAX} bytes")
-            return []
+            return CALL_AGAIN
         line = data[offset:end].strip()
         self._offset = end + 1
         if _HTTP.match(line):  # otherwise any web page could send commands in the body of a request

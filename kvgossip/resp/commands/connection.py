@@ -221,7 +221,7 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
 
     permit = await access.authenticate(credentials, address, revoke)
     permit.track_key_permissions()
-    if client.notifier is not None:
+    if client.keyspace_notifier is not None:
         access.release(permit)
         raise CommandError("ERR unsubscribe before you authenticate again")
     access.release(caller.permit)

@@ -41,15 +41,15 @@ def may_match_notifications(name: bytes, *, is_pattern: bool) -> bool:
     return is_pattern and _CHANNEL_PREFIX.startswith(literal_prefix(name))
 
 
-async def start_notifier(client: RedisClient) -> None:
+async def start_keyspace_notifier(client: RedisClient) -> None:
     events = KeyEvents(client.keyspace.caller)
     try:
         await events.start()
     except BaseException:
         events.close()
         raise
-    client.notifier = asyncio.create_task(_notify(client, events))
-    client.notifier.add_done_callback(lambda _: events.close())
+    client.keyspace_notifier = asyncio.create_task(_notify(client, events))
+    client.keyspace_notifier.add_done_callback(lambda _: events.close())
 
 
 async def _notify(client: RedisClient, events: KeyEvents) -> None:

@@ -3,6 +3,9 @@
 Permissions apply to channel names as they do to keys: an account with ``write chat:`` may publish to
 ``chat:lobby``, and one with ``read chat:`` receives its messages. Any account may subscribe to any channel,
 because delivery checks each message (``resp/subscribers.py``). Channels do not belong to a database.
+
+Matching many patterns takes long. The generators here add their work to ``Keyspace.cost``, and yield wherever
+they may be paused for other clients. The coroutines pause in ``time_slices.take``.
 """
 
 from collections.abc import Sequence
@@ -12,7 +15,7 @@ from kvgossip.model.permissions import Action, Permission
 from kvgossip.model.pubsub import PAYLOAD_BYTES_MAX, TOPIC_BYTES_MAX, Publication, Topic, TopicKind
 from kvgossip.resp.arguments import compile_glob
 from kvgossip.resp.client_state import NO_KEYS, CommandMode, CommandTable, RedisClient
-from kvgossip.resp.commands.notifications import may_match_notifications, start_notifier
+from kvgossip.resp.commands.notifications import may_match_notifications, start_keyspace_notifier
 from kvgossip.resp.replies import CommandError, PushMessages, Reply, encode
 from kvgossip.resp.subscribers import Delivery
 from kvgossip.resp.unsupported import unknown_subcommand
@@ -32,6 +35,7 @@ _COMMAND_PREFIXES = {TopicKind.CHANNEL: "", TopicKind.PATTERN: "p", TopicKind.SH
 
 
 def _publish(kind: TopicKind, client: RedisClient, name: bytes, payload: bytes) -> Steps[Reply]:
+    """Count the subscribers, and hold the message until the client's earlier writes are durable."""
     check_publishable(client.keyspace, name, payload)
     broker, channel = client.server.broker, Topic(kind, name)
     topics = []
@@ -65,18 +69,18 @@ async def _subscribe(kind: TopicKind, client: RedisClient, *names: bytes) -> Rep
     distinct_names = list(dict.fromkeys(names))
     _check_limits(client, kind, distinct_names)
     is_pattern = kind is TopicKind.PATTERN
-    needs_notifier = False
+    wants_keyspace_events = False
     matchers = {}
     for name in distinct_names:
         await client.node.streams.time_slices.take()
         if is_pattern:
             matchers[name] = compile_glob(name)
         if kind is not TopicKind.SHARD_CHANNEL and may_match_notifications(name, is_pattern=is_pattern):
-            needs_notifier = True
+            wants_keyspace_events = True
     pushes = await _confirmations(client, kind, names, is_subscribe=True)
     await client.server.broker.wait_until_sent()  # earlier messages are not for this subscription
-    if needs_notifier and client.notifier is None:
-        await start_notifier(client)
+    if wants_keyspace_events and client.keyspace_notifier is None:
+        await start_keyspace_notifier(client)
     client.patterns.update(matchers)
     for name in distinct_names:
         client.subscribe(Topic(kind, name))
@@ -129,7 +133,7 @@ def pubsub(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[R
         case b"numsub" | b"shardnumsub" if len(arguments) <= CHANNELS_MAX:
             channels_and_counts: list[Reply] = []
             for name in arguments:
-                client.keyspace.charge_result(len(name))
+                client.keyspace.charge_result(len(name))  # limits the size of the reply
                 channels_and_counts += (name, _visible_count(client, Topic(kind, name)))
                 yield
             return channels_and_counts

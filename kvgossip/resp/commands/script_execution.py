@@ -2,6 +2,17 @@
 
 The commands go through their ordinary handlers with the client's own keyspace, which checks the permission
 for every key, declared or not. Their writes are ordinary writes, so peers receive effects and never scripts.
+
+The Lua interpreter is a child process. After a ``compile`` or ``run`` request, it sends these messages::
+
+    source          asks for the text of the script
+    call, check     ask the node to execute ``redis.call`` or ``redis.acl_check_cmd``
+    sha1, log       ask the node to execute ``redis.sha1hex`` or ``redis.log``
+    part, result    carry a piece of the encoded reply; ``result`` is the last piece
+    error           ends a script that has failed
+    out-of-memory   ends a script that has exceeded the interpreter's memory limit
+
+A function that returns ``Steps`` is a generator, which yields wherever it may be paused for other clients.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,13 +42,13 @@ from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps, T
 _STOPPING_REASONS = frozenset({Reason.INCOMPLETE, Reason.OVERLOADED, Reason.DISK_FULL})
 """Clients retry after these errors, which is safe only if the script's earlier writes are undone."""
 _LOG_BYTES_MAX = 1_024
-_ALLOWED_WITHOUT_DATA = frozenset({"command", "echo", "info", "ping", "pubsub", "select", "time"})
+_ALLOWED_SERVER_COMMANDS = frozenset({"command", "echo", "info", "ping", "pubsub", "select", "time"})
 _WAIT_REPLIES: dict[str, Reply] = {"wait": 0, "waitaof": (0, 0)}
 """As in Redis, these do not block a script. Its writes are on no disk and no other node until it ends."""
-_FORBIDDEN_WITH_DATA = EVAL_COMMANDS | {"exec", "watch"}
+_FORBIDDEN_READS_AND_WRITES = EVAL_COMMANDS | {"exec", "watch"}
 
 
-class Execution:
+class ScriptExecution:
     """Compiles or runs one script."""
 
     def __init__(self, client: RedisClient, script: Script, *, is_read_only: bool = False) -> None:
@@ -168,9 +179,9 @@ class Execution:
 
     def _check_allowed(self, command: RedisCommand, arguments: list[bytes]) -> None:
         if command.mode in (CommandMode.READ, CommandMode.WRITE):
-            is_allowed = command.name not in _FORBIDDEN_WITH_DATA
+            is_allowed = command.name not in _FORBIDDEN_READS_AND_WRITES
         else:
-            is_allowed = command.name in _ALLOWED_WITHOUT_DATA or command.name in _WAIT_REPLIES
+            is_allowed = command.name in _ALLOWED_SERVER_COMMANDS or command.name in _WAIT_REPLIES
         if not is_allowed:
             raise CommandError("ERR This command is not allowed from script")
         if self._is_read_only and (command.mode is CommandMode.WRITE or command.name.endswith("publish")):

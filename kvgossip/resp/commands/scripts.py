@@ -9,7 +9,7 @@ from time import monotonic
 
 from kvgossip.resp.arguments import parse_integer
 from kvgossip.resp.client_state import NO_KEYS, CommandMode, CommandTable, RedisClient
-from kvgossip.resp.commands.script_execution import Execution, after_each_step
+from kvgossip.resp.commands.script_execution import ScriptExecution, after_each_step
 from kvgossip.resp.replies import OK, CommandError, Reply
 from kvgossip.resp.scripting.cache import Script, ScriptCache
 from kvgossip.resp.unsupported import record_disabled, unknown_subcommand
@@ -90,7 +90,7 @@ def _evaluate(
         script = _find(client, source_or_sha)
     else:
         script = yield from _load(client, source_or_sha, is_loaded=False)
-    return (yield from Execution(client, script, is_read_only=is_read_only).run(key_count, operands))
+    return (yield from ScriptExecution(client, script, is_read_only=is_read_only).run(key_count, operands))
 
 
 def _uninterrupted(client: RedisClient, steps: Steps[T]) -> Steps[T]:
@@ -115,7 +115,7 @@ def _load(client: RedisClient, source: bytes, *, is_loaded: bool) -> Steps[Scrip
     """Add a script to the cache, if it compiles."""
     script = Script.parse(source)
     if client.server.scripts.get(script.sha) is None:
-        yield from Execution(client, script).compile()
+        yield from ScriptExecution(client, script).compile()
     client.server.scripts.add(script, is_loaded=is_loaded)
     return script
 
