@@ -23,7 +23,7 @@ from secrets import token_hex
 from types import MappingProxyType
 
 import kvgossip
-from kvgossip.cli.flags.configuration import PREFIX
+from kvgossip.cli.flags.setting import PREFIX
 
 TUNING_PREFIX = f"{PREFIX}TUNING_"
 STOP_TIMEOUT_S = 10.0

@@ -12,10 +12,9 @@ from importlib import import_module
 from io import TextIOWrapper
 
 from kvgossip import __version__
+from kvgossip.cli.flags.command_settings import add_configuration
 from kvgossip.cli.flags.configuration import (
     ResolvedSetting,
-    Setting,
-    add_configuration,
     clean_environment,
     configure,
     print_config,
@@ -24,6 +23,7 @@ from kvgossip.cli.flags.configuration import (
 from kvgossip.cli.flags.help_format import prepend_summaries
 from kvgossip.cli.flags.nodes import FLAGS, SINGLE_NODE_COMMANDS, Nodes
 from kvgossip.cli.flags.parser import Parser, command_name, move_command_first, reject_unknown_arguments
+from kvgossip.cli.flags.setting import Setting
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.flags.configuration import commands_of
+from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from kvgossip.cli.flags.configuration import commands_of
+from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import GROUPS, build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import TIMEOUT_S, command

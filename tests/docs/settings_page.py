@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvgossip import config
 from kvgossip.cli.flags.arguments import Extend
-from kvgossip.cli.flags.configuration import commands_of
+from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import build_parser
 from kvgossip.config import Profile, Tuning
 from kvgossip.runtime import settings

@@ -7,7 +7,7 @@ from shlex import shlex
 
 import pytest
 
-from kvgossip.cli.flags.configuration import commands_of
+from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.flags.parser import move_command_first, reject_unknown_arguments
 from kvgossip.cli.main import build_parser
 from kvgossip.cli.terminal.exit_code import ExitCode

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.flags.configuration import commands_of
+from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import build_parser
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import CHECKERS

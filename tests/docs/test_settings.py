@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip import config
-from kvgossip.cli.flags.configuration import _all_settings, commands_of, configure
+from kvgossip.cli.flags.command_settings import all_settings, commands_of
+from kvgossip.cli.flags.configuration import configure
 from kvgossip.cli.main import build_parser, main
 from kvgossip.config import Tuning
 from kvgossip.runtime.settings import Settings
@@ -48,7 +49,7 @@ def test_every_flag_of_serve_is_listed() -> None:
 
 def test_every_flag_is_also_a_variable_and_a_key_of_its_name() -> None:
     names = {flag.split()[0].strip("`-") for flag, *_ in rows(section(PAGE, "Flags"))}
-    settings = _all_settings(PARSER.parse_args(["status"]))
+    settings = all_settings(PARSER.parse_args(["status"]))
     found = {spelling.path: spelling.variable for setting in settings for spelling in setting.spellings()}
     for name in names:
         key = name.replace("-", "_")

@@ -2,7 +2,7 @@
 
 ``kvgossip add visits --name once`` means ``kvgossip incr visits --idempotency-key once``. Help and shell
 completion offer only the current names. A renamed flag keeps its ``dest``, and with it its old variable and
-file key (see ``configuration.py``).
+file key (see ``setting.py``).
 """
 
 import argparse

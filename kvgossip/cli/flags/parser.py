@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from kvgossip.cli.flags.arguments import LastWins
-from kvgossip.cli.flags.configuration import NamePath, commands_of
+from kvgossip.cli.flags.command_settings import CommandPath, commands_of
 from kvgossip.cli.flags.help_format import Formatter
 from kvgossip.cli.flags.old_names import OLD_COMMANDS
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.nodes.node_url import redact_secrets
 
 ALIASES = {"ls": "list", "rm": "delete", "del": "delete"}
-OTHER_SPELLINGS: dict[NamePath, NamePath] = {
+OTHER_SPELLINGS: dict[CommandPath, CommandPath] = {
     **{(alias,): (name,) for alias, name in ALIASES.items()},
     **OLD_COMMANDS,
 }
@@ -162,7 +162,7 @@ def _advise_on(arguments: argparse.Namespace, word: str) -> str:
     return "Put -- before an argument that starts with a dash."
 
 
-def completed_commands(parser: argparse.ArgumentParser) -> dict[NamePath, argparse.ArgumentParser]:
+def completed_commands(parser: argparse.ArgumentParser) -> dict[CommandPath, argparse.ArgumentParser]:
     """Return the parser of every leaf command and alias for shell completion, keyed by its words."""
     leaves = dict(commands_of(parser))
     return leaves | {spelling: leaves[path] for spelling, path in OTHER_SPELLINGS.items()}

@@ -12,12 +12,12 @@ from difflib import get_close_matches
 from kvgossip.cli.terminal.output import escape
 
 
-def _by_word(table: Mapping[str, str]) -> dict[str, str]:
-    """Invert a mapping of meanings to space-separated synonyms, so that each synonym is a key."""
+def _index_by_synonym(table: Mapping[str, str]) -> dict[str, str]:
+    """Turn ``{"delete": "erase unset"}`` into ``{"erase": "delete", "unset": "delete"}``."""
     return {word: meaning for meaning, words in table.items() for word in words.split()}
 
 
-OTHER_NAMES = _by_word(
+OTHER_NAMES = _index_by_synonym(
     {
         "--version": "version",
         "account": "accounts acl auth login passwd password role token user users",
@@ -65,7 +65,7 @@ OTHER_NAMES = _by_word(
 _COPY = "To copy a key, run `kvgossip get KEY -o json | kvgossip put OTHER --from-json`."
 _NO_TRANSACTIONS = "There are no transactions; `kvgossip batch` runs many independent operations."
 _STOP = "To stop a node, send it SIGTERM or run `kvgossip leave`."
-EXPLANATIONS = _by_word(
+EXPLANATIONS = _index_by_synonym(
     {
         _COPY: "copy cp move mv",
         _NO_TRANSACTIONS: "multi transaction txn",
@@ -79,7 +79,7 @@ EXPLANATIONS = _by_word(
 )
 """Explanations for commands of other tools that have no equivalent."""
 
-_NOUNS = _by_word(
+_NOUNS = _index_by_synonym(
     {
         "set": "set sets",
         "map": "map maps hash hashes dict",
@@ -88,7 +88,7 @@ _NOUNS = _by_word(
         "node": "node nodes member members peer peers cluster",
     }
 )
-_VERBS = _by_word(
+_VERBS = _index_by_synonym(
     {
         "list": "list ls all members keys fields items values scan getall",
         "get": "get read show cat has contains exists ismember",
@@ -103,7 +103,7 @@ _VERBS = _by_word(
     }
 )
 COMBINATIONS = {
-    "set": _by_word(
+    "set": _index_by_synonym(
         {
             "set-list": "list get",
             "set-list SET --count": "count",
@@ -113,7 +113,7 @@ COMBINATIONS = {
             "touch SET --kind set --ttl 60s": "expire",
         }
     ),
-    "map": _by_word(
+    "map": _index_by_synonym(
         {
             "map-get": "list get count",
             "map-get MAP --sum": "sum",
@@ -124,7 +124,7 @@ COMBINATIONS = {
             "touch MAP --kind map --ttl 60s": "expire",
         }
     ),
-    "counter": _by_word(
+    "counter": _index_by_synonym(
         {
             "list": "list",
             "get": "get",
@@ -134,7 +134,7 @@ COMBINATIONS = {
             "touch KEY --ttl 60s": "expire",
         }
     ),
-    "key": _by_word(
+    "key": _index_by_synonym(
         {
             "list": "list",
             "get": "get",
@@ -144,14 +144,16 @@ COMBINATIONS = {
             "touch KEY --ttl 60s": "expire",
         }
     ),
-    "node": _by_word({"members": "list get count", "invite": "add", "forget": "remove", "status": "status"}),
+    "node": _index_by_synonym(
+        {"members": "list get count", "invite": "add", "forget": "remove", "status": "status"}
+    ),
 }
-"""The command for a noun and a verb."""
+"""The command for a noun and a verb: ``COMBINATIONS["map"]["add"]`` is ``map-incr``."""
 _TYPE_HINTS = {
     "set": "The commands for sets are set-add, set-remove and set-list.",
     "map": "The commands for maps are map-set, map-get, map-remove and map-incr.",
 }
-_ACCOUNT_ACTIONS = _by_word({"list": "list get", "add": "add set", "remove": "remove clear"})
+_ACCOUNT_ACTIONS = _index_by_synonym({"list": "list get", "add": "add set", "remove": "remove clear"})
 
 
 def unknown_command(words: Sequence[str], path: Sequence[str], known: Collection[str]) -> str:
@@ -190,38 +192,52 @@ def nearest_flag(word: str, flags: Iterable[str]) -> str | None:
 
 
 def _intended_command(word: str, rest: Sequence[str], known: Collection[str]) -> str | None:
-    """The top-level command that ``word`` most likely stands for.
-
-    ``rest`` has the words that follow. The guesses go from the most specific to the least: a noun and a verb
-    as two words (``map delete``), another tool's command (``hgetall``), a compound (``map-delete``), and
-    finally a similar spelling.
-    """
-    first_part, *other_parts = _parts(word)
-    is_compound = bool(other_parts)
+    """Guess the top-level command from ``word`` and the words after it. The most specific guess wins."""
     next_word = rest[0] if rest else ""
-    second_part = other_parts[0] if is_compound else next_word
-    if not is_compound and next_word:
-        if word in ("kv", "snapshot") and next_word in known:  # as in `consul kv put`
-            return next_word
-        if suggestion := _combined(word, next_word):
-            return suggestion
-    if OTHER_NAMES.get(first_part, first_part) == "account":
-        action = _account_action(second_part)
-        return f"account {action}" if action else "account"
-    if word in OTHER_NAMES:
-        return OTHER_NAMES[word]
-    if is_compound:
-        suggestion = _combined(first_part, second_part) or _combined(second_part, first_part)
-        if suggestion:
-            return suggestion
-    if _NOUNS.get(first_part) in _TYPE_HINTS:
-        return _nearest(word, known, cutoff=0.85)  # the commands of a type all look alike
+    return (
+        _guess_from_two_words(word, next_word, known)
+        or _guess_account_command(word, next_word)
+        or OTHER_NAMES.get(word)
+        or _guess_from_compound(word)
+        or _guess_from_spelling(word, next_word, known)
+    )
 
-    safe_commands = set(known) - {"leave"}  # following that suggestion by mistake would stop a node
-    if is_compound and first_part in safe_commands:
-        return first_part
-    if next_word in safe_commands and _nearest(word, known) is None:
+
+def _guess_from_two_words(word: str, next_word: str, known: Collection[str]) -> str | None:
+    """Suggest ``map-remove`` for ``map delete``, and ``put`` for Consul's ``kv put``."""
+    if word in ("kv", "snapshot") and next_word in known:
         return next_word
+    return _combined(word, next_word)
+
+
+def _guess_account_command(word: str, next_word: str) -> str | None:
+    """Suggest ``account remove`` for ``user rm`` or ``user-rm``."""
+    noun, verb, *_ = (*_parts(word), next_word)
+    if OTHER_NAMES.get(noun, noun) != "account":
+        return None
+    action = _account_action(verb)
+    return f"account {action}" if action else "account"
+
+
+def _guess_from_compound(word: str) -> str | None:
+    """Suggest ``map-remove`` for ``map-delete`` or ``delete-map``."""
+    parts = _parts(word)
+    if len(parts) < 2:
+        return None
+    return _combined(parts[0], parts[1]) or _combined(parts[1], parts[0])
+
+
+def _guess_from_spelling(word: str, next_word: str, known: Collection[str]) -> str | None:
+    """Suggest a command that the input contains or resembles, such as ``status`` for ``stauts``."""
+    first_part, *other_parts = _parts(word)
+    if _NOUNS.get(first_part) in ("set", "map"):
+        return _nearest(word, known, cutoff=0.85)  # be strict, since the commands of a type all look alike
+    safe_commands = set(known) - {"leave"}  # following that suggestion by mistake would stop a node
+    if other_parts and first_part in safe_commands:  # as in `backup-now`
+        return first_part
+    if next_word in safe_commands and _nearest(word, known) is None:  # as in `db backup`
+        return next_word
+    # The name of another tool's command must match more closely than one of ours.
     similar = _nearest(word, {*safe_commands, *OTHER_NAMES}, cutoff=0.8) or _nearest(word, safe_commands)
     return OTHER_NAMES.get(similar, similar) if similar else None
 
@@ -249,4 +265,5 @@ def _combined(noun: str, verb: str) -> str | None:
 
 
 def _nearest(word: str, known: Iterable[str], cutoff: float = 0.65) -> str | None:
+    """Return the most similar known word, if its similarity (from 0 to 1) reaches ``cutoff``."""
     return next(iter(get_close_matches(word, list(known), n=1, cutoff=cutoff)), None)

@@ -11,7 +11,7 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.flags.configuration import PREFIX
+from kvgossip.cli.flags.setting import PREFIX
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
 

@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from tempfile import TemporaryFile
 from typing import IO
 
-from kvgossip.cli.flags.configuration import CHANGED_VARIABLE
+from kvgossip.cli.flags.setting import CHANGED_VARIABLE
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully
 from kvgossip.cli.watch.child_process import ChildProcess

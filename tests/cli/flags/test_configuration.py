@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.flags.configuration import PREFIX, Setting, _is_service_link, _tuning, commands_of
+from kvgossip.cli.flags.command_settings import commands_of, tuning_settings
+from kvgossip.cli.flags.setting import PREFIX, Setting
+from kvgossip.cli.flags.unknown_settings import _is_service_link
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
@@ -17,7 +19,7 @@ Captured = pytest.CaptureFixture[str]
 Write = Callable[[str], str]
 
 TABLES: dict[str, tuple[Setting, ...]] = {
-    " ".join(path): command.get_default("table") for path, command in commands_of(build_parser())
+    " ".join(path): command.get_default("settings") for path, command in commands_of(build_parser())
 }
 
 
@@ -306,7 +308,7 @@ def test_quoted_path_is_rejected(capfd: Captured, monkeypatch: pytest.MonkeyPatc
 def test_every_flag_has_a_variable_and_key_of_the_same_name(path: str) -> None:
     """``--forget-after`` is ``KVGOSSIP_FORGET_AFTER``. Names of ``sim`` have the command before them."""
     argv = path.split() if path.startswith(("sim", "demo", "mirror")) else []
-    settings = (*TABLES[path], *(_tuning() if path == "serve" else ()))
+    settings = (*TABLES[path], *(tuning_settings() if path == "serve" else ()))
     for flag, setting in ((setting.flag, setting) for setting in settings):
         if flag is not None:
             assert flag.startswith("--"), f"{path} {flag} has no long form"

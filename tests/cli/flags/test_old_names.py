@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from kvgossip.cli.flags.configuration import commands_of, configure
+from kvgossip.cli.flags.command_settings import commands_of
+from kvgossip.cli.flags.configuration import configure
 from kvgossip.cli.flags.parser import move_command_first
 from kvgossip.cli.main import build_parser, main
 

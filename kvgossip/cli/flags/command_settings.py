@@ -1,0 +1,190 @@
+"""Derives the settings of each command from its argparse parser.
+
+A command declares only its flags. Nearly every flag also becomes a ``Setting``, which an environment variable
+or a TOML file can supply: ``--peer-listen`` gives ``KVGOSSIP_PEER_LISTEN`` and the key ``peer_listen``.
+
+The fields of ``Tuning`` (the protocol's tunables) are settings too, in the table ``[tuning]``. Only a few of
+them have flags.
+"""
+
+import argparse
+from collections.abc import Callable, Iterator
+from enum import Enum
+
+from kvgossip.cli.flags.arguments import milliseconds
+from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
+from kvgossip.cli.flags.old_names import accept_old_flags
+from kvgossip.cli.flags.setting import (
+    CONFIG_VARIABLE,
+    Alias,
+    Setting,
+)
+
+CommandPath = tuple[str, ...]
+"""The words that select a command, such as ``("sim", "check")``."""
+
+_NAMESPACED_COMMANDS = ("demo", "mirror", "sim")
+"""Commands whose flags may mean something else elsewhere, so their settings have longer names.
+
+``--seeds`` is a number in ``sim check``, and a list of addresses in ``serve``. The former is therefore
+``KVGOSSIP_SIM_CHECK_SEEDS``, or ``seeds`` in the table ``[sim.check]``.
+"""
+_TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
+    "cross_zone_share": ("--cross-zone-share", float),
+    "forget_after_ms": ("--forget-after", milliseconds),
+    "phi_threshold": ("--phi-threshold", float),
+    "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
+}
+"""The flag and parser of each commonly changed tunable. The flag's ``dest`` is the tunable's name."""
+_ACCOUNT_FLAGS = (
+    "read",
+    "write",
+    "observe",
+    "operate",
+    "make_token",
+    "password_file",
+    "keep_old",
+    "drop_old",
+)
+_APPLY_FLAGS = ("apply_prefix", "prune", "checks_drift")
+_INVITATION_FLAGS = ("lasts_ms", "at", "list", "take_back")
+_BENCHMARK_FLAGS = (
+    *("node_count", "key_count", "difference_count", "run_count", "partition_s", "plot_file"),
+    *("rtt_ms", "link_bytes_per_s", "link_loss", "explicit_url"),
+)
+_HISTORY_FLAGS = (
+    *("history_keep", "history_versions", "history_since", "shows_diff", "only_conflicts", "purges"),
+    "revert_to",
+)
+COMMAND_LINE_ONLY = (
+    "accept_source",
+    "count",
+    "drain_s",
+    "format",
+    "if_absent",
+    "if_match",
+    "key",
+    "member_count",
+    "only_new",
+    "ttl",
+    "type",
+    *_INVITATION_FLAGS,
+    *_ACCOUNT_FLAGS,
+    *_APPLY_FLAGS,
+    *_BENCHMARK_FLAGS,
+    *_HISTORY_FLAGS,
+)
+"""Flags with no variable or file key. A forgotten ``KVGOSSIP_TTL`` would expire every value."""
+_NOT_SETTINGS = ("help", "version", "config", "print_config", *COMMAND_LINE_ONLY)
+
+
+def add_configuration(parser: argparse.ArgumentParser) -> None:
+    """Add ``--config`` and ``--print-config`` to every command, and prepare its flags for ``configure``.
+
+    The command's ``Setting`` objects, which keep the defaults, become ``arguments.settings``. The defaults
+    are removed from argparse, so that the parsed arguments have an attribute only if its flag was given.
+    """
+    for command_path, command in commands_of(parser):
+        settings = tuple(_settings_of(command_path, command))
+        for action in command._actions:
+            if action.option_strings and action.dest not in _NOT_SETTINGS:
+                action.default = argparse.SUPPRESS
+                action.required = False  # a variable or the file may supply it
+        group = command.add_argument_group("configuration")
+        group.add_argument(
+            "--config",
+            metavar="FILE",
+            default=None,
+            help=f"read settings from this TOML file (or set {CONFIG_VARIABLE})",
+        )
+        group.add_argument(
+            "--print-config",
+            action=_PrintConfig,
+            default=False,
+            help="print the effective settings and their sources, then exit",
+        )
+        accept_old_flags(command_path, command)
+        command.allow_abbrev = False  # else a new flag could change the meaning of an old script
+        command.set_defaults(parser=command, path=command_path, settings=settings)
+
+
+def commands_of(
+    parser: argparse.ArgumentParser, path: CommandPath = ()
+) -> Iterator[tuple[CommandPath, argparse.ArgumentParser]]:
+    """Yield the parser of every leaf command, with the words that select it."""
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, command in action.choices.items():
+                yield from commands_of(command, (*path, name))
+            return
+    yield path, parser
+
+
+def all_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
+    """Yield the settings of all commands. ``arguments.build`` is ``build_parser`` of ``cli/main.py``."""
+    for _, command in commands_of(arguments.build()):
+        yield from command.get_default("settings")
+    yield from tuning_settings()
+
+
+def tuning_settings(profile: str = "lan") -> tuple[Setting, ...]:
+    """Return a setting for each field of ``Tuning``, with the defaults of the ``lan`` or ``wan`` profile."""
+    from dataclasses import fields
+
+    from kvgossip.config import Profile, Tuning
+
+    defaults = Tuning.of(Profile(profile))
+    return tuple(_tuning_setting(field.name, getattr(defaults, field.name)) for field in fields(Tuning))
+
+
+class _PrintConfig(argparse._StoreTrueAction):
+    """A flag that makes all required arguments optional."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *rest: object, **options: object) -> None:
+        super().__call__(parser, *rest, **options)  # type: ignore[arg-type]
+        for action in parser._actions:
+            action.required = False
+        for group in parser._mutually_exclusive_groups:
+            group.required = False
+
+
+def _settings_of(command_path: CommandPath, command: argparse.ArgumentParser) -> Iterator[Setting]:
+    """Derive a ``Setting`` from each flag of a command that a variable or a file may also set."""
+    namespace = command_path if command_path and command_path[0] in _NAMESPACED_COMMANDS else ()
+    for action in command._actions:
+        if not action.option_strings or action.dest in (*_NOT_SETTINGS, *_TUNING_FLAGS):
+            continue
+        parse = action.type if callable(action.type) else str
+        flag = max(action.option_strings, key=len)
+        flag_has_other_name = flag.startswith("--") and _name_of(flag) != action.dest
+        yield Setting(
+            path=(*namespace, action.dest),
+            flag=flag,
+            parse=parse,
+            default=action.default,
+            is_switch=action.nargs == 0,
+            choices=tuple(action.choices or ()),
+            is_required=action.required,
+            is_repeatable=isinstance(action, argparse._AppendAction),
+            alias=Alias((*namespace, _name_of(flag)), parse) if flag_has_other_name else None,
+        )
+
+
+def _tuning_setting(name: str, default: object) -> Setting:
+    setting = Setting(
+        path=("tuning", name),
+        flag=None,
+        parse=type(default),
+        default=default,
+        is_switch=isinstance(default, bool),
+        choices=tuple(str(member.value) for member in type(default)) if isinstance(default, Enum) else (),
+    )
+    if name not in _TUNING_FLAGS:
+        return setting
+    # The flag has its own parser, because it may take a unit ("36h") where the field takes a plain number.
+    flag, parse_flag = _TUNING_FLAGS[name]
+    return setting._replace(flag=flag, alias=Alias((_name_of(flag),), parse_flag))
+
+
+def _name_of(flag: str) -> str:
+    return flag.lstrip("-").replace("-", "_")

@@ -1,0 +1,122 @@
+"""The definition of one setting: its names, and how its value is parsed.
+
+The setting ``peer_listen`` is the flag ``--peer-listen``, the environment variable ``KVGOSSIP_PEER_LISTEN``,
+and the key ``peer_listen`` in a TOML file. All three accept the same values, and ``~`` is expanded in paths.
+"""
+
+import argparse
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from kvgossip.cli.flags.arguments import comma_separated
+from kvgossip.cli.flags.old_names import OLD_COMMANDS
+from kvgossip.cli.terminal.exit_code import usage_error
+from kvgossip.client.nodes.node_url import redact_secrets
+
+PREFIX = "KVGOSSIP_"
+CONFIG_VARIABLE = "KVGOSSIP_CONFIG"
+CHANGED_VARIABLE = "KVGOSSIP_CHANGED"
+"""Set by ``kvgossip watch`` for its child process, which may itself run ``kvgossip``."""
+
+COMPUTED_DEFAULT = argparse.SUPPRESS
+"""The default of a setting for which the command computes a value itself if the user gives none."""
+
+TomlPath = tuple[str, ...]
+"""The names of the enclosing TOML tables, followed by the key."""
+
+
+class Alias(NamedTuple):
+    """A second name for a setting, taken from its flag and parsed like the flag.
+
+    For example, ``tuning.forget_after_ms`` takes an integer, and has the flag ``--forget-after 36h``. Its
+    alias makes ``KVGOSSIP_FORGET_AFTER=36h`` work too.
+    """
+
+    path: TomlPath
+    parse: Callable[[str], object]
+
+
+class Setting(NamedTuple):
+    """The definition of one setting."""
+
+    path: TomlPath
+    """Its place in a TOML file, such as ``("sim", "check", "seeds")``. The variable is named after it."""
+    flag: str | None
+    parse: Callable[[str], object]
+    default: object
+    """The default value, or ``COMPUTED_DEFAULT``."""
+    is_switch: bool = False
+    """Whether the setting is a boolean, whose flag takes no value."""
+    choices: tuple[str, ...] = ()
+    is_required: bool = False
+    is_repeatable: bool = False
+    """Whether the flag collects a list. A file may then have an array in place of one value."""
+    alias: Alias | None = None
+    """Set if the flag is not named after ``path``."""
+
+    @property
+    def key(self) -> str:
+        return self.path[-1]
+
+    @property
+    def variable(self) -> str:
+        return PREFIX + "_".join(self.path).upper()
+
+    def spellings(self) -> "tuple[Setting, ...]":
+        """Return a copy of this setting for each name that a variable or file may use, in lookup order."""
+        spellings = [self]
+        if self.alias is not None:
+            spellings.insert(0, self._replace(path=self.alias.path, parse=self.alias.parse))
+        # A renamed command also accepts its former name: ``[sim.tallies]`` for ``[sim.datatypes]``.
+        for old_command, new_command in OLD_COMMANDS.items():
+            if self.path[:-1] == new_command:
+                spellings += [spelling._replace(path=(*old_command, spelling.key)) for spelling in spellings]
+        return tuple(spellings)
+
+
+def parse_text(setting: Setting, text: str, location: str) -> object:
+    """Parse a value that is given as text. Raises a ``CommandError`` that starts with ``location``."""
+    if setting.is_switch:
+        if text not in ("true", "false"):
+            raise usage_error(f"{location}: {text!r} must be true or false")
+        return text == "true"
+    if setting.parse is Path and len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
+        raise usage_error(f"{location}: the path {text} includes quotation marks; remove them")
+    if setting.choices and text not in setting.choices:
+        raise usage_error(f"{location}: {text!r} is not one of {', '.join(setting.choices)}")
+    try:
+        return expand_if_path(setting.parse(text))
+    except argparse.ArgumentTypeError as error:
+        raise usage_error(f"{location}: {error}") from None
+    except ValueError:
+        expected = {int: "an integer", float: "a number"}.get(setting.parse, "a valid value")  # type: ignore[call-overload]
+        raise usage_error(f"{location}: {text!r} is not {expected}") from None
+
+
+def parse_toml_value(setting: Setting, value: object, location: str) -> object:
+    """Parse a TOML value in the same way as the argument of the setting's flag."""
+    match value:
+        case bool() if setting.is_switch:
+            return value
+        case str() | int() | float() if not setting.is_switch and not isinstance(value, bool):
+            return parse_text(setting, str(value), location)
+        case list() if (setting.parse is comma_separated or setting.key == "url") and all(
+            isinstance(part, str) for part in value
+        ):
+            return parse_text(setting, ",".join(value), location)
+        case list() if setting.is_repeatable and all(isinstance(part, str) for part in value):
+            return [parse_text(setting, part, location) for part in value]
+    redacted = redact_secrets(json.dumps(value, default=str))
+    raise usage_error(f"{location}: {redacted} has the wrong type for this setting")
+
+
+def expand_if_path(value: object) -> object:
+    return expand_home(value) if isinstance(value, Path) else value
+
+
+def expand_home(path: Path) -> Path:
+    """Expand ``~`` unless the literal path exists. Shells do not expand ``--data-dir=~/data``."""
+    return path if os.path.exists(path) else Path(os.path.expanduser(path))
