@@ -218,6 +218,12 @@ class RedisClient:
         name_count = len(self.watched) + self.subscription_count
         return name_count * BYTES_PER_NAME + (0 if self.queue is None else self.queue.size)
 
+    def accepts_cached_replies(self) -> bool:
+        """Return False in any mode that changes what a read does, so that a cached reply would be wrong."""
+        is_in_multi = self.queue is not None
+        suppresses_replies = self.are_replies_off or self.skipped_replies > 0
+        return not (self.needs_auth or is_in_multi or suppresses_replies or self.subscription_count > 0)
+
     def subscribe(self, topic: Topic) -> None:
         if topic.name in self.topics[topic.kind]:
             return

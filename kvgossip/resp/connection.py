@@ -5,8 +5,8 @@ which says what it needs in order to go on. The connection sends the replies so 
 starts the next run. For example, when ``SET a 1`` arrives:
 
 1. ``_advance`` runs the pipeline, which stops before the write and returns ``TRANSACTION``.
-2. ``_wait_for`` asks the node for a transaction, in which ``_run_in_transaction`` executes the SET.
-3. ``_handle_commit`` sends the OK once the write is durable. The next step is ``INPUT``.
+2. ``_wait_for`` asks the node for a transaction, in which ``resp/committer.py`` runs the pipeline again.
+3. ``_after_transaction`` sends the OK once the write is durable. The next step is ``INPUT``.
 
 No run starts while a step is pending, or while the writer is *blocked* because the client has not read its
 replies. Input piles up in the parser meanwhile, until ``_apply_backpressure`` pauses reading.
@@ -19,13 +19,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol, cast
 
-from kvgossip.errors import KvGossipError
-from kvgossip.node.interface.results import Rejected, Result
-from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.resp.cache_shortcut import find_replies
 from kvgossip.resp.cached_replies import REQUEST_BYTES_MAX
 from kvgossip.resp.client_state import RedisClient, ServerState
 from kvgossip.resp.command_reader import CommandReader
+from kvgossip.resp.committer import Committer
 from kvgossip.resp.memory_account import UNTRACKED_BYTES_MAX, MemoryAccount
 from kvgossip.resp.memory_budget import MemoryBudget
 from kvgossip.resp.parser import CommandParser
@@ -35,8 +33,6 @@ from kvgossip.resp.reply_buffer import ReplyBuffer
 from kvgossip.resp.socket_writer import SocketWriter
 from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.listeners.listener import LINGER_S
-from kvgossip.runtime.write_batcher import Slices
-from kvgossip.service.errors import OperationError, Reason
 
 WAITING_BYTES_MAX = 1 << 20
 """Reading pauses while this much input is waiting to be executed."""
@@ -76,8 +72,6 @@ class RedisConnection(asyncio.Protocol):
         """The step that the connection is waiting for, other than input."""
         self._task: asyncio.Task[None] | None = None
         """Waits for the pending step. A transaction has no task, because it uses callbacks."""
-        self._step_in_transaction: NextStep | None = None
-        """What the pipeline last returned in the pending transaction, once it has run there."""
 
         self._is_open = True
         self._closing_error = ""
@@ -96,6 +90,7 @@ class RedisConnection(asyncio.Protocol):
         self._replies = ReplyBuffer(self.client)
         self._reader = CommandReader(self.client, self._parser, self._replies)
         self._pipeline = CommandPipeline(self.client, self._reader, self._replies)
+        self._committer = Committer(self.client, self._pipeline, self._replies, self._after_transaction)
         if not self._owner.admit(self):
             self.close_gracefully("ERR max number of clients reached")
 
@@ -202,27 +197,20 @@ class RedisConnection(asyncio.Protocol):
         elif not needs_input:
             self._wait_for(step)
         else:
-            self._can_use_cache = self.is_idle and not self._is_in_special_mode()
+            self._can_use_cache = self.is_idle and client.accepts_cached_replies()
         self._apply_backpressure()
-
-    def _is_in_special_mode(self) -> bool:
-        """Return True in any mode that changes what a read does, so that a cached reply would be wrong."""
-        client = self.client
-        is_in_multi = client.queue is not None
-        suppresses_replies = client.are_replies_off or client.skipped_replies > 0
-        return client.needs_auth or is_in_multi or suppresses_replies or client.subscription_count > 0
 
     def _wait_for(self, step: NextStep) -> None:
         client = self.client
         self._pending_step = step
         self._can_use_cache = False  # a cached reply must not overtake an earlier command
         if step is NextStep.TRANSACTION:
-            client.node.begin_transaction(self._run_in_transaction, self._handle_commit)
+            client.node.begin_transaction(self._committer.run, self._committer.handle_result)
         elif step is NextStep.WAIT:
             self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
         elif step is NextStep.MEMORY:
             self._memory.is_waiting = True
-            self._task = asyncio.create_task(self._resume_after(self._memory.wait_for_overdraft))
+            self._task = asyncio.create_task(self._resume_after(self._memory.wait_until_granted))
         elif step is NextStep.PUBLISH:
             self._task = asyncio.create_task(self._resume_after(client.server.broker.wait_until_sent))
         elif step is NextStep.YIELD:
@@ -234,46 +222,14 @@ class RedisConnection(asyncio.Protocol):
         self._send_replies()
         self._advance()
 
-    # -- transactions
-
-    def _run_in_transaction(self, transaction: Transaction) -> Slices | None:
-        """Run the pipeline. If a long command is suspended, return a generator for the node to finish it."""
-        self._step_in_transaction = self._pipeline.run(transaction)
-        return self._finish_suspended_command() if self._step_in_transaction is NextStep.SUSPEND else None
-
-    def _finish_suspended_command(self) -> Slices:
-        while (step := self._pipeline.resume()) is NextStep.SUSPEND:
-            yield
-        self._step_in_transaction = step
-
-    def _handle_commit(self, result: Result | KvGossipError) -> None:
-        """Confirm or fail the replies of a finished transaction, and continue with the next step."""
-        step, self._step_in_transaction = self._step_in_transaction, None
-        if isinstance(result, Rejected):
-            self._fail_replies(result, step)
-        else:
-            self._pipeline.confirm()
+    def _after_transaction(self, step: NextStep) -> None:
         self._pending_step = None
         if self.client.is_disconnected:
             self._release_client()
-        if step is None or step is NextStep.SUSPEND:
-            # The transaction was rejected before its run ended. That may happen within ``begin_transaction``,
-            # so continue later rather than recurse.
-            step = NextStep.YIELD
-        elif step is NextStep.INPUT and not self._parser.is_empty:
+        if step is NextStep.INPUT and not self._parser.is_empty:
             # Input that arrived during the commit triggers no further callback, so schedule a run for it.
             step = NextStep.YIELD
         self._start_next_step(step)
-
-    def _fail_replies(self, rejection: Rejected, step: NextStep | None) -> None:
-        has_run = step is not None
-        has_finished_run = has_run and step is not NextStep.SUSPEND
-        # A stopping node rejects the transactions that are still queued or suspended. They have stored
-        # nothing, so the client gets the same error as for any other command on a node that is not ready.
-        was_dropped_by_shutdown = not has_finished_run and not self.client.node.is_ready
-        reason = Reason.NOT_READY if was_dropped_by_shutdown else Reason(rejection.reason.value)
-        self.client.server.broker.discard(self.client.held_messages)
-        self._pipeline.fail(OperationError(reason, rejection.detail), has_run=has_run)
 
     # -- output
 
@@ -349,7 +305,7 @@ class RedisConnection(asyncio.Protocol):
         self.client.is_quitting = True
         if self._task is not None:
             self._task.cancel()
-        if self._pending_step is not NextStep.TRANSACTION:  # otherwise ``_handle_commit`` closes
+        if self._pending_step is not NextStep.TRANSACTION:  # otherwise ``_after_transaction`` closes
             self._flush_and_linger()
 
     def abort(self) -> None:
@@ -378,9 +334,9 @@ class RedisConnection(asyncio.Protocol):
         self._is_open = self._can_use_cache = False
         if self._task is not None:
             self._task.cancel()
-        if self._step_in_transaction is NextStep.SUSPEND:
-            # A suspended command is atomic, so it must finish, and needs the client's permissions for that.
-            # ``_handle_commit`` calls this method again afterwards.
+        if self._committer.has_suspended_command:
+            # An atomic command is paused halfway. It must finish, and needs the client's permissions.
+            # ``_after_transaction`` calls this method again afterwards.
             return
         self._pipeline.drop_command()
         self._parser.clear()

@@ -57,7 +57,7 @@ class MemoryAccount(Generic[C]):
         self.budget.record(self.connection, held_bytes)
         return False
 
-    async def wait_for_overdraft(self) -> None:
+    async def wait_until_granted(self) -> None:
         await self.budget.wait_for_overdraft(self.connection)
         self.is_waiting = False
         self.is_tracked = True  # so that a later report passes the overdraft on

@@ -5,8 +5,8 @@
 
 1. ``run()`` answers ``GET a`` from the committed rows, stops before the write, and returns ``TRANSACTION``.
 2. ``run(transaction)`` executes the other two commands, which share one commit. ``GET b`` sees the write.
-3. Their replies are *provisional* until the commit is durable. The connection then calls ``confirm``, or else
-   ``fail``, which replaces both replies with errors.
+3. Their replies are *provisional* until the commit is durable. If it fails, ``resp/committer.py`` replaces
+   both with errors.
 
 A run is limited in time and in *cost*, which handlers add to ``Keyspace.cost`` in units of one row read. A
 handler that may take long is a generator (``Steps``), so a run can end in the middle of a command. That
@@ -41,7 +41,7 @@ UNTIMED_COST = 200
 """Up to this cost, a run starts further commands however long it has taken, so that they share a commit."""
 
 _SCALAR_TYPES = (EncodedReply, bytes, int, type(None))
-_PARTLY_APPLIED = "the command was only partly applied"
+PARTLY_APPLIED = "the command was only partly applied"
 
 
 class NextStep(Enum):
@@ -77,8 +77,6 @@ class CommandPipeline:
         """True while confirmations wait until the other nodes know of the changed subscriptions."""
         self._deadline_s = 0.0
         self._is_in_transaction = False
-        self._continues_partial_write = False
-        """True if this run began with a command that already had committed writes."""
 
     # -- running
 
@@ -87,7 +85,6 @@ class CommandPipeline:
         self._keyspace.cost = 0
         self._deadline_s = monotonic() + RUN_S
         self._is_in_transaction = transaction is not None
-        self._continues_partial_write = self.current is not None and self.current.has_committed_writes
         if transaction is not None:
             self._keyspace.begin(transaction)
         return self._run_commands()
@@ -107,32 +104,14 @@ class CommandPipeline:
             self.current.release()
             self.current = None
 
-    # -- the result of a transaction
-
-    def confirm(self) -> None:
-        """Record that the transaction is durable, which makes its replies final."""
-        if self._keyspace.atomic_names:  # the keys that EXEC and scripts have written
-            self._torn_reads.end_commit(self._client.id)
-        self._keyspace.on_committed()
-        execution = self.current
-        if execution is not None and execution.was_interrupted and execution.has_written:
-            execution.has_committed_writes = True
-        self._keyspace.staged.clear()
-
-    def fail(self, error: Exception, *, has_run: bool) -> None:
-        """Handle a rejected or lost transaction: replace all replies that depend on it with errors.
-
-        ``has_run`` is False if the transaction was rejected before ``run`` was called. The command that
-        needed it then fails. A command that was paused in the transaction fails too.
-        """
-        self._keyspace.staged.clear()
-        self._torn_reads.end_commit(self._client.id)
-        # The first reply belongs to the command with which the run began, whose earlier commits remain.
-        first_error = partly_applied(error, _PARTLY_APPLIED) if self._continues_partial_write else error
-        self._replies.fail_provisional(error, first_error=first_error)
-        execution = self.current
-        if execution is not None and (execution.steps is not None or not has_run):
-            self._abort(execution, error)
+    def fail_command(self, execution: Execution, error: Exception, *, is_provisional: bool = False) -> None:
+        """Fail a command. Any writes that it has staged will still be committed."""
+        if execution.command.name == "exec":
+            self._client.queue, self._client.watched = None, {}
+        if execution.has_written:
+            error = partly_applied(error, PARTLY_APPLIED)
+        self._replies.add_error(error, is_provisional=is_provisional)
+        self.drop_command()
 
     # -- the commands of a run
 
@@ -245,19 +224,10 @@ class CommandPipeline:
             self.current = execution.restart()
             return NextStep.MEMORY
         uses_data = execution.command.mode is not CommandMode.NO_DATA
-        self._abort(execution, error, is_provisional=uses_data and self._is_in_transaction)
+        self.fail_command(execution, error, is_provisional=uses_data and self._is_in_transaction)
         if self._keyspace.atomic_names:
             self._report_atomic_writes()
         return None
-
-    def _abort(self, execution: Execution, error: Exception, *, is_provisional: bool = False) -> None:
-        """Fail a command. Any writes that it has staged will still be committed."""
-        if execution.command.name == "exec":
-            self._client.queue, self._client.watched = None, {}
-        if execution.has_written:
-            error = partly_applied(error, _PARTLY_APPLIED)
-        self._replies.add_error(error, is_provisional=is_provisional)
-        self.drop_command()
 
     def _report_atomic_writes(self) -> None:
         """Make other clients restart their interrupted reads of the keys that EXEC or a script wrote."""
