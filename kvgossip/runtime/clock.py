@@ -1,7 +1,9 @@
 """Reads the system clocks for the replica, and aligns the timers of periodic tasks."""
 
+import asyncio
 import os
 import time
+from collections.abc import Callable
 
 from kvgossip.node.interface.effects import Now
 
@@ -39,3 +41,10 @@ def aligned_delay_s(period_s: float) -> float:
     """
     delay_s = period_s - (time.monotonic() + _PHASE_S) % period_s
     return delay_s if delay_s >= _DELAY_FRACTION_MIN * period_s else delay_s + period_s
+
+
+async def wait_until(condition: Callable[[], bool], timeout_s: float, *, poll_s: float = 0.01) -> None:
+    """Poll until ``condition`` holds or ``timeout_s`` has passed. A timeout raises no error."""
+    deadline_s = time.monotonic() + timeout_s
+    while not condition() and time.monotonic() < deadline_s:
+        await asyncio.sleep(poll_s)

@@ -1,15 +1,18 @@
-"""Drives the sans-I/O replica: feeds it inputs and performs its effects.
+"""Drives the replica, the node's sans-I/O core: feeds it inputs and performs the effects that it returns.
 
 Everything except ``store.write`` runs on one event loop. Each input schedules ``_pump``, which runs once in
-the next loop iteration. It stages the queued writes (``write_batcher.py``), performs the replica's effects
-and sets the single timer. All writes of one iteration therefore share a commit. On a busy node, several
-iterations do (``disk/commit_delay.py``).
+the next loop iteration. A PUT takes these steps:
 
-To *stage* a write is to add it to the next commit. The client gets its response once that commit is durable.
+1. ``put`` queues the write with its ``reply`` callback (``write_batcher.py``).
+2. ``_pump`` *stages* the queued writes: the replica adds them to its next commit, and returns a *ticket*, a
+   request ID. All writes of one iteration therefore share a commit. On a busy node, several iterations do
+   (``disk/commit_delay.py``).
+3. The replica returns a ``Commit`` effect, which goes to the disk thread.
+4. ``_handle_commit_done`` tells the replica that the commit is durable.
+5. The next ``_pump`` finds a ``Done`` effect with the ticket, and passes its result to ``reply``.
 
-For each request, the replica returns a *ticket*, a request ID. A later ``Done`` effect carries that ticket
-and the result, which the engine passes to the request's ``reply`` callback. ``node/interface/effects.py``
-defines all effects.
+A long transaction is staged over several loop iterations. It is *suspended* in between, and later writes wait
+for it.
 
 An exception in one input or effect is logged and counted, and does not affect the others.
 """
@@ -17,10 +20,8 @@ An exception in one input or effect is logged and counted, and does not affect t
 import asyncio
 import time
 import traceback
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import chain
 from typing import ParamSpec
 
 from kvgossip.errors import StoreError
@@ -31,50 +32,43 @@ from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import (
-    Arrived,
     Commit,
     Done,
     Effect,
     Event,
-    MemberEvent,
     Notify,
-    Replicated,
     Send,
-    Visible,
 )
-from kvgossip.node.interface.results import Rejected, RejectReason, Result, Ticket, WriteOutcomes, Written
+from kvgossip.node.interface.results import Rejected, RejectReason, Ticket
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Change, Condition, Write
-from kvgossip.runtime.arrival_recorder import Laboratory
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.replaced_collections import ReplacedCollections
+from kvgossip.runtime.replica_timer import ReplicaTimer
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
-from kvgossip.runtime.telemetry.trace import VisibilityTrace
+from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
-from kvgossip.runtime.write_batcher import Reply, TransactionBody, WriteBatcher
+from kvgossip.runtime.write_batcher import (
+    WRITE_OVERHEAD_BYTES,
+    QueuedBatch,
+    QueuedTransaction,
+    QueuedWrite,
+    Reply,
+    TransactionBody,
+    WriteBatcher,
+)
 from kvgossip.store.interface import Batch, Store
 
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
-STALL_THRESHOLD_S = 0.05
-"""A timer this late means that the loop stalled, and that the sockets may hold unread frames."""
-_DRAIN_ITERATIONS = 8
-"""Loop iterations spent on reading sockets after a stall, before the timer is handled."""
-_TIMER_S_MIN = 0.001
-_TIMER_FAR_MS = 200
-"""A timer at least this far away is rescheduled if its deadline moves later. A nearer one just fires."""
-_TIMER_EARLY_S = 0.002
-"""A timer may fire this much too early, because uvloop 0.24 rounds its delay and its clock to milliseconds
-(``call_later`` in its ``loop.pyx``).
-"""
 _STOPPED = Rejected(
     RejectReason.OVERLOADED, "the node stopped before it accepted the write: use another node"
 )
@@ -93,21 +87,17 @@ class Engine:
         replica: Replica,
         store: Store,
         log: Log,
-        trace: VisibilityTrace | None,
         metrics: RuntimeMetrics,
-        publish: Callable[[MemberEvent], None],
+        reporter: ReplicaReporter,
         *,
         queued_bytes_max: int,
         drift_ms_max: int,
         read_cache: ReadCache,
-        laboratory: Laboratory | None = None,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
-        """``publish`` receives membership events, and must not raise.
+        """``queued_bytes_max`` limits the writes that are waiting to be staged.
 
-        ``queued_bytes_max`` limits the writes that are waiting to be staged. ``on_commit`` receives the row
-        count of each commit as it starts. ``trace`` (for benchmarks) and ``laboratory`` (for the
-        fault-injection UI) record when updates become readable here.
+        ``on_commit`` receives the row count of each commit as it starts.
         """
         self.is_started = False
         """True once the first commit has finished. If it failed, the node serves only reads."""
@@ -120,26 +110,25 @@ class Engine:
         # Counts the create-if-absent writes (``SET NX``) that lost to a concurrent one on another node.
         self.nx_conflicts = NxConflicts(log.write)
         self.replaced_collections = ReplacedCollections(replica, store, drift_ms_max=drift_ms_max)
+
         self._replica = replica
         self._store = store
-        self._read_cache = read_cache
-        self._cache_dependencies: tuple[bool, bool, bool, int, int] | None = None
-        """The state besides the rows that cached responses depend on.
-
-        These are readiness, whether the bootstrap copy is incomplete, whether reads look for sets and maps,
-        the seed of the row hashes, and the offset by which the node corrects its wall clock.
-        """
         self._log = log
-        self._trace = trace
-        self._publish = publish
-        self._laboratory = laboratory
-        self._on_commit = on_commit
-        self._loop = asyncio.get_running_loop()
-        self._writer = StoreWriter(store, self._handle_commit_done, metrics.commit_duration)
-        self._replication_lag = metrics.replication_lag
-        self._write_counts = metrics.writes
+        self._reporter = reporter
         self._transport: Transport | None = None
-        self._first_commit: asyncio.Future[None] = self._loop.create_future()
+        self._read_cache = read_cache
+        self._cache_dependencies: tuple[object, ...] = ()
+        """The last seen values of everything besides the rows that cached responses depend on."""
+
+        # Scheduling and shutdown.
+        self._loop = asyncio.get_running_loop()
+        self._timer = ReplicaTimer(on_due=self._handle_timer, on_stall=self._handle_stall)
+        self._is_pump_scheduled = False
+        self._is_closing = False
+        """True once the store may close at any moment. The last commit's result is the only further input."""
+        self._is_stopped = False
+
+        # Requests on their way to a commit.
         self._pending_replies: dict[Ticket, Reply] = {}
         self._batcher = WriteBatcher(
             replica,
@@ -147,25 +136,19 @@ class Engine:
             on_staged=self._pending_replies.__setitem__,
             on_error=self._record_internal_error,
         )
+        self._commit_delay = CommitDelay()
         self._last_queue_length = 0
         """The length of the batcher's queue after the previous pump."""
+
+        # Commits.
+        self._writer = StoreWriter(store, self._handle_commit_done, metrics.commit_duration)
+        self._on_commit = on_commit
+        self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._commits_in_flight = 0
-        self._commit_delay = CommitDelay()
         self._between_commits: list[Callable[[], None]] = []
         """Callbacks to run as soon as no commit is in flight."""
         self._has_commit_failed = False
         self._is_read_only = False
-        self._logged_failure: str | int | None = None
-        """The ``final`` field of the last logged ``commit-failed`` event, or None while commits succeed."""
-        self._is_pump_scheduled = False
-        self._is_closing = False
-        """True once the store may close at any moment. The last commit's result is the only further input."""
-        self._is_stopped = False
-        self._timer: asyncio.Handle | None = None
-        self._timer_planned_s = 0.0
-        """When the timer should fire. A stall is measured against this time."""
-        self._timer_due_ms = 0
-        """The replica's deadline for which the timer was set."""
 
     @property
     def is_idle(self) -> bool:
@@ -185,8 +168,7 @@ class Engine:
     async def stop(self, timeout_s: float) -> bool:
         """Finish the last batch and close the store. Return False if that exceeds ``timeout_s``."""
         self._is_closing = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         is_store_closed = await self._writer.stop(timeout_s)
         self._is_stopped = True
         pending, queued = list(self._pending_replies.values()), self._batcher.take_queued_replies()
@@ -211,22 +193,24 @@ class Engine:
         account: str = "",
     ) -> None:
         write = _new_tuple(Write, (key, value, context, condition, account))
-        # None is the batch length of a single write. If the queue is full, ``enqueue`` rejects the write
-        # through ``reply`` and returns False.
-        if self._batcher.enqueue(write, None, reply, len(value.body)) and not self._is_pump_scheduled:
+        request = QueuedWrite(write, reply, len(value.body) + WRITE_OVERHEAD_BYTES)
+        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
         write = Write(key, None, context, condition)
-        if self._batcher.enqueue(write, None, reply, 0) and not self._is_pump_scheduled:
+        request = QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES)
+        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
         """Queue a batch of writes to be staged together. ``reply`` receives all their outcomes."""
-        size = sum(
+        count = len(writes)
+        value_bytes = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        if self._batcher.enqueue(writes, len(writes), reply, size) and not self._is_pump_scheduled:
+        request = QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES)
+        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def transact(self, body: TransactionBody, reply: Reply) -> None:
@@ -235,7 +219,8 @@ class Engine:
         ``reply`` is called once everything that ``body`` read and wrote is durable. It may receive
         ``Rejected`` instead, possibly without ``body`` having run.
         """
-        if self._batcher.enqueue(body, None, reply, 0) and not self._is_pump_scheduled:
+        request = QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES)
+        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
     def check(self, reply: Reply) -> None:
@@ -346,23 +331,10 @@ class Engine:
         self._feed(self._replica.handle_vitals, vitals, read_now())
 
     def _handle_timer(self) -> None:
-        """Wake the replica. After a stall, drain the sockets first, so that no peer appears to be down."""
-        if time.monotonic() - self._timer_planned_s < STALL_THRESHOLD_S:
-            self._wake_replica()
-        else:
-            self._feed(self._replica.handle_stall, read_now())
-            self._drain_sockets(_DRAIN_ITERATIONS)
-
-    def _drain_sockets(self, iterations: int) -> None:
-        """Wake the replica after ``iterations`` loop iterations, in each of which the loop reads sockets."""
-        if iterations:
-            self._timer = self._loop.call_soon(self._drain_sockets, iterations - 1)
-        else:
-            self._wake_replica()
-
-    def _wake_replica(self) -> None:
-        self._timer = None
         self._feed(self._replica.handle_timer, read_now())
+
+    def _handle_stall(self) -> None:
+        self._feed(self._replica.handle_stall, read_now())
 
     def _handle_commit_done(self, batch: Batch, error: StoreError | None) -> None:
         self._commits_in_flight -= 1
@@ -394,10 +366,10 @@ class Engine:
         replica = self._replica
         state = (
             self.is_ready,
-            replica.is_incomplete,
-            replica.may_have_collections,
-            self._store.digest_seed,
-            replica.clock_correction_ms,
+            replica.is_incomplete,  # the bootstrap copy has not finished
+            replica.may_have_collections,  # reads must look for sets and maps
+            self._store.digest_seed,  # the seed of the row hashes
+            replica.clock_correction_ms,  # the offset that the node applies to its wall clock
         )
         if state != self._cache_dependencies:
             self._cache_dependencies = state
@@ -412,13 +384,15 @@ class Engine:
         self._is_read_only = is_read_only
         self.disk_changed.set()
         if reason is None:
-            self._logged_failure = None
-            self._log.write(Event("commits-again", {}))
+            self._reporter.report_disk_recovered()
         elif not self._has_commit_failed:  # the replica logs a failed commit itself
             self._log.write(Event("disk-full", {"reason": reason}))
 
     def _abort_suspended_transaction(self) -> None:
-        """Reject an unfinished transaction and the writes behind it, which would miss the handover."""
+        """Reject an unfinished transaction and the writes behind it, because the node is leaving.
+
+        They would be committed too late to be handed to the peers.
+        """
         if self._batcher.has_suspended_transaction:
             self._feed(self._replica.abort_transaction, _STOPPED, read_now())
             for reply in self._batcher.take_queued_replies():
@@ -458,21 +432,28 @@ class Engine:
         self._is_pump_scheduled = False
         if self._is_stopped:
             return
-        # A longer queue means that writes are still arriving, so a delayed commit would include more of them.
-        if len(self._batcher.queue) > self._last_queue_length:
+
+        # Decide whether to commit now. A longer queue means that writes are still arriving, so a delayed
+        # commit would include more of them.
+        batcher = self._batcher
+        if len(batcher.queue) > self._last_queue_length:
             self._commit_delay.record_input()
-        write_count = self._batcher.uncommitted_count + len(self._batcher.queue)
-        may_commit = self._commit_delay.may_commit(write_count, time.monotonic())
-        if self._is_closing:  # staging reads the store, and the writer takes no more batches
-            may_commit = False
-        elif not may_commit:  # ask again in the next loop iteration
-            self._schedule_pump()
-        elif self._batcher.queue or self._batcher.has_suspended_transaction:
-            self._batcher.stage_queued()
-        self._last_queue_length = len(self._batcher.queue)
+        write_count = batcher.uncommitted_count + len(batcher.queue)
+        is_delay_over = self._commit_delay.may_commit(write_count, time.monotonic())
+        if not is_delay_over and not self._is_closing:
+            self._schedule_pump()  # ask again in the next loop iteration
+        # A store that is closing can be neither read for staging nor written.
+        may_commit = is_delay_over and not self._is_closing
+
+        if may_commit and (batcher.queue or batcher.has_suspended_transaction):
+            batcher.stage_queued()
+        self._last_queue_length = len(batcher.queue)
+
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
-            self._set_timer()
+            due_ms = self._replica.next_deadline_ms()
+            if due_ms is not None and not self._is_closing:
+                self._timer.set(due_ms)
         except Exception:
             self._record_internal_error()
             return
@@ -482,7 +463,7 @@ class Engine:
                 self._perform(effect)
             except Exception:
                 self._record_internal_error()
-        if self._batcher.may_stage() and not self._is_closing:
+        if batcher.may_stage() and not self._is_closing:
             self._schedule_pump()
 
     def _perform(self, effect: Effect) -> None:
@@ -491,7 +472,7 @@ class Engine:
                 assert self._transport is not None
                 self._transport.send(to, data, lane)
             case Done(ticket, result):
-                self._count_outcomes(result)
+                self._reporter.count_outcomes(result)
                 reply = self._pending_replies.pop(ticket, None)
                 if reply is not None:
                     reply(result)
@@ -504,59 +485,8 @@ class Engine:
                     self._writer.submit(batch)
                 if self._on_commit is not None:
                     self._on_commit(len(batch.changes))
-            case Notify(Visible(dots=dots)):
-                if self._trace is not None:
-                    self._trace.record_visible(chain.from_iterable(dots.values()))
-            case Notify(Replicated(lags_ms)):
-                for lag_ms, count in Counter(lags_ms).items():
-                    self._replication_lag.observe(lag_ms / 1_000, count)
-            case Notify(Arrived() as arrived):
-                if self._laboratory is not None:
-                    self._laboratory.record_arrivals(arrived)
-            case Notify(MemberEvent() as event):
-                self._log_event(event)
-                self._publish(event)
-            case Notify(Event() as event):
-                self._log_event(event)
-
-    def _count_outcomes(self, result: Result) -> None:
-        outcomes = result.per_change if isinstance(result, WriteOutcomes) else (result,)
-        for outcome in outcomes:
-            if isinstance(outcome, Written):
-                self._write_counts["written"] += 1
-            elif isinstance(outcome, Rejected):
-                self._write_counts[outcome.reason.value] += 1
-
-    def _log_event(self, event: Event) -> None:
-        # A disk that stays full fails every commit, so a failure is logged only if it is the first, or if it
-        # differs from the previous one in being permanent (``final``).
-        if event.name == "commit-failed":
-            if event.fields.get("final") == self._logged_failure:
-                return
-            self._logged_failure = event.fields.get("final")
-        self._log.write(event)
-
-    def _set_timer(self) -> None:
-        """Schedule a wakeup for the replica's next deadline.
-
-        If the deadline has moved later, an existing timer that fires soon is kept, because an early wakeup is
-        harmless. A distant timer is rescheduled, which is cheaper than waking an idle node needlessly.
-        """
-        due_ms = self._replica.next_deadline_ms()
-        if due_ms is None or self._is_closing:
-            return
-        now_s = time.monotonic()
-        if self._timer is not None:
-            fires_soon = self._timer_due_ms < now_s * 1_000 + _TIMER_FAR_MS
-            if due_ms == self._timer_due_ms or (due_ms > self._timer_due_ms and fires_soon):
-                return
-            self._timer.cancel()
-        delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
-        if delay_s * 1_000 >= _TIMER_FAR_MS:
-            delay_s += _TIMER_EARLY_S  # if it fired early, an idle node would have to wake again
-        self._timer = self._loop.call_later(delay_s, self._handle_timer)
-        self._timer_planned_s = now_s + delay_s
-        self._timer_due_ms = due_ms
+            case Notify():
+                self._reporter.report(effect)
 
     def _record_internal_error(self) -> None:
         self.internal_errors += 1

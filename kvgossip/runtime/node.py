@@ -1,43 +1,44 @@
 """``Node``: assembles the components of a running node, starts them and shuts them down in order.
 
-The replica holds the protocol state, ``engine.py`` drives it, and ``transport/`` carries its frames. This
-module contains the lifecycle, status queries and administrative operations. The write methods are in
-``client_writes.py``.
+A node has three main parts:
+
+* The *replica* is the sans-I/O core, which holds the data and the protocol state.
+* The *engine* drives the replica on the event loop, and commits its writes (``engine.py``).
+* The *peer network* carries the replica's frames to other nodes (``peering/network.py``).
+
+The constructor creates only what needs no port and no store. ``start`` opens those and creates the three
+parts, ``drain`` leaves the cluster, and ``stop`` closes everything. The write methods are inherited from
+``ClientWrites``, which also holds ``_engine`` and ``_is_stopping``.
 """
 
 import asyncio
 import socket
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from functools import partial
-from os import urandom
-from pathlib import Path
 from random import SystemRandom
 
-from kvgossip.errors import KvGossipError
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import Event, Now
-from kvgossip.node.interface.results import LeaveResult, Rejected
+from kvgossip.node.interface.results import Rejected
 from kvgossip.node.interface.status import ConvergenceReport, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
-from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seed_status import SeedStatus
-from kvgossip.runtime.advertiser import AdvertisedAddresses, Advertiser, choose_advertised_addresses
 from kvgossip.runtime.arrival_recorder import Laboratory, origins_of
 from kvgossip.runtime.backup import BackupManager
 from kvgossip.runtime.client_writes import ClientWrites, await_reply
-from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.clock import read_now, wait_until
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.invitations.server import InvitationServer, InviterInfo
-from kvgossip.runtime.join_status import JoinTracker
+from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
+from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, choose_advertised_addresses
+from kvgossip.runtime.peering.join_status import JoinTracker
+from kvgossip.runtime.peering.network import PeerNetwork
 from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
@@ -55,27 +56,18 @@ from kvgossip.runtime.startup import (
 from kvgossip.runtime.stream_budget import StreamBudget
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
+from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
+from kvgossip.runtime.telemetry.trace import VisibilityTrace
 from kvgossip.runtime.telemetry.watchdog import Watchdog
-from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, PeerHello
 from kvgossip.runtime.transport.peer_state import LinkState
-from kvgossip.runtime.transport.transport import Transport, TransportHandlers
-from kvgossip.runtime.transport.wan.remote_zones import RemoteZonePeers
-from kvgossip.runtime.transport.wan.tuning import CongestionControl, LinkPolicy
-from kvgossip.runtime.unreachable_log import UnreachableLog
 from kvgossip.runtime.watch_feed import WatchFeed
+from kvgossip.security.auth.authenticator import Authenticator
 from kvgossip.security.tls.contexts import ReloadableTls
+from kvgossip.store.memory import MemoryStore
+from kvgossip.store.rocks.store import RocksStore
 
-PENDING_WRITES_TIMEOUT_S = 3.0
-"""How long shutdown waits for writes in flight."""
-PENDING_MESSAGES_TIMEOUT_S = 0.5
-"""How long shutdown waits for published messages to reach the other nodes."""
-LEAVE_MARGIN_S = 0.5
-"""How long shutdown waits beyond ``LEAVE_TIMEOUT_MS`` for the replica to finish leaving."""
-ANNOUNCE_TIMEOUT_S = 0.5
-"""How long shutdown waits for the leave announcement to be sent to peers."""
 WRITER_TIMEOUT_S = 3.0
 """How long shutdown waits for the last commit and for closing the store, which take two fsyncs."""
 WRITER_ID_CHECK_TIMEOUT_S = 1.0
@@ -86,27 +78,16 @@ confirmed, increments use a temporary ID, which adds a shard to each counter tha
 """
 SEED_CHECK_TIMEOUT_S = 2.0
 """How long startup waits for an empty node to learn whether its seeds have data."""
-_POLL_S = 0.01
-
-
-def unreplicated_warning(count: int, data_dir: Path | None) -> str:
-    """Return the warning for a node that left with ``count`` writes unacknowledged by its peers."""
-    cause = f"no remaining node has acknowledged {count:,} {'write' if count == 1 else 'writes'}"
-    if data_dir is None:
-        return (
-            f"{cause}, and this node has no data directory: writes that no other node has received are lost"
-        )
-    return f"{cause}: keep the data directory {data_dir}, and start the node again when its peers are back"
 
 
 class Node(ClientWrites):
     """A running node. ``start`` and ``stop`` it once.
 
-    ``replica`` and ``secret`` exist once ``start`` has returned. Use the replica for queries only: its inputs
-    come from the engine.
+    The attributes that are declared below exist once ``start`` has returned.
     """
 
     replica: Replica
+    """For queries only. Its inputs come from the engine."""
     secret: ClusterSecret
     peer_bound: Endpoint
     """The endpoint to which the peer listener is bound."""
@@ -115,9 +96,13 @@ class Node(ClientWrites):
     members_at_start: list[MemberStatus]
     """The members loaded from the data directory at startup, this node first."""
     backups: BackupManager
+    compactor: Compactor
     pubsub: ClusterPubSub
     is_declared_complete = False
     """True if an operator has declared the data complete since the start."""
+    _store: MemoryStore | RocksStore
+    _trace: VisibilityTrace | None
+    _network: PeerNetwork
 
     def __init__(
         self,
@@ -147,7 +132,7 @@ class Node(ClientWrites):
         """The origins allowed by CORS. With ``--allow-faults``, they include all members' APIs."""
         self._owns_log = log is None
         self._log = log or Log(node=settings.node, cluster=settings.cluster)
-        self.guard = open_authenticator(settings, self._log_fields)
+        self.guard: Authenticator | None = open_authenticator(settings, self._log_fields)
         """Authenticates clients. None if the node has no accounts, in which case access is unrestricted."""
         self.client_tls, self._peer_tls = open_tls(settings, self._log_fields)
         self._rng = SystemRandom()  # makes peer selection unpredictable
@@ -254,7 +239,7 @@ class Node(ClientWrites):
         """Return the totals of the replica, transport and engine since startup, under stable names."""
         return {
             **self.replica.status().counters,
-            **self._transport.counters(),
+            **self._network.transport.counters(),
             "internal_errors": self._require_engine().internal_errors,
             "nx_writes_lost": self.nx_conflicts.lost_count,
             "read_cache_hits": self.read_cache.hit_count,
@@ -264,11 +249,11 @@ class Node(ClientWrites):
 
     def round_trips_s(self) -> dict[Address, float]:
         """Return the round-trip time to each connected peer."""
-        return self._transport.round_trips_s()
+        return self._network.transport.round_trips_s()
 
     def links(self) -> dict[Address, LinkState]:
         """Return the state of the link to each peer, including the last connection error."""
-        return self._transport.links()
+        return self._network.transport.links()
 
     def unencrypted_links(self) -> list[Address]:
         """Return the advertised addresses of peers that are connected without TLS."""
@@ -339,8 +324,8 @@ class Node(ClientWrites):
         self.members_at_start = self.replica.members(read_now())
         engine = self._assemble(advertised)
         self._watchdog.start()
-        self._tasks.append(asyncio.create_task(self._sample_lag()))
-        await self._transport.start(sock)
+        self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
+        await self._network.transport.start(sock)
         publish_seeds = self._join_tracker.publish_seeds(engine, lambda: self.replica.is_waiting_for_seeds)
         self._tasks.append(asyncio.create_task(publish_seeds))
         if self._trace is not None:
@@ -351,8 +336,8 @@ class Node(ClientWrites):
             self._allow_member_origins()
             for kind in MemberEventKind:
                 self.on_member(kind, self._allow_member_origins)
-        await self._wait_until(lambda: not self.replica.is_waiting_for_seeds, SEED_CHECK_TIMEOUT_S)
-        await self._wait_until(lambda: self.replica.has_stable_writer_id, WRITER_ID_CHECK_TIMEOUT_S)
+        await wait_until(lambda: not self.replica.is_waiting_for_seeds, SEED_CHECK_TIMEOUT_S)
+        await wait_until(lambda: self.replica.has_stable_writer_id, WRITER_ID_CHECK_TIMEOUT_S)
         status = self.replica.status()
         self.log_event(
             "node-started", peer=advertised.peer, entries=status.entry_count, generation=status.generation
@@ -403,44 +388,48 @@ class Node(ClientWrites):
     def _assemble(self, advertised: AdvertisedAddresses) -> Engine:
         """Create the components around the replica and connect them, without starting any."""
         self.compactor = Compactor(self._store, self._log.write, self.settings.tuning)
+        reporter = ReplicaReporter(
+            self._log,
+            self.measures,
+            on_member_event=self.member_feed.publish,
+            on_arrived=None if self.laboratory is None else self.laboratory.record_arrivals,
+            trace=self._trace,
+        )
         engine = self._engine = Engine(
             self.replica,
             self._store,
             self._log,
-            self._trace,
             self.measures,
-            self.member_feed.publish,
+            reporter,
             queued_bytes_max=self.settings.tuning.staged_bytes_max,
             drift_ms_max=self.settings.tuning.clock_drift_ms_max,
             read_cache=self.read_cache,
-            laboratory=self.laboratory,
             on_commit=self._on_commit,
         )
-        self._advertiser = Advertiser(
-            self.settings, self._join_tracker.lookups, self.replica, engine, self._log
-        )
         self.backups = BackupManager(self.replica, self._store, engine, self._log, self.settings.tuning)
-        self._unreachable_log = UnreachableLog(
-            self._log.write, self._join_tracker, lambda: self.replica.members(read_now())
-        )
-        self._transport = self._make_transport(advertised.peer, engine)
-        engine.attach(self._transport)
-        self.pubsub = ClusterPubSub(
+        self._network = PeerNetwork(
+            self.settings,
             self.replica,
-            self._transport,
-            self.measures.pubsub_drops,
-            self._rng,
-            budget_bytes=self.streams.bytes_max,
+            engine,
+            self._log,
+            advertised=advertised,
+            secret=self.secret,
+            tls=self._peer_tls,
+            members=self.members_at_start,
+            member_feed=self.member_feed,
+            join_tracker=self._join_tracker,
+            resolver=self._resolver,
+            rng=self._rng,
+            faults=self.faults,
+            pubsub_drops=self.measures.pubsub_drops,
+            pubsub_bytes_max=self.streams.bytes_max,
         )
-        for kind in MemberEventKind:
-            self.on_member(kind, self.pubsub.handle_member_event)
+        self.pubsub = self._network.pubsub
         self.key_feed.attach(engine)
-        self._join_tracker.attach(self._transport, self.replica.is_foreign_node)
-        self._advertiser.attach(self._transport, advertised)
         return engine
 
     def _start_maintenance(self, engine: Engine) -> None:
-        self._tasks.append(asyncio.create_task(self._measure_vitals(engine)))
+        self._tasks.append(asyncio.create_task(self._report_resource_usage(engine)))
         self._tasks.append(asyncio.create_task(self.compactor.run()))
         if self.guard is not None:
             self._tasks.append(asyncio.create_task(self.guard.reload_on_change()))
@@ -459,34 +448,16 @@ class Node(ClientWrites):
             self.read_cache.clear()
             engine = self._require_engine()
             engine.handle_vitals(self._resource_meter.read())
-            self._unreachable_log.close()
+            self._network.unreachable_log.close()
             self.member_feed.close()
             self.key_feed.close()
             self._drain_task = asyncio.create_task(self._leave(engine))
         await asyncio.shield(self._drain_task)
 
     async def _leave(self, engine: Engine) -> None:
-        started_s = time.monotonic()
-        await self._wait_until(lambda: engine.is_idle, PENDING_WRITES_TIMEOUT_S)
-        await self._wait_until(lambda: self.pubsub.is_idle, PENDING_MESSAGES_TIMEOUT_S)
-        # The waits above count against the leave's timeout, but the leave gets at least ``GRACE_MS``.
-        timeout_ms = max(LEAVE_TIMEOUT_MS - round(1_000 * (time.monotonic() - started_s)), GRACE_MS)
-        left = None
-        with suppress(TimeoutError, KvGossipError):
-            leave_request = await_reply(partial(engine.leave, timeout_ms))
-            left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)
-        if not isinstance(left, LeaveResult):
-            # The leave did not finish. Report no notified peers, and estimate the unreplicated writes from
-            # earlier anti-entropy exchanges.
-            left = LeaveResult(0, self.replica.count_unconfirmed())
-        await self._wait_until(lambda: not self._transport.has_queued, ANNOUNCE_TIMEOUT_S)
+        left = await leave_cluster(engine, self.replica, self._network)
         self.unreplicated_count = left.unreplicated_count
-        fields: dict[str, str | int] = {"peers": left.notified_count, "unshared": left.unreplicated_count}
-        if left.unreplicated_count:
-            fields["reason"] = unreplicated_warning(left.unreplicated_count, self.settings.data_dir)
-        if left.is_alone:
-            fields["seeds"] = "unreachable"
-        self._log_fields("node-left", fields)
+        self._log.write(node_left_event(left, self.settings.data_dir))
 
     async def stop(self) -> None:
         """Drain the node if necessary, and close everything. Returns within ten seconds."""
@@ -494,10 +465,10 @@ class Node(ClientWrites):
         await self.drain()
         for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks, self._advertiser.stop(), return_exceptions=True)
+        await asyncio.gather(*self._tasks, self._network.advertiser.stop(), return_exceptions=True)
         self._watchdog.stop()
         self.pubsub.close()
-        await self._transport.stop()
+        await self._network.transport.stop()
         self.is_hung = not await engine.stop(WRITER_TIMEOUT_S)
         if self.is_hung:
             self.log_event(
@@ -510,84 +481,10 @@ class Node(ClientWrites):
         if self._owns_log:
             self._log.close()
 
-    def _receive(self, sender: Address, frame: bytes) -> None:
-        if not self.pubsub.receive(sender, frame):
-            self._require_engine().receive(sender, frame)
-
-    def _handle_rejected(self, to: Address) -> None:
-        self._require_engine().handle_rejected()
-        self._advertiser.handle_rejected(to)
-
-    def _make_transport(self, peer_address: Address, engine: Engine) -> Transport:
-        hello = PeerHello(
-            cluster=self.secret.cluster,
-            address=peer_address,
-            instance=urandom(INSTANCE_BYTES),
-            nonce=b"",
-        )
-        handlers = TransportHandlers(
-            receive=self._receive,
-            handle_connected=self._handle_connected,
-            handle_send_failed=engine.handle_send_failed,
-            handle_event=self._unreachable_log.handle_event,
-            handle_rejected=self._handle_rejected,
-            handle_reached_at=self._advertiser.handle_reached_at,
-            handle_address_conflict=self._advertiser.handle_address_conflict,
-            handle_advertised=engine.handle_advertised,
-        )
-        return Transport(
-            hello,
-            self.secret,
-            handlers,
-            rng=self._rng,
-            resolver=self._resolver,
-            faults=self.faults,
-            tls=self._peer_tls,
-            rejects_public_peers=self.settings.shuns_internet,
-            invitation_server=self._make_invitation_server(),
-            policy=self._make_link_policy(),
-        )
-
-    def _make_link_policy(self) -> LinkPolicy:
-        remote_zones = RemoteZonePeers(
-            self.settings.zone, (status.member for status in self.members_at_start)
-        )
-        for kind in MemberEventKind:
-            self.on_member(kind, remote_zones.handle_event)
-        return LinkPolicy(
-            compression=Compression(self.settings.peer_compression),
-            congestion_control=CongestionControl(self.settings.peer_congestion_control),
-            is_in_other_zone=remote_zones.contains,
-        )
-
-    def _make_invitation_server(self) -> InvitationServer | None:
-        """Return None if the node cannot invite, because it has no data directory or no secret."""
-        settings = self.settings
-        if settings.data_dir is None or settings.secret_file is None:
-            return None
-        inviter = InviterInfo(settings.node, self.secret.cluster, settings.secret_file, self._routable_peers)
-        return InvitationServer(settings.data_dir, inviter, self._log_fields)
-
-    def _routable_peers(self) -> list[Address]:
-        """Return the addresses of connected peers, excluding loopback addresses."""
-        addresses = []
-        for address in self._transport.connected_peers():
-            with suppress(EndpointError):  # a peer may advertise a malformed address
-                if not Endpoint.parse_remote(address).is_loopback:
-                    addresses.append(address)
-        return addresses
+    # -- background work and logging
 
     def _reloadable_tls(self) -> list[ReloadableTls]:
         return [tls for tls in (self.client_tls, self._peer_tls) if isinstance(tls, ReloadableTls)]
-
-    def _handle_connected(self, to: Address) -> None:
-        self._require_engine().handle_connected(to)
-        self._advertiser.handle_connected(to)
-
-    async def _wait_until(self, condition: Callable[[], bool], timeout_s: float) -> None:
-        deadline_s = time.monotonic() + timeout_s
-        while not condition() and time.monotonic() < deadline_s:
-            await asyncio.sleep(_POLL_S)
 
     def _allow_member_origins(self, _: Event | None = None) -> None:
         """Allow CORS requests from every member's API, which may serve the fault-injection UI."""
@@ -596,7 +493,7 @@ class Node(ClientWrites):
         self.allowed_origins = self.settings.allowed_origins | origins
         self.read_cache.clear()
 
-    async def _measure_vitals(self, engine: Engine) -> None:
+    async def _report_resource_usage(self, engine: Engine) -> None:
         """Report resource usage to the replica periodically, and whenever the disk state changes."""
         while True:
             engine.disk_changed.clear()
@@ -606,8 +503,7 @@ class Node(ClientWrites):
                     engine.disk_changed.wait(), self.settings.tuning.vitals_interval_ms / 1_000
                 )
 
-    async def _sample_lag(self) -> None:
-        """Sample the replication lag (not the event loop's lag) periodically."""
+    async def _sample_replication_lag(self) -> None:
         while True:
             self.replica.sample_lag(self.now())
             await asyncio.sleep(SAMPLE_INTERVAL_MS / 1_000)

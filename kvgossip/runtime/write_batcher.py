@@ -5,17 +5,18 @@ together costs a third less than staging each on arrival. When a commit finishes
 without yielding to the event loop, so the number of staged writes is limited, and the rest of a burst stays
 queued. The queue is bounded in bytes, and rejects further writes when it is full.
 
-A *batch* is one client's list of changes. A *transaction* is a function that reads and writes with no other
-write in between. Writes, batches and transactions are staged in arrival order. ``engine.py`` decides when.
-
-A long transaction runs one slice per loop iteration, while the queue waits (``node/write_lock.py``).
+Single writes, batches and transactions share the queue, and are staged in arrival order. ``engine.py``
+decides when. A long transaction runs one *slice* of its work per loop iteration. It is *suspended* between
+slices, and the queue waits until it ends (``node/write_lock.py``).
 """
 
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
-from typing import cast
+from functools import partial
+
+from msgspec import Struct
 
 from kvgossip.errors import KvGossipError
 from kvgossip.node.interface.results import Rejected, RejectReason, Result, Ticket, WriteOutcomes
@@ -44,8 +45,34 @@ Reply = Callable[[Result | KvGossipError], None]
 Slices = Generator[None, None, None]
 TransactionBody = Callable[[Transaction], Slices | None]
 """Returns None if it has finished, or else a generator that does the rest and yields between slices."""
-_WriteRequest = Write | Sequence[Change] | TransactionBody
-"""A single write, a batch or a transaction. ``callable(request)`` identifies a transaction."""
+
+
+class QueuedWrite(Struct):
+    """A single put or delete. ``reply`` receives its outcome."""
+
+    write: Write
+    reply: Reply
+    size_bytes: int
+
+
+class QueuedBatch(Struct):
+    """One client's list of ``count`` changes. ``reply`` receives all their outcomes."""
+
+    changes: Sequence[Change]
+    count: int
+    reply: Reply
+    size_bytes: int
+
+
+class QueuedTransaction(Struct):
+    """A function that reads and writes with no other write in between. ``reply`` awaits its commit."""
+
+    body: TransactionBody
+    reply: Reply
+    size_bytes: int
+
+
+QueuedRequest = QueuedWrite | QueuedBatch | QueuedTransaction
 
 
 @dataclass(slots=True)
@@ -76,8 +103,8 @@ class WriteBatcher:
         self._replica = replica
         self._on_staged = on_staged
         self._on_error = on_error
-        self.queue: deque[tuple[_WriteRequest, int | None, Reply, int]] = deque()
-        """Entries are ``(request, batch_length, reply, size_bytes)``. Read-only for callers."""
+        self.queue: deque[QueuedRequest] = deque()
+        """Read-only for callers."""
         self._suspended: _TransactionGroup | None = None
         self._queued_bytes = 0
         self._queued_bytes_max = queued_bytes_max
@@ -86,38 +113,29 @@ class WriteBatcher:
         self.uncommitted_count = 0
         """Those staged writes that wait for the next commit, because they came after the last one began."""
 
-    def enqueue(
-        self, request: _WriteRequest, batch_length: int | None, reply: Reply, value_bytes: int
-    ) -> bool:
-        """Queue a request. If the queue is full, reject it through ``reply`` and return False.
-
-        ``batch_length`` is None unless the request is a batch.
-        """
-        write_count = 1 if batch_length is None else batch_length
-        size_bytes = value_bytes + write_count * WRITE_OVERHEAD_BYTES
+    def enqueue(self, request: QueuedRequest) -> bool:
+        """Queue a request. If the queue is full, reject it through its ``reply`` and return False."""
         # An empty queue accepts any request, or one that is larger than the limit could never succeed.
-        if self.queue and self._queued_bytes + size_bytes > self._queued_bytes_max:
+        if self.queue and self._queued_bytes + request.size_bytes > self._queued_bytes_max:
             detail = f"the write queue is full ({self._queued_bytes_max} bytes): try again"
-            reply(Rejected(RejectReason.OVERLOADED, detail))
+            request.reply(Rejected(RejectReason.OVERLOADED, detail))
             return False
-        self.queue.append((request, batch_length, reply, size_bytes))
-        self._queued_bytes += size_bytes
+        self.queue.append(request)
+        self._queued_bytes += request.size_bytes
         return True
 
     def stage_queued(self) -> None:
         """Stage queued requests in groups, until the staging limit or the time budget is reached."""
         deadline_s = time.monotonic() + STAGING_BUDGET_S
         if self._suspended is not None:
-            self._run_transactions(self._suspended, deadline_s)
+            self._resume_transaction(self._suspended)
             return
         while self._suspended is None and self.may_stage():
-            request, _, _, _ = self.queue[0]
-            is_transaction = callable(request)
-            if is_transaction:
+            if isinstance(self.queue[0], QueuedTransaction):
                 group = _TransactionGroup(self._replica.begin_transaction(read_now()))
-                self._run_transactions(group, deadline_s)
+                self._run_slice(group, partial(self._run_queued_bodies, group, deadline_s))
             else:
-                self._stage_group()
+                self._stage_writes()
             if time.monotonic() >= deadline_s:
                 return
 
@@ -133,17 +151,15 @@ class WriteBatcher:
             return False
         if self._replica.is_finishing_transaction:
             return False
-        request, batch_length, _, _ = self.queue[0]
-        if batch_length is None:
-            return True
-        return not self._must_wait_for_disk(cast("Sequence[Change]", request))
+        request = self.queue[0]
+        return not (isinstance(request, QueuedBatch) and self._must_wait_for_disk(request.changes))
 
     def handle_commit_started(self) -> None:
         self.uncommitted_count = 0
 
     def take_queued_replies(self) -> list[Reply]:
         """Empty the queue at shutdown, and return the callbacks of the discarded requests."""
-        replies = [reply for _, _, reply, _ in self.queue]
+        replies = [request.reply for request in self.queue]
         self.queue.clear()
         self._queued_bytes = 0
         return replies
@@ -165,41 +181,41 @@ class WriteBatcher:
         values = (change.value for change in batch if isinstance(change, Write))
         return not any(value.body for value in values if value is not None)
 
-    def _stage_group(self) -> None:
+    def _stage_writes(self) -> None:
         """Stage the next few requests in one replica call, and route the outcomes to their callbacks."""
         writes: list[Change] = []
-        replies: list[tuple[int | None, Reply]] = []
+        requests: list[QueuedWrite | QueuedBatch] = []
         # A batch is never split, so the last request of a group may exceed this limit.
         count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self._unanswered_count)
         while self.queue and len(writes) < count_max:
-            request, batch_length, reply, size_bytes = self.queue[0]
-            if callable(request):
+            request = self.queue[0]
+            if isinstance(request, QueuedWrite):
+                writes.append(request.write)
+            elif isinstance(request, QueuedBatch):
+                writes += request.changes
+            else:
                 break  # transactions are staged separately
             self.queue.popleft()
-            self._queued_bytes -= size_bytes
-            if isinstance(request, Write):
-                writes.append(request)
-            else:
-                writes += request
-            replies.append((batch_length, reply))
+            self._queued_bytes -= request.size_bytes
+            requests.append(request)
 
         def reply_to_each(result: Result | KvGossipError) -> None:
             """Give each request its share of the result, which has one outcome per item of ``writes``."""
             self._unanswered_count -= len(writes)
             outcomes = result.per_change if isinstance(result, WriteOutcomes) else None
             index = 0
-            for batch_length, reply in replies:
+            for request in requests:
                 outcome: Result | KvGossipError
                 if outcomes is None:  # the whole group failed
                     outcome = result
-                elif batch_length is None:  # a single write
+                elif isinstance(request, QueuedWrite):
                     outcome = outcomes[index]
                     index += 1
                 else:
-                    outcome = WriteOutcomes(outcomes[index : index + batch_length])
-                    index += batch_length
+                    outcome = WriteOutcomes(outcomes[index : index + request.count])
+                    index += request.count
                 try:
-                    reply(outcome)
+                    request.reply(outcome)
                 except Exception:
                     self._on_error()
 
@@ -217,17 +233,23 @@ class WriteBatcher:
         else:
             self._on_staged(ticket, reply_to_each)
 
-    def _run_transactions(self, group: _TransactionGroup, deadline_s: float) -> None:
-        """Start or continue ``group``, and then suspend or end it."""
+    # -- transactions
+
+    def _resume_transaction(self, group: _TransactionGroup) -> None:
+        """Run the next slice of the suspended transaction, or end it if it has failed in the meantime."""
         self._suspended = None
+        if group.transaction.failure is None:
+            assert group.remaining_slices is not None
+            self._run_slice(group, partial(next, group.remaining_slices))
+        else:
+            group.remaining_slices = None
+            self._end_transactions(group)
+
+    def _run_slice(self, group: _TransactionGroup, work: Callable[[], None]) -> None:
+        """Call ``work``. Then suspend the transaction if slices remain, and otherwise end it."""
         try:
-            if group.remaining_slices is None:
-                self._run_queued_bodies(group, deadline_s)
-            elif group.transaction.failure is None:
-                next(group.remaining_slices)
-            else:
-                group.remaining_slices = None
-        except StopIteration:
+            work()
+        except StopIteration:  # that was the last slice
             group.remaining_slices = None
         except Exception as error:
             self._fail_unexpectedly(group, error)
@@ -240,13 +262,13 @@ class WriteBatcher:
     def _run_queued_bodies(self, group: _TransactionGroup, deadline_s: float) -> None:
         """Run the transactions at the head of the queue, up to the first that needs more slices."""
         while self.queue and group.remaining_slices is None:
-            body, _, reply, size_bytes = self.queue[0]
-            if not callable(body):
+            request = self.queue[0]
+            if not isinstance(request, QueuedTransaction):
                 return
             self.queue.popleft()
-            self._queued_bytes -= size_bytes
-            group.replies.append(reply)
-            group.remaining_slices = body(group.transaction)
+            self._queued_bytes -= request.size_bytes
+            group.replies.append(request.reply)
+            group.remaining_slices = request.body(group.transaction)
             staged_count = self._unanswered_count + len(group.transaction.outcomes)
             is_full = staged_count >= STAGED_WRITES_MAX or self._replica.is_overloaded
             if is_full or time.monotonic() >= deadline_s:

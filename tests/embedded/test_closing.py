@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
-from kvgossip.runtime import node
+from kvgossip.runtime import graceful_leave
 from tests.runtime.peers import until
 
 
@@ -36,7 +36,7 @@ def test_short_lived_nodes_that_each_add_one_and_close_lose_nothing() -> None:
 def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(node, "LEAVE_TIMEOUT_MS", 0)
+    monkeypatch.setattr(graceful_leave, "LEAVE_TIMEOUT_MS", 0)
     [seed] = free_addresses(1)
 
     async def main() -> Node:

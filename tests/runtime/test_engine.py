@@ -19,13 +19,15 @@ from kvgossip.node.interface.effects import Effect, Now
 from kvgossip.node.interface.results import Rejected, RejectReason, Result, WriteOutcomes, Written
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime import engine
+from kvgossip.runtime import replica_timer
 from kvgossip.runtime.disk import commit_delay
-from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine
+from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.read_cache import ReadCache
+from kvgossip.runtime.replica_timer import STALL_THRESHOLD_S
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
+from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
@@ -60,6 +62,21 @@ class StubReplica:
         self.calls.append("timer")
 
 
+def make_engine(replica: StubReplica, store: MemoryStore) -> Engine:
+    log, metrics = Log(node="n1", cluster="test", stream=io.StringIO()), RuntimeMetrics()
+    reporter = ReplicaReporter(log, metrics, on_member_event=lambda event: None)
+    return Engine(
+        cast(Replica, replica),
+        store,
+        log,
+        metrics,
+        reporter,
+        queued_bytes_max=1,
+        drift_ms_max=1,
+        read_cache=ReadCache(1),
+    )
+
+
 @pytest.mark.parametrize("run", [run, asyncio.run])
 @pytest.mark.parametrize(
     ("due_s", "stall_s", "calls"),
@@ -77,21 +94,11 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
     calls: list[str],
 ) -> None:
     if not stall_s:  # a busy host must not look like a stall
-        monkeypatch.setattr(engine, "STALL_THRESHOLD_S", 10.0)
+        monkeypatch.setattr(replica_timer, "STALL_THRESHOLD_S", 10.0)
 
     async def main() -> None:
         replica = StubReplica(due_ms=int((time.monotonic() + due_s) * 1_000))
-        engine = Engine(
-            cast(Replica, replica),
-            MemoryStore(0),
-            Log(node="n1", cluster="test", stream=io.StringIO()),
-            None,
-            RuntimeMetrics(),
-            lambda event: None,
-            queued_bytes_max=1,
-            drift_ms_max=1,
-            read_cache=ReadCache(1),
-        )
+        engine = make_engine(replica, MemoryStore(0))
         local, remote = socket.socketpair()
 
         def read() -> None:  # like a WebSocket, delivers one loop iteration after the read
@@ -100,7 +107,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
 
         with local, remote:
             engine._loop.add_reader(local, read)
-            engine._set_timer()
+            engine._pump()  # sets the timer
             if stall_s:
                 time.sleep(stall_s)
                 remote.send(b"frame")
@@ -115,23 +122,12 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
 def test_no_input_reaches_the_replica_while_the_store_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         replica, store, may_end = StubReplica(due_ms=0), MemoryStore(0), threading.Event()
-        log = Log(node="n1", cluster="test", stream=io.StringIO())
-        engine = Engine(
-            cast(Replica, replica),
-            store,
-            log,
-            None,
-            RuntimeMetrics(),
-            print,
-            queued_bytes_max=1,
-            drift_ms_max=1,
-            read_cache=ReadCache(1),
-        )
+        engine = make_engine(replica, store)
 
         def while_closing() -> None:
             engine.receive(Address("peer"), b"frame")
             engine._pump()
-            timers.append(engine._timer)
+            timers.append(engine._timer._handle)
             may_end.set()
 
         def close() -> None:

@@ -13,6 +13,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.node.interface.status import ConvergenceReport
 from kvgossip.node.write_path.operations import Increment
+from kvgossip.runtime import graceful_leave
 from kvgossip.runtime import node as node_module
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
@@ -115,7 +116,7 @@ def test_stop_finishes_pending_writes_and_rejects_new_ones(tmp_path: Path) -> No
 
 
 def test_stop_returns_even_if_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_module, "PENDING_WRITES_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(graceful_leave, "PENDING_WRITES_TIMEOUT_S", 0.2)
     monkeypatch.setattr(node_module, "WRITER_TIMEOUT_S", 0.2)
     released = threading.Event()
 

@@ -7,10 +7,9 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.ids import Address
 from kvgossip.runtime import node
-from kvgossip.runtime.advertiser import AdvertisedAddresses
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport.transport import Transport
+from kvgossip.runtime.peering.advertiser import AdvertisedAddresses
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.runtime.peers import until
 
@@ -20,12 +19,12 @@ PRIVATE_ADDRESS = Address("192.0.2.10:7701")
 class NodeBehindNat(LoopbackNode):
     """A node for which dialing ``PRIVATE_ADDRESS`` reaches the node itself."""
 
-    def _make_transport(self, address: Address, engine: Engine) -> Transport:
-        transport = super()._make_transport(address, engine)
-        dialer = transport._opener._dialer
+    def _assemble(self, advertised: AdvertisedAddresses) -> Engine:
+        engine = super()._assemble(advertised)
+        dialer = self._network.transport._opener._dialer
         connect, local = dialer.connect, Address(self.settings.peer_place)
         dialer.connect = lambda to: connect(local if to == PRIVATE_ADDRESS else to)  # type: ignore[method-assign]
-        return transport
+        return engine
 
 
 @pytest.mark.long

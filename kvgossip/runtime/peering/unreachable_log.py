@@ -21,7 +21,7 @@ from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.join_status import JoinTracker
+from kvgossip.runtime.peering.join_status import JoinTracker
 
 GRACE_S = 5.0
 """How long a warning waits for a membership update that explains the failure."""

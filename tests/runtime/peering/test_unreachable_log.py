@@ -10,9 +10,9 @@ import pytest
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import MemberStatus
-from kvgossip.runtime import unreachable_log
-from kvgossip.runtime.join_status import JoinTracker
-from kvgossip.runtime.unreachable_log import UnreachableLog
+from kvgossip.runtime.peering import unreachable_log
+from kvgossip.runtime.peering.join_status import JoinTracker
+from kvgossip.runtime.peering.unreachable_log import UnreachableLog
 from tests.protocol.swim.tables import member
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
 from tests.runtime.peers import until

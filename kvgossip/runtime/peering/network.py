@@ -1,0 +1,137 @@
+"""Creates a node's transport, and connects it to the components that use it.
+
+The transport knows only addresses and frames. This module routes what it reports:
+
+* A received frame goes to pub/sub if it is a pub/sub frame, and otherwise to the engine, which passes it to
+  the replica (the node's sans-I/O core).
+* The outcome of a handshake goes to the engine and to the ``Advertiser``, which may conclude that peers
+  should be given another address for this node.
+* Log events pass through the ``UnreachableLog``, which holds back warnings about expected failures.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from os import urandom
+from random import Random
+
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.node.replica import Replica
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.engine import Engine
+from kvgossip.runtime.invitations.server import InvitationServer, InviterInfo
+from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
+from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, Advertiser
+from kvgossip.runtime.peering.join_status import JoinTracker
+from kvgossip.runtime.peering.unreachable_log import UnreachableLog
+from kvgossip.runtime.pubsub import ClusterPubSub
+from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.transport.compression import Compression
+from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, PeerHello
+from kvgossip.runtime.transport.transport import Transport, TransportHandlers
+from kvgossip.runtime.transport.wan.remote_zones import RemoteZonePeers
+from kvgossip.runtime.transport.wan.tuning import CongestionControl, LinkPolicy
+from kvgossip.security.tls.contexts import PortTls
+
+
+class PeerNetwork:
+    """The transport, pub/sub and advertised address of one node. The caller starts the transport."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        replica: Replica,
+        engine: Engine,
+        log: Log,
+        *,
+        advertised: AdvertisedAddresses,
+        secret: ClusterSecret,
+        tls: PortTls | None,
+        members: Sequence[MemberStatus],
+        member_feed: MemberFeed,
+        join_tracker: JoinTracker,
+        resolver: DnsResolver,
+        rng: Random,
+        faults: Faults | None,
+        pubsub_drops: Counter[str],
+        pubsub_bytes_max: int,
+    ) -> None:
+        """``members`` are those known at startup, and ``member_feed`` reports later changes."""
+        self._settings = settings
+        self._engine = engine
+        self.advertiser = Advertiser(settings, join_tracker.lookups, replica, engine, log)
+        self.unreachable_log = UnreachableLog(log.write, join_tracker, lambda: replica.members(read_now()))
+        remote_zones = RemoteZonePeers(settings.zone, (status.member for status in members))
+        self.transport = Transport(
+            PeerHello(secret.cluster, advertised.peer, instance=urandom(INSTANCE_BYTES), nonce=b""),
+            secret,
+            self._make_handlers(),
+            rng=rng,
+            resolver=resolver,
+            faults=faults,
+            tls=tls,
+            rejects_public_peers=settings.shuns_internet,
+            invitation_server=self._make_invitation_server(secret.cluster, log),
+            policy=LinkPolicy(
+                compression=Compression(settings.peer_compression),
+                congestion_control=CongestionControl(settings.peer_congestion_control),
+                is_in_other_zone=remote_zones.contains,
+            ),
+        )
+        engine.attach(self.transport)
+        self.pubsub = ClusterPubSub(replica, self.transport, pubsub_drops, rng, budget_bytes=pubsub_bytes_max)
+        for kind in MemberEventKind:
+            member_feed.add_hook(kind, remote_zones.handle_event)
+            member_feed.add_hook(kind, self.pubsub.handle_member_event)
+        join_tracker.attach(self.transport, replica.is_foreign_node)
+        self.advertiser.attach(self.transport, advertised)
+
+    def _make_handlers(self) -> TransportHandlers:
+        return TransportHandlers(
+            receive=self._receive,
+            handle_connected=self._handle_connected,
+            handle_send_failed=self._engine.handle_send_failed,
+            handle_event=self.unreachable_log.handle_event,
+            handle_rejected=self._handle_rejected,
+            handle_reached_at=self.advertiser.handle_reached_at,
+            handle_address_conflict=self.advertiser.handle_address_conflict,
+            handle_advertised=self._engine.handle_advertised,
+        )
+
+    def _receive(self, sender: Address, frame: bytes) -> None:
+        if not self.pubsub.receive(sender, frame):
+            self._engine.receive(sender, frame)
+
+    def _handle_rejected(self, to: Address) -> None:
+        self._engine.handle_rejected()
+        self.advertiser.handle_rejected(to)
+
+    def _handle_connected(self, to: Address) -> None:
+        self._engine.handle_connected(to)
+        self.advertiser.handle_connected(to)
+
+    def _make_invitation_server(self, cluster: str, log: Log) -> InvitationServer | None:
+        """Return the server that gives invited nodes the secret. It needs a data directory and a secret."""
+        settings = self._settings
+        if settings.data_dir is None or settings.secret_file is None:
+            return None
+        inviter = InviterInfo(settings.node, cluster, settings.secret_file, self._routable_peers)
+        return InvitationServer(
+            settings.data_dir, inviter, lambda name, fields: log.write(Event(name, fields))
+        )
+
+    def _routable_peers(self) -> list[Address]:
+        """Return the addresses of connected peers, excluding loopback addresses."""
+        addresses = []
+        for address in self.transport.connected_peers():
+            with suppress(EndpointError):  # a peer may advertise a malformed address
+                if not Endpoint.parse_remote(address).is_loopback:
+                    addresses.append(address)
+        return addresses

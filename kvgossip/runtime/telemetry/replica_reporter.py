@@ -1,0 +1,88 @@
+"""Turns the replica's notifications and write results into log lines, metrics and callbacks.
+
+The replica, the node's sans-I/O core, cannot log. It returns ``Notify`` effects instead, which the engine
+passes to this module.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from itertools import chain
+
+from kvgossip.node.interface.effects import (
+    Arrived,
+    Event,
+    MemberEvent,
+    Notify,
+    Replicated,
+    Visible,
+)
+from kvgossip.node.interface.results import Rejected, Result, WriteOutcomes, Written
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
+from kvgossip.runtime.telemetry.trace import VisibilityTrace
+
+
+class ReplicaReporter:
+    """Reports what one replica does."""
+
+    def __init__(
+        self,
+        log: Log,
+        metrics: RuntimeMetrics,
+        *,
+        on_member_event: Callable[[MemberEvent], None],
+        on_arrived: Callable[[Arrived], None] | None = None,
+        trace: VisibilityTrace | None = None,
+    ) -> None:
+        """``on_member_event`` must not raise.
+
+        ``on_arrived`` (for the fault-injection UI) and ``trace`` (for benchmarks) record when updates become
+        readable on this node.
+        """
+        self._log = log
+        self._replication_lag = metrics.replication_lag
+        self._write_counts = metrics.writes
+        self._on_member_event = on_member_event
+        self._on_arrived = on_arrived
+        self._trace = trace
+        self._logged_failure: str | int | None = None
+        """The ``final`` field of the last logged ``commit-failed`` event, or None while commits succeed."""
+
+    def report(self, notification: Notify) -> None:
+        match notification:
+            case Notify(Visible(dots=dots)):
+                if self._trace is not None:
+                    self._trace.record_visible(chain.from_iterable(dots.values()))
+            case Notify(Replicated(lags_ms)):
+                for lag_ms, count in Counter(lags_ms).items():
+                    self._replication_lag.observe(lag_ms / 1_000, count)
+            case Notify(Arrived() as arrived):
+                if self._on_arrived is not None:
+                    self._on_arrived(arrived)
+            case Notify(MemberEvent() as event):
+                self._log_event(event)
+                self._on_member_event(event)
+            case Notify(Event() as event):
+                self._log_event(event)
+
+    def count_outcomes(self, result: Result) -> None:
+        outcomes = result.per_change if isinstance(result, WriteOutcomes) else (result,)
+        for outcome in outcomes:
+            if isinstance(outcome, Written):
+                self._write_counts["written"] += 1
+            elif isinstance(outcome, Rejected):
+                self._write_counts[outcome.reason.value] += 1
+
+    def report_disk_recovered(self) -> None:
+        """Log that commits succeed again, and allow the next failure to be logged."""
+        self._logged_failure = None
+        self._log.write(Event("commits-again", {}))
+
+    def _log_event(self, event: Event) -> None:
+        # A disk that stays full fails every commit, so a failure is logged only if it is the first, or if it
+        # differs from the previous one in being permanent (``final``).
+        if event.name == "commit-failed":
+            if event.fields.get("final") == self._logged_failure:
+                return
+            self._logged_failure = event.fields.get("final")
+        self._log.write(event)
