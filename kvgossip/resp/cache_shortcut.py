@@ -20,7 +20,7 @@ from kvgossip.resp.cached_replies import ARGUMENTS_MAX, ARRAY_OF_ONE, CACHE_KEY_
 from kvgossip.resp.client_state import RedisClient
 from kvgossip.runtime.read_cache import CachedResponse
 from kvgossip.service.cached_reads import accept_hit
-from kvgossip.service.keyspace.keyspace import RESERVATION_STEP_BYTES
+from kvgossip.service.keyspace.result_budget import RESERVATION_STEP_BYTES
 
 _MGET_START = re.compile(rb"\*([0-9]{1,3})\r\n\$4\r\n(MGET|mget)\r\n\$")
 """An MGET up to the length of its first key."""

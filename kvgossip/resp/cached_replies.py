@@ -20,7 +20,9 @@ from kvgossip.resp.client_state import RedisClient, RedisCommand, as_steps
 from kvgossip.resp.replies import EncodedReply, Reply, encode
 from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, CachedResponse
 from kvgossip.service import cached_reads
-from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, ITEM_BYTES, Steps
+from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Steps
+from kvgossip.service.keyspace.naming import string_key
+from kvgossip.service.keyspace.result_budget import ITEM_BYTES
 from kvgossip.service.read_recorder import ReadRecorder
 
 CACHEABLE_COMMANDS = frozenset(
@@ -73,7 +75,7 @@ def _find_reply(client: RedisClient, cache_key: bytes) -> EncodedReply | None:
     if cached is None:
         return None
     keyspace.cost += 1 + len(cached.encoded) // BYTES_PER_COST
-    keyspace.charge_result(len(cached.encoded))
+    keyspace.result.charge(len(cached.encoded))
     return EncodedReply(cached.encoded, cached.encoded)
 
 
@@ -104,17 +106,17 @@ def _run_and_store(
     """Run a command while recording its reads, and cache its reply unless that is large."""
     keyspace = client.keyspace
     recorder = ReadRecorder(client.node, keyspace.wall_ms)
-    bytes_before = keyspace.result_bytes
+    bytes_before = keyspace.result.size_bytes
     keyspace.rows = keyspace.caller.recorder = recorder
     try:
         reply = yield from as_steps(command.handler(client, *arguments[1:]))
     finally:
         keyspace.rows, keyspace.caller.recorder = client.node.replica, None
-    if keyspace.result_bytes - bytes_before > VALUE_BYTES_MAX + ITEM_BYTES:
+    if keyspace.result.size_bytes - bytes_before > VALUE_BYTES_MAX + ITEM_BYTES:
         return reply
     if isinstance(reply, bytes) and len(reply) > VALUE_BYTES_MAX:
         return reply
     encoded = encode(reply, client.protocol)
-    names = tuple([name_of(keyspace.key_of(name)) for name in command.keys_in(arguments)])
+    names = tuple([name_of(string_key(keyspace, name)) for name in command.keys_in(arguments)])
     recorder.store(cache_key, CachedResponse(names, encoded, command_name=command.name))
     return EncodedReply(encoded, encoded)

@@ -24,7 +24,7 @@ from kvgossip.resp.subscribers import Delivery
 from kvgossip.resp.torn_reads import TornReads
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.caller import Caller
-from kvgossip.service.keyspace.generic import KeyFingerprint
+from kvgossip.service.keyspace.fingerprint import KeyFingerprint
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.service import Service
 

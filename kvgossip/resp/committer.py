@@ -59,13 +59,15 @@ class Committer:
         if isinstance(result, Rejected):
             self._fail(result, step)
         else:
-            if keyspace.atomic_names:  # EXEC or a script wrote these keys, and readers now see all of them
+            if (
+                keyspace.uncommitted.atomic_names
+            ):  # EXEC or a script wrote these keys, and readers now see all of them
                 client.server.torn_reads.end_commit(client.id)
             keyspace.on_committed()
             unfinished = self._pipeline.current
             if unfinished is not None and unfinished.was_interrupted and unfinished.has_written:
                 unfinished.has_committed_writes = True
-            keyspace.staged.clear()
+            keyspace.uncommitted.writes.clear()
         if step is None or step is NextStep.SUSPEND:
             # The transaction was rejected before its run ended. That may happen while the connection is
             # still requesting it, so continue later rather than recurse.
@@ -83,7 +85,7 @@ class Committer:
         has_run = step is not None
         error = self._error_for(rejection, has_finished_run=has_run and step is not NextStep.SUSPEND)
         client.server.broker.discard(client.held_messages)
-        client.keyspace.staged.clear()
+        client.keyspace.uncommitted.writes.clear()
         client.server.torn_reads.end_commit(client.id)
         first_error = partly_applied(error, PARTLY_APPLIED) if self._continues_partial_write else error
         self._replies.fail_provisional(error, first_error=first_error)

@@ -86,7 +86,7 @@ class RedisConnection(asyncio.Protocol):
         self._memory: MemoryAccount[RedisConnection] = MemoryAccount(
             self._owner.memory, self, self.client, self._owner.record_buffered_bytes
         )
-        self.client.keyspace.try_reserve = self._try_reserve
+        self.client.keyspace.result.try_reserve = self._try_reserve
         self._replies = ReplyBuffer(self.client)
         self._reader = CommandReader(self.client, self._parser, self._replies)
         self._pipeline = CommandPipeline(self.client, self._reader, self._replies)
@@ -251,7 +251,7 @@ class RedisConnection(asyncio.Protocol):
     def _held_bytes(self, input_bytes: int) -> int:
         held_bytes = input_bytes + self.client.buffered_bytes + self._replies.size_bytes
         if self._pipeline.current is not None:
-            held_bytes += self._parser.last_command_bytes + self.client.keyspace.reserved_bytes
+            held_bytes += self._parser.last_command_bytes + self.client.keyspace.result.reserved_bytes
         if self.writer.is_blocked:
             held_bytes += self.writer.unsent_bytes
         return held_bytes

@@ -53,7 +53,7 @@ class Execution:
     cost: int = 0
     was_interrupted: bool = False
     first_write_index: int = 0
-    """Where its writes start in ``Keyspace.staged``, which lists the client's uncommitted writes."""
+    """Where its writes of the current run start in ``Keyspace.uncommitted.writes``."""
     has_committed_writes: bool = False
 
     def take_steps(self, *, deadline_s: float, cost_max: int, is_in_transaction: bool) -> Reply | Pause:
@@ -91,7 +91,9 @@ class Execution:
 
     @property
     def has_written(self) -> bool:
-        return self.has_committed_writes or len(self.client.keyspace.staged) > self.first_write_index
+        return (
+            self.has_committed_writes or len(self.client.keyspace.uncommitted.writes) > self.first_write_index
+        )
 
     def release(self) -> None:
         """Stop the handler, and give up what the attempt holds."""
@@ -101,7 +103,7 @@ class Execution:
         if self.was_interrupted:
             client.server.torn_reads.end_read(client.id)
         client.keyspace.is_atomic = False
-        client.keyspace.reserved_bytes = 0
+        client.keyspace.result.reserved_bytes = 0
 
     def restart(self) -> "Execution":
         """Discard this attempt, which must not have written anything, and return a new one."""
@@ -114,7 +116,7 @@ class Execution:
         key_count = len(self.arguments) - 2  # without the command, and the name of a hash or set
         if key_count > ATOMIC_KEYS:
             return False
-        value_cost = min(self.client.keyspace.result_bytes, ATOMIC_BYTES) // BYTES_PER_COST
+        value_cost = min(self.client.keyspace.result.size_bytes, ATOMIC_BYTES) // BYTES_PER_COST
         return self.cost < ATOMIC_READ_COST + key_count * ATOMIC_READ_COST_PER_KEY + value_cost
 
     def _record_interruption(self) -> None:

@@ -68,5 +68,5 @@ class MemoryAccount(Generic[C]):
         The connection has left the budget and its reply will never be read, so nothing is recorded.
         """
         keyspace = self.client.keyspace
-        is_small_transaction = keyspace.is_atomic and keyspace.result_bytes <= SETTLED_BYTES
+        is_small_transaction = keyspace.is_atomic and keyspace.result.size_bytes <= SETTLED_BYTES
         return is_small_transaction or self.budget.used_bytes <= self.budget.bytes_max // 2

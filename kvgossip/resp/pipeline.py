@@ -30,7 +30,8 @@ from kvgossip.resp.reply_buffer import ReplyBuffer
 from kvgossip.resp.reply_encoder import with_encoding
 from kvgossip.service.caller import check_ready
 from kvgossip.service.errors import partly_applied
-from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps
+from kvgossip.service.keyspace.keyspace import Steps
+from kvgossip.service.keyspace.result_budget import NoMemoryError
 
 RUN_S = 0.015
 RUN_COST = 2_000
@@ -130,7 +131,7 @@ class CommandPipeline:
             if not has_begun:
                 self._keyspace.begin()
                 has_begun = True
-            execution.first_write_index = len(self._keyspace.staged)
+            execution.first_write_index = len(self._keyspace.uncommitted.writes)
             pause = self._start(execution) if execution.steps is None else self._continue(execution)
             if pause is not None:
                 return pause
@@ -170,7 +171,7 @@ class CommandPipeline:
         try:
             if uses_data and not client.node.is_ready:
                 check_ready(client.node)
-            self._keyspace.result_bytes = 0
+            self._keyspace.result.size_bytes = 0
             reads_committed_rows = not self._is_in_transaction and client.queue is None
             if reads_committed_rows and command.name in cached_replies.CACHEABLE_COMMANDS:
                 result = cached_replies.execute(client, command, execution.arguments)
@@ -178,7 +179,7 @@ class CommandPipeline:
                 result = command.handler(client, *execution.arguments[1:])
             if isinstance(result, _SCALAR_TYPES):  # most commands are done at once
                 self._replies.add(result, is_provisional=uses_data and self._is_in_transaction)
-                self.current, self._keyspace.reserved_bytes = None, 0
+                self.current, self._keyspace.result.reserved_bytes = None, 0
                 return None
         except Exception as error:
             return self._handle_error(execution, error)
@@ -215,7 +216,7 @@ class CommandPipeline:
         self._replies.add(outcome, is_provisional=uses_data and self._is_in_transaction)
         execution.release()
         self.current = None
-        if self._keyspace.atomic_names:
+        if self._keyspace.uncommitted.atomic_names:
             self._report_atomic_writes()
         return None
 
@@ -225,14 +226,14 @@ class CommandPipeline:
             return NextStep.MEMORY
         uses_data = execution.command.mode is not CommandMode.NO_DATA
         self.fail_command(execution, error, is_provisional=uses_data and self._is_in_transaction)
-        if self._keyspace.atomic_names:
+        if self._keyspace.uncommitted.atomic_names:
             self._report_atomic_writes()
         return None
 
     def _report_atomic_writes(self) -> None:
         """Make other clients restart their interrupted reads of the keys that EXEC or a script wrote."""
         if self._is_in_transaction:
-            self._torn_reads.begin_commit(self._client.id, self._keyspace.atomic_names)
+            self._torn_reads.begin_commit(self._client.id, self._keyspace.uncommitted.atomic_names)
 
     # -- blocking commands
 

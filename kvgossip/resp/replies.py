@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeAlias
 
 from kvgossip.errors import KvGossipError
 from kvgossip.service.errors import Reason, classify
-from kvgossip.service.keyspace.keyspace import WrongTypeError
+from kvgossip.service.keyspace.key_types import WrongTypeError
 
 CHUNK_BYTES = 64 << 10
 _ERROR_PREFIXES = {

@@ -19,7 +19,7 @@ from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.node.lifecycle import bootstrap, source_wait
 from kvgossip.node.replica import Replica
-from kvgossip.service.keyspace.keyspace import Keyspace
+from kvgossip.service.keyspace import staging
 from tests.api.server import TIMEOUT_S
 from tests.faults.calls import until
 from tests.resp.port import Error, redis_port
@@ -184,7 +184,7 @@ def test_a_string_that_shadows_a_hash_is_not_deleted(port, command):
 
 
 def test_deleting_a_hash_stops_when_the_node_becomes_incomplete(incomplete, monkeypatch):
-    write = Keyspace.write
+    write = staging.write
 
     def write_and_become_incomplete(keyspace, changes, **options):
         results = write(keyspace, changes, **options)
@@ -195,7 +195,7 @@ def test_deleting_a_hash_stops_when_the_node_becomes_incomplete(incomplete, monk
     with redis_port() as port:
         redis = port.connect()
         assert redis("HSET h " + " ".join(f"{field} v" for field in range(600))) == 600
-        monkeypatch.setattr(Keyspace, "write", write_and_become_incomplete)
+        monkeypatch.setattr(staging, "write", write_and_become_incomplete)
         reply = str(redis("DEL h"))
         assert "partly applied" in reply
         assert REMEDY in reply

@@ -6,6 +6,7 @@ from kvgossip.api.http.response import BufferedResponse, json_response
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import Caller
 from kvgossip.service.keyspace.keyspace import Keyspace
+from kvgossip.service.keyspace.naming import available_databases
 
 
 async def get(node: Node, request: Request) -> BufferedResponse:
@@ -17,6 +18,6 @@ async def get(node: Node, request: Request) -> BufferedResponse:
         {
             "name": permit.account_name or None,
             "rights": [str(permission) for permission in permit.permissions],
-            "redis_databases": len(keyspace.all_databases()),
+            "redis_databases": len(available_databases(keyspace)),
         }
     )

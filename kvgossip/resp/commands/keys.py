@@ -35,7 +35,10 @@ from kvgossip.resp.commands.scanning import COUNT_MAX, parse_scan
 from kvgossip.resp.replies import OK, CommandError, Reply, format_argument, status
 from kvgossip.resp.unsupported import record_disabled, unknown_subcommand
 from kvgossip.service.keyspace import databases, generic, listing
+from kvgossip.service.keyspace.fingerprint import read_fingerprint
+from kvgossip.service.keyspace.key_types import look_up, require_no_collection
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import available_databases, require_writable, string_key
 
 COMMANDS = CommandTable()
 _TYPE_NAMES = {None: "none", Kind.KV: "string", Kind.MAP: "hash", Kind.SET: "set"}
@@ -50,12 +53,12 @@ _COMPARISONS_PER_ROW_READ = 4_096
 @COMMANDS.add("del", -2, CommandMode.WRITE, ALL_KEYS)
 def delete(client: RedisClient, *keys: bytes) -> Steps[Reply]:
     for name in keys:
-        client.keyspace.require_write([name])
+        require_writable(client.keyspace, [name])
         yield
-    yield from client.keyspace.require_known(map(client.keyspace.key_of, keys))
+    yield from client.keyspace.require_known(string_key(client.keyspace, name) for name in keys)
     if client.keyspace.is_incomplete:
         for name in keys:
-            yield from client.keyspace.require_no_collection(name)
+            yield from require_no_collection(client.keyspace, name)
             yield
     deleted = 0
     for name in dict.fromkeys(keys):
@@ -69,7 +72,7 @@ def delete(client: RedisClient, *keys: bytes) -> Steps[Reply]:
 def exists(client: RedisClient, *keys: bytes) -> Steps[Reply]:
     count = 0
     for name in keys:
-        kind, _ = yield from client.keyspace.look_up(name)
+        kind, _ = yield from look_up(client.keyspace, name)
         if kind is not None:
             count += 1
         yield
@@ -78,7 +81,7 @@ def exists(client: RedisClient, *keys: bytes) -> Steps[Reply]:
 
 @COMMANDS.add("type", 2, CommandMode.READ)
 def type_(client: RedisClient, name: bytes) -> Steps[Reply]:
-    kind, _ = yield from client.keyspace.look_up(name)
+    kind, _ = yield from look_up(client.keyspace, name)
     return status(_TYPE_NAMES[kind])
 
 
@@ -96,7 +99,7 @@ def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *argume
     unit_ms = 1 if command.startswith("p") else 1_000
     since_ms = 0 if command.endswith("at") else keyspace.wall_ms
     expires_ms = expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=False)
-    keyspace.require_write([name])
+    require_writable(keyspace, [name])
     existing = yield from generic.find(keyspace, name, needs_ttl=bool(options))
     if existing is None:
         if expires_ms <= keyspace.wall_ms and not options:  # like DEL, it covers writes that have not arrived
@@ -139,7 +142,7 @@ for _name in ("ttl", "pttl", "expiretime", "pexpiretime"):
 
 @COMMANDS.add("persist", 2, CommandMode.WRITE)
 def persist(client: RedisClient, name: bytes) -> Steps[Reply]:
-    client.keyspace.require_write([name])
+    require_writable(client.keyspace, [name])
     existing = yield from generic.find(client.keyspace, name)
     if existing is None or not existing.expires_ms:
         return 0
@@ -176,7 +179,7 @@ def randomkey(client: RedisClient) -> Steps[Reply]:
 
 def _rename(replaces: bool, client: RedisClient, old: bytes, new: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
-    keyspace.require_write((old, new))
+    require_writable(keyspace, (old, new))
     source = yield from generic.find(keyspace, old)
     if source is None:
         raise CommandError("ERR no such key")
@@ -185,7 +188,7 @@ def _rename(replaces: bool, client: RedisClient, old: bytes, new: bytes) -> Step
     if not replaces and (yield from generic.find(keyspace, new, needs_ttl=False)):
         return 0
     if keyspace.is_incomplete:
-        yield from keyspace.require_no_collection(old)
+        yield from require_no_collection(keyspace, old)
     yield from generic.copy(keyspace, source, new)
     yield from generic.delete(keyspace, old)
     return OK if replaces else 1
@@ -220,7 +223,7 @@ def copy(client: RedisClient, old: bytes, new: bytes, *arguments: bytes) -> Step
 def move(client: RedisClient, name: bytes, database: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
     target = DatabaseKey(parse_database(database), name)
-    keyspace.require_write([name])
+    require_writable(keyspace, [name])
     is_copied = yield from _copy(keyspace, name, target, replaces=False)
     if is_copied:
         yield from generic.delete(keyspace, name)
@@ -232,7 +235,7 @@ def _copy(keyspace: Keyspace, name: bytes, target: DatabaseKey, *, replaces: boo
     if target == (keyspace.database, name):
         raise CommandError("ERR source and destination objects are the same")
     with keyspace.using(target.database):
-        keyspace.require_write([target.name])
+        require_writable(keyspace, [target.name])
     source = yield from generic.find(keyspace, name)
     if source is None:
         return False
@@ -248,7 +251,7 @@ def object_(client: RedisClient, subcommand: bytes, *keys: bytes) -> Steps[Reply
     attribute = subcommand.lower()
     if attribute not in (b"encoding", b"idletime", b"refcount") or len(keys) != 1:
         raise unknown_subcommand(client, "object", subcommand)
-    kind, value = yield from client.keyspace.look_up(keys[0])
+    kind, value = yield from look_up(client.keyspace, keys[0])
     if kind is None:
         return None
     if attribute == b"refcount":
@@ -264,7 +267,7 @@ def object_(client: RedisClient, subcommand: bytes, *keys: bytes) -> Steps[Reply
 def memory(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[Reply]:
     if subcommand.lower() != b"usage" or len(arguments) not in (1, 3):
         raise unknown_subcommand(client, "memory", subcommand)
-    return (yield from generic.read_fingerprint(client.keyspace, arguments[0])).size or None
+    return (yield from read_fingerprint(client.keyspace, arguments[0])).size or None
 
 
 @COMMANDS.add("flushdb", -1, CommandMode.WRITE, NO_KEYS)
@@ -274,7 +277,7 @@ def flushdb(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
 
 @COMMANDS.add("flushall", -1, CommandMode.WRITE, NO_KEYS)
 def flushall(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
-    return _flush(client, client.keyspace.all_databases(), arguments)
+    return _flush(client, available_databases(client.keyspace), arguments)
 
 
 def _flush(client: RedisClient, numbers: Sequence[int], arguments: Sequence[bytes]) -> Steps[Reply]:
@@ -302,7 +305,7 @@ def _list_keys(
         worst_case_comparisons = len(pattern) * len(name)
         keyspace.cost += worst_case_comparisons // _COMPARISONS_PER_ROW_READ
         if matches(name) and (type_name is None or type_name == _TYPE_NAMES[kind_of(view.key)].encode()):
-            keyspace.charge_result(len(name))
+            keyspace.result.charge(len(name))
             matched.append(name)
 
     prefix = literal_prefix(pattern)

@@ -133,7 +133,7 @@ def pubsub(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[R
         case b"numsub" | b"shardnumsub" if len(arguments) <= CHANNELS_MAX:
             channels_and_counts: list[Reply] = []
             for name in arguments:
-                client.keyspace.charge_result(len(name))  # limits the size of the reply
+                client.keyspace.result.charge(len(name))  # limits the size of the reply
                 channels_and_counts += (name, _visible_count(client, Topic(kind, name)))
                 yield
             return channels_and_counts
@@ -147,7 +147,7 @@ def _list_topics(client: RedisClient, kind: TopicKind, pattern: bytes) -> Steps[
     names = []
     for name in client.server.broker.subscribers.names(kind):
         if _visible_count(client, Topic(kind, name)) and matches(name):
-            client.keyspace.charge_result(len(name))
+            client.keyspace.result.charge(len(name))
             names.append(name)
         client.keyspace.cost += _match_cost(pattern, name)
         yield

@@ -15,6 +15,7 @@ from kvgossip.resp.client_state import EVAL_COMMANDS, RedisCommand, TransactionQ
 from kvgossip.resp.commands.keys import parse_copy_options
 from kvgossip.resp.replies import CommandError
 from kvgossip.service.keyspace.keyspace import Keyspace
+from kvgossip.service.keyspace.naming import string_key
 
 
 def database_after(command: RedisCommand, arguments: Sequence[bytes], database: int) -> int:
@@ -48,8 +49,8 @@ def keys_of(command: RedisCommand, arguments: Sequence[bytes], database: int) ->
 
 
 def storage_key(keyspace: Keyspace, key: DatabaseKey, action: Action = Action.READ) -> Key:
-    """Like ``Keyspace.key_of``, for a key of any database."""
+    """Like ``string_key``, for a key of any database."""
     if key.database == keyspace.database:
-        return keyspace.key_of(key.name, action)
+        return string_key(keyspace, key.name, action)
     with keyspace.using(key.database):
-        return keyspace.key_of(key.name, action)
+        return string_key(keyspace, key.name, action)

@@ -2,7 +2,7 @@
 
 A function that returns ``Steps`` is a generator, which ``resp/pipeline.py`` can pause at a ``yield`` once it
 has used up its budget. Work is added to ``keyspace.cost``, in units of one row read. Separately,
-``charge_result(bytes, items)`` adds to the size of the reply, and raises an error if that gets too large.
+``result.charge(bytes, items)`` adds to the size of the reply, and raises an error if that gets too large.
 """
 
 from collections.abc import Sequence
@@ -59,7 +59,7 @@ def scan_collection(keyspace: Keyspace, kind: Kind, name: bytes, options: ScanOp
     def visit(view: View) -> None:
         element = collections.name_of_element(view.key)
         if view.value is not None and matches(element):
-            keyspace.charge_result(len(element) + len(view.value.body))
+            keyspace.result.charge(len(element) + len(view.value.body))
             items.extend((element, view.value.body) if has_values else (element,))
 
     collection = yield from collections.open_collection(keyspace, kind, name)
@@ -103,7 +103,7 @@ def _read_drawn(keyspace: Keyspace, keys: list[Key], *, has_values: bool) -> Ste
             if value is None:
                 return None
             body = value.body
-        keyspace.charge_result(len(element) + len(body))
+        keyspace.result.charge(len(element) + len(body))
         items[element] = body
         yield
     return items
@@ -114,11 +114,11 @@ def _sample_items(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -> 
     if count >= 0 or not elements:
         return (yield from _take_random(elements, min(abs(count), len(elements))))
     # Charge for the number of items first, so that a huge count fails before any work is done.
-    keyspace.charge_result(0, -count)
+    keyspace.result.charge(0, -count)
     sampled = []
     for _ in range(-count):
         sampled.append(element := choice(elements))
-        keyspace.charge_result(len(element) + len(items[element]), 0)
+        keyspace.result.charge(len(element) + len(items[element]), 0)
         # Four samples count as one row read.
         keyspace.cost += len(sampled) % 4 == 0
         yield

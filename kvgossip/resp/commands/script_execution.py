@@ -37,7 +37,9 @@ from kvgossip.resp.scripting.cache import Script, sha1_hex
 from kvgossip.resp.scripting.interpreter import MEMORY_BYTES_MAX, ScriptStoppedError
 from kvgossip.resp.unsupported import record_unsupported
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps, T
+from kvgossip.service.keyspace import staging
+from kvgossip.service.keyspace.keyspace import Steps, T
+from kvgossip.service.keyspace.result_budget import NoMemoryError
 
 _STOPPING_REASONS = frozenset({Reason.INCOMPLETE, Reason.OVERLOADED, Reason.DISK_FULL})
 """Clients retry after these errors, which is safe only if the script's earlier writes are undone."""
@@ -74,7 +76,7 @@ class ScriptExecution:
         message_count = len(client.held_messages)
         try:
             with keyspace.using(keyspace.database):  # a SELECT lasts until the script ends
-                outcome = yield from keyspace.all_or_nothing(request)
+                outcome = yield from staging.all_or_nothing(keyspace, request)
         except Exception as error:
             client.discard_messages_after(message_count)
             if isinstance(error, NoMemoryError):
@@ -102,7 +104,7 @@ class ScriptExecution:
                 if kind not in (b"part", b"result"):
                     yield from self._answer(kind, fields)
                     continue
-                self._keyspace.charge_result(len(fields[0]))
+                self._keyspace.result.charge(len(fields[0]))
                 reply.add(ChunkedReply(fields))
                 yield from reply.encode_added()
                 if kind == b"result":
@@ -111,9 +113,9 @@ class ScriptExecution:
     def _answer(self, kind: bytes, fields: list[bytes]) -> Steps[None]:
         match kind, fields:
             case b"call", [protocol, *arguments]:
-                result_bytes = self._keyspace.result_bytes
+                result_bytes = self._keyspace.result.size_bytes
                 yield from self._send((yield from self._call(arguments)), int(protocol))
-                self._keyspace.result_bytes = result_bytes  # the node no longer holds that reply
+                self._keyspace.result.size_bytes = result_bytes  # the node no longer holds that reply
             case b"check", [_, *arguments]:
                 yield from self._send(self._check_permissions(arguments))
             case b"source", []:
@@ -161,7 +163,7 @@ class ScriptExecution:
         """Stop a script that is out of time, or whose uncommitted writes could exhaust the node's memory."""
         self._interpreter.check_may_continue()
         bytes_max = self._client.node.streams.bytes_max
-        if self._keyspace.undoable_bytes > bytes_max:
+        if staging.undoable_bytes(self._keyspace) > bytes_max:
             raise ScriptStoppedError(
                 f"OOM the writes of the script need more than {bytes_max >> 20} MiB of memory; write less in"
                 " each call, or raise stream_bytes_max"

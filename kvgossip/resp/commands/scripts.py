@@ -128,7 +128,7 @@ def _find(client: RedisClient, sha: bytes) -> Script:
 
 
 def _which_exist(client: RedisClient, shas: tuple[bytes, ...]) -> Steps[Reply]:
-    client.keyspace.charge_result(0, len(shas))
+    client.keyspace.result.charge(0, len(shas))
     flags = []
     for sha in shas:
         flags.append(int(client.server.scripts.get(sha.lower()) is not None))

@@ -16,8 +16,9 @@ from kvgossip.resp.arguments import SYNTAX_ERROR, parse_integer
 from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, CommandMode, CommandTable, RedisClient
 from kvgossip.resp.commands.scanning import parse_sample_size, parse_scan, sample_elements, scan_collection
 from kvgossip.resp.replies import CommandError, Reply, SetReply
-from kvgossip.service.keyspace import collections, set_algebra, sets
+from kvgossip.service.keyspace import collections, set_algebra, sets, staging
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, T
+from kvgossip.service.keyspace.naming import require_writable
 
 COMMANDS = CommandTable()
 _Operation = Callable[[Keyspace, Sequence[Key]], Steps[list[bytes]]]
@@ -113,7 +114,7 @@ def _combine_and_store(
         yield from sets.store(client.keyspace, target, members)
         return len(members)
 
-    client.keyspace.require_write([target])
+    require_writable(client.keyspace, [target])
     return (yield from _atomically(client.keyspace, steps()))
 
 
@@ -153,7 +154,7 @@ def _parse_limit(arguments: Sequence[bytes]) -> Steps[int]:
 
 def _atomically(keyspace: Keyspace, steps: Steps[T]) -> Steps[T]:
     """Keep other writes out until ``steps`` ends, unless an enclosing transaction or script already does."""
-    return steps if keyspace.is_atomic else keyspace.all_or_nothing(steps)
+    return steps if keyspace.is_atomic else staging.all_or_nothing(keyspace, steps)
 
 
 def _open_set(client: RedisClient, name: bytes, action: Action = Action.READ) -> Steps[Key]:

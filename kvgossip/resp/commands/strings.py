@@ -2,7 +2,7 @@
 
 A handler that returns ``Steps`` is a generator: it yields wherever ``resp/pipeline.py`` may pause it to serve
 other clients, and returns its reply. Plain GET and SET avoid the cost of a generator where they can.
-``charge_result`` counts bytes toward the size limit of a reply. ``COMMANDS.add`` takes the arity as Redis
+``result.charge`` counts bytes toward the size limit of a reply. ``COMMANDS.add`` takes the arity as Redis
 counts it: including the command name, with -N for at least N.
 
 An *incomplete* node has not finished copying the data of its cluster, so a key that it lacks may still exist
@@ -26,7 +26,9 @@ from kvgossip.resp.replies import OK, CommandError, Reply
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service.completeness import can_report_absence
 from kvgossip.service.keyspace import generic, strings
-from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
+from kvgossip.service.keyspace.key_types import WrongTypeError, look_up, may_be_collection
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import require_writable, string_key
 
 COMMANDS = CommandTable()
 _PAIRS = (1, -1, 2)
@@ -57,12 +59,12 @@ _NO_OPTIONS = SetOptions()
 @COMMANDS.add("get", 2, CommandMode.READ)
 def get(client: RedisClient, name: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
-    view = keyspace.read(keyspace.key_of(name))
+    view = keyspace.read(string_key(keyspace, name))
     if view.value is None:
-        if keyspace.may_be_collection(name) or not can_report_absence(keyspace.caller):
+        if may_be_collection(keyspace, name) or not can_report_absence(keyspace.caller):
             return _get_missing(keyspace, name)
         return None
-    keyspace.charge_result(len(view.value.body))
+    keyspace.result.charge(len(view.value.body))
     return view.value.body
 
 
@@ -70,8 +72,8 @@ def get(client: RedisClient, name: bytes) -> Reply | Steps[Reply]:
 def mget(client: RedisClient, *keys: bytes) -> Steps[Reply]:
     keyspace, bodies = client.keyspace, []
     for name in keys:
-        body = _body_of(keyspace.get(keyspace.key_of(name)))
-        keyspace.charge_result(len(body or b""))
+        body = _body_of(keyspace.get(string_key(keyspace, name)))
+        keyspace.result.charge(len(body or b""))
         bodies.append(body)
         yield
     return bodies
@@ -137,8 +139,8 @@ def _set_with_options(keyspace: Keyspace, name: bytes, body: bytes, *arguments: 
     old = None
     should_write = True
     if options.reads_old_value:
-        keyspace.require_write([name])
-        kind, old = yield from keyspace.look_up(name)
+        require_writable(keyspace, [name])
+        kind, old = yield from look_up(keyspace, name)
         is_hash_or_set = kind is not None and old is None
         needs_string = options.returns_old or options.condition == b"ifeq"
         if is_hash_or_set and needs_string:
@@ -196,7 +198,7 @@ def msetnx(client: RedisClient, *pairs: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
     writes = yield from _prepare_pairs(keyspace, "msetnx", pairs, NX_CONTENT_TYPE)
     for name in pairs[::2]:
-        kind, _ = yield from keyspace.look_up(name)
+        kind, _ = yield from look_up(keyspace, name)
         if kind is not None:
             return 0
         yield
@@ -215,7 +217,7 @@ def getdel(client: RedisClient, name: bytes) -> Steps[Reply]:
 def getex(client: RedisClient, name: bytes, *arguments: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
     options = yield from _parse_options("getex", arguments)
-    key = keyspace.key_of(name, Action.WRITE)
+    key = string_key(keyspace, name, Action.WRITE)
     value = yield from strings.get(keyspace, name)
     if value is None:
         return None
@@ -255,7 +257,7 @@ def _increment(sign: int, client: RedisClient, name: bytes, amount: bytes = b"1"
     old = yield from strings.get(keyspace, name, is_type_check=True)
     if old is not None:
         parse_integer(old.body)  # raises unless the old value is an integer
-    return strings.increment(keyspace, keyspace.key_of(name), sign * delta)
+    return strings.increment(keyspace, string_key(keyspace, name), sign * delta)
 
 
 for _name, _arity, _sign in (("incr", 2, 1), ("decr", 2, -1), ("incrby", 3, 1), ("decrby", 3, -1)):

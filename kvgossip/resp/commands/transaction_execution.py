@@ -34,8 +34,10 @@ from kvgossip.resp.replies import (
 )
 from kvgossip.resp.reply_encoder import ReplyEncoder
 from kvgossip.service.completeness import can_report_absence
-from kvgossip.service.keyspace import generic
-from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, NoMemoryError, Steps
+from kvgossip.service.keyspace import staging
+from kvgossip.service.keyspace.fingerprint import read_fingerprint
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.result_budget import RESULT_BYTES_MAX, NoMemoryError
 
 _SHORT_REPLY_BYTES = 256
 """A reply up to this size, such as the OK of a write, is sent even if the total exceeds the size limit."""
@@ -49,7 +51,7 @@ def execute_queue(client: RedisClient, queue: TransactionQueue) -> Steps[Reply]:
     stores_values = not write_names.issubset(_DELETES)
     if stores_values:
         # A node with a full disk accepts only deletes, so it would apply just that part of the transaction.
-        keyspace.check_accepts_values()
+        staging.check_accepts_values(keyspace)
     read_budget = CostBudget.for_reads(keyspace)
     if (yield from _has_watched_key_changed(client, read_budget)):
         return NULL_ARRAY
@@ -68,7 +70,7 @@ def _has_watched_key_changed(client: RedisClient, budget: CostBudget) -> Steps[b
     keyspace = client.keyspace
     for (database, name), fingerprint_at_watch in client.watched.items():
         with keyspace.using(database):
-            fingerprint = yield from budget.spend_on(generic.read_fingerprint(keyspace, name))
+            fingerprint = yield from budget.spend_on(read_fingerprint(keyspace, name))
         if fingerprint.differs_from(fingerprint_at_watch):
             return True
     return False
@@ -97,7 +99,7 @@ def _run_all(
         budget = write_budget if is_write else read_budget
         # A handler adds the size of its reply to this counter, and fails if the sum gets too large. Earlier
         # replies count toward that limit for a read, but must not make a write fail.
-        keyspace.result_bytes = 0 if is_write else replies.size_bytes
+        keyspace.result.size_bytes = 0 if is_write else replies.size_bytes
         reply = ReplyEncoder(keyspace, client.protocol)
         try:
             reply.add((yield from budget.spend_on(run(command, arguments))))
@@ -120,5 +122,5 @@ def _reserve_reply_memory(keyspace: Keyspace, total_bytes: int) -> None:
         raise CommandError(
             f"ERR the command was executed, but its reply is too large for a transaction; {TOO_LARGE_HINT}"
         )
-    keyspace.result_bytes = 0  # the exact total replaces the handler's estimate
-    keyspace.charge_result(total_bytes, count=0)
+    keyspace.result.size_bytes = 0  # the exact total replaces the handler's estimate
+    keyspace.result.charge(total_bytes, count=0)

@@ -31,8 +31,10 @@ from kvgossip.resp.replies import (
     Reply,
     status,
 )
-from kvgossip.service.keyspace import generic
-from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, NoMemoryError, Steps
+from kvgossip.service.keyspace import staging
+from kvgossip.service.keyspace.fingerprint import read_fingerprint
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.result_budget import RESULT_BYTES_MAX, NoMemoryError
 
 COMMANDS = CommandTable()
 NEVER_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
@@ -115,7 +117,7 @@ def watch(client: RedisClient, *names: bytes) -> Steps[Reply]:
         raise CommandError(f"ERR a connection can watch at most {WATCHED_MAX} keys; call UNWATCH")
     for key in keys:
         if key not in client.watched:
-            client.watched[key] = yield from generic.read_fingerprint(client.keyspace, key.name)
+            client.watched[key] = yield from read_fingerprint(client.keyspace, key.name)
         yield
     return OK
 
@@ -139,7 +141,7 @@ def exec_(client: RedisClient) -> Steps[Reply]:
         _reserve_largest_reply(keyspace)  # so that a lack of memory cannot make these commands run twice
     database, message_count = keyspace.database, len(client.held_messages)
     try:
-        reply = yield from keyspace.all_or_nothing(execute_queue(client, queue))
+        reply = yield from staging.all_or_nothing(keyspace, execute_queue(client, queue))
     except NoMemoryError:  # the writes are undone; also undo SELECT and PUBLISH
         keyspace.database = database
         client.discard_messages_after(message_count)
@@ -150,5 +152,5 @@ def exec_(client: RedisClient) -> Steps[Reply]:
 
 def _reserve_largest_reply(keyspace: Keyspace) -> None:
     """Reserve enough memory for any reply, or raise ``NoMemoryError``."""
-    keyspace.charge_result(RESULT_BYTES_MAX, count=0)
-    keyspace.result_bytes = 0  # the reservation remains, but the reply is still empty
+    keyspace.result.charge(RESULT_BYTES_MAX, count=0)
+    keyspace.result.size_bytes = 0  # the reservation remains, but the reply is still empty

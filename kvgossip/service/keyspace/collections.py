@@ -9,7 +9,7 @@ one that it has not received, so ``check_complete`` rejects whatever depends on 
 (``service/completeness.py``).
 
 The terms are those of Redis: a *hash* is stored as ``Kind.MAP``, and a *string* is a plain key.
-``keyspace.charge_result`` adds to the size of the response, and raises an error once that is too large.
+``keyspace.result.charge`` adds to the size of the response, and raises an error once that is too large.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,8 +35,17 @@ from kvgossip.node.read_path.view import read_collection_expiry
 from kvgossip.node.write_path.operations import Write
 from kvgossip.service import validation
 from kvgossip.service.completeness import can_report_absence, check_complete, check_element_removal
+from kvgossip.service.keyspace import staging
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
-from kvgossip.service.keyspace.keyspace import COLLECTION_TYPES, Keyspace, Steps, WrongTypeError
+from kvgossip.service.keyspace.key_types import (
+    COLLECTION_TYPES,
+    WrongTypeError,
+    collection_exists,
+    has_live_element,
+    may_be_collection,
+)
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import redis_name_of, stored_key, string_key, validated_key
 
 WRITES_PER_STEP = 64
 DRAWN_MAX = 1_024
@@ -48,12 +57,12 @@ def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, action: Action 
 
     Concurrent writes can give a name several types. A string then hides a hash, and both hide a set.
     """
-    if keyspace.read_string(keyspace.key_of(name, action)) is not None:
+    if keyspace.read_string(string_key(keyspace, name, action)) is not None:
         raise WrongTypeError
-    collection = keyspace.checked_key(kind, name)
+    collection = validated_key(keyspace, kind, name)
     # If the name exists with the other type, only a hash that also exists may be opened.
-    if (yield from keyspace.has_elements(Kind.MAP if kind is Kind.SET else Kind.SET, name)):
-        shadows_set = kind is Kind.MAP and (yield from keyspace.has_elements(kind, name))
+    if (yield from collection_exists(keyspace, Kind.MAP if kind is Kind.SET else Kind.SET, name)):
+        shadows_set = kind is Kind.MAP and (yield from collection_exists(keyspace, kind, name))
         if not shadows_set:
             raise WrongTypeError
     return collection
@@ -76,7 +85,7 @@ def get_many(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> 
     bodies: list[bytes | None] = []
     for element in elements:
         value = get(keyspace, collection, element)
-        keyspace.charge_result(0 if value is None else len(value.body))
+        keyspace.result.charge(0 if value is None else len(value.body))
         bodies.append(None if value is None else value.body)
         yield
     return bodies
@@ -89,7 +98,7 @@ def get_all(keyspace: Keyspace, collection: Key, *, has_values: bool = True) -> 
     while not scan.is_done:
         for view in keyspace.step(scan):
             body = view.value.body if has_values and view.value is not None else b""
-            keyspace.charge_result(len(view.key) - len(collection) + len(body))
+            keyspace.result.charge(len(view.key) - len(collection) + len(body))
             elements[name_of_element(view.key)] = body
         yield
     return elements
@@ -106,7 +115,7 @@ def plan_copy(keyspace: Keyspace, source: Key, target: Key) -> Steps[list[Write]
     while not scan.is_done:
         for view in keyspace.step(scan):
             value = with_own_ttl(view, keyspace.wall_ms)
-            keyspace.charge_result(len(view.key) - len(source) + len(value.body))
+            keyspace.result.charge(len(view.key) - len(source) + len(value.body))
             writes.append(Write(make_element_key(target, element_name(view.key)), value))
         yield
     return writes
@@ -153,7 +162,7 @@ def write_all(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[int]:
     """Stage writes to elements a few at a time, and return how many elements are new."""
     created = 0
     for step_writes in _split_into_steps(writes):
-        for written in keyspace.write(step_writes):
+        for written in staging.write(keyspace, step_writes):
             if written is not None and written.created:
                 created += 1
         yield
@@ -177,7 +186,7 @@ def replace(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) ->
     """Write a field, and keep its own TTL if it has one."""
     view = keyspace.read(element_key(collection, element))
     expires_ms = 0 if view.value is None else with_own_ttl(view, keyspace.wall_ms).expires_ms
-    keyspace.write([validation.put(view.key, body, expires_ms=expires_ms)])
+    staging.write(keyspace, [validation.put(view.key, body, expires_ms=expires_ms)])
 
 
 def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> bool:
@@ -185,10 +194,10 @@ def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> 
     key = element_key(collection, element)
     if keyspace.get(key) is not None:
         return False
-    (written,) = keyspace.write([validation.put(key, body)])
+    (written,) = staging.write(keyspace, [validation.put(key, body)])
     assert written is not None
     # Another node may accept the same set-if-absent (NX) write. Track it, so that the conflict is detected.
-    keyspace.record_nx_write(key, written)
+    staging.record_nx_write(keyspace, key, written)
     return True
 
 
@@ -204,8 +213,8 @@ def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> St
         yield
     # An incomplete node must fail before the first removal if it lacks one of the elements.
     yield from keyspace.require_known(keys)
-    name = keyspace.name_of(collection)
-    hides_set = kind_of(collection) is Kind.MAP and (yield from keyspace.has_elements(Kind.SET, name))
+    name = redis_name_of(keyspace, collection)
+    hides_set = kind_of(collection) is Kind.MAP and (yield from collection_exists(keyspace, Kind.SET, name))
     if hides_set:
         check_complete(keyspace.caller)
     for key in keys:
@@ -213,19 +222,19 @@ def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> St
         # that TTL, also for the elements that it has not received.
         check_element_removal(keyspace.caller, keyspace.rows, key, keyspace.wall_ms)
         # Writing None deletes the element, and the result is None if there was nothing to delete.
-        removed += keyspace.write([Write(key, None)])[0] is not None
+        removed += staging.write(keyspace, [Write(key, None)])[0] is not None
         yield
-    if hides_set and not (yield from keyspace.has_elements(Kind.MAP, name)):
-        yield from delete_collection(keyspace, keyspace.stored_key(Kind.SET, name))
+    if hides_set and not (yield from collection_exists(keyspace, Kind.MAP, name)):
+        yield from delete_collection(keyspace, stored_key(keyspace, Kind.SET, name))
     return removed
 
 
 def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     """Delete the hash and the set with this name. False if there is neither."""
     has_deleted = False
-    if keyspace.may_be_collection(name):
+    if may_be_collection(keyspace, name):
         for kind in reversed(COLLECTION_TYPES):  # the set first, while the hash still hides it
-            has_deleted |= yield from delete_collection(keyspace, keyspace.stored_key(kind, name))
+            has_deleted |= yield from delete_collection(keyspace, stored_key(keyspace, kind, name))
     return has_deleted
 
 
@@ -234,7 +243,7 @@ def delete_collection(keyspace: Keyspace, collection: Key) -> Steps[bool]:
 
     One that has expired here is deleted too, because another node may have renewed it.
     """
-    is_live = yield from keyspace.is_live(collection)
+    is_live = yield from has_live_element(keyspace, collection)
     has_had_ttl = read_collection_expiry(keyspace.rows, collection) is not None
     # Skip an expired collection if this node is incomplete, because ``delete_range`` would raise an error.
     if is_live or (has_had_ttl and can_report_absence(keyspace.caller)):
@@ -255,7 +264,9 @@ def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
         planned = deletion.plan(keyspace.rows, keyspace.wall_ms)
         keyspace.cost += 2 + len(deletion.seen_dots)
         if planned:
-            are_written = [written is not None for written in keyspace.write(planned, skips_changed=True)]
+            are_written = [
+                written is not None for written in staging.write(keyspace, planned, skips_changed=True)
+            ]
             deletion.record(planned, are_written, keyspace.rows, keyspace.wall_ms)
         yield
     return deletion.deleted

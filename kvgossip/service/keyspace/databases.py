@@ -19,8 +19,10 @@ from kvgossip.node.read_path.scan_range import upper_bound
 from kvgossip.node.read_path.view import view_of
 from kvgossip.node.write_path.operations import Write
 from kvgossip.service.completeness import check_complete
-from kvgossip.service.keyspace import collections
-from kvgossip.service.keyspace.keyspace import COLLECTION_TYPES, TYPES, Keyspace, Steps
+from kvgossip.service.keyspace import collections, staging
+from kvgossip.service.keyspace.key_types import COLLECTION_TYPES, TYPES
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import require_databases, supports_databases
 
 
 def scan_database(keyspace: Keyspace, kind: Kind, action: Action, prefix: bytes = b"") -> list[Scan]:
@@ -37,12 +39,12 @@ def scan_database(keyspace: Keyspace, kind: Kind, action: Action, prefix: bytes 
     )
     prefixed_names = scan(Key(kind_byte + prefixed_name(keyspace.database, prefix)))
     if keyspace.database:
-        keyspace.require_databases()
+        require_databases(keyspace)
         return [prefixed_names]
     if kind is not Kind.KV and b"\0" in prefix:
-        return [prefixed_names] if keyspace.has_databases() else []
+        return [prefixed_names] if supports_databases(keyspace) else []
     plain = Key(kind_byte + prefix)
-    if not keyspace.has_databases():
+    if not supports_databases(keyspace):
         return [scan(plain)]
     reserved = kind_byte + RESERVED_PREFIX
     return [scan(plain, end=reserved), prefixed_names, scan(plain, start=upper_bound(reserved))]
@@ -126,5 +128,5 @@ def _delete_expired_strings(keyspace: Keyspace, scan: Scan) -> Steps[None]:
             view = view_of(key, decode_entry(key, data), "", keyspace.wall_ms)
             keyspace.cost += 1
             if view.value is None and not view.is_deleted:
-                keyspace.write([Write(key, None)])
+                staging.write(keyspace, [Write(key, None)])
         yield

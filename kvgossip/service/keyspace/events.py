@@ -24,7 +24,9 @@ from kvgossip.model.permissions import Action
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.keyspace.keyspace import COLLECTION_TYPES, TYPES, Keyspace
+from kvgossip.service.keyspace.key_types import COLLECTION_TYPES, TYPES, has_live_element, may_be_collection
+from kvgossip.service.keyspace.keyspace import Keyspace
+from kvgossip.service.keyspace.naming import redis_key_of, stored_key
 from kvgossip.service.watch import HEARTBEAT_S, Watcher, WatchEvent
 
 EMPTY_CHECK_COST_MAX = 1_000
@@ -67,7 +69,7 @@ class KeyEvents:
         for event in events or ():
             if event.name == "reset":  # the watch cannot continue without a gap
                 raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
-            if event.view is not None and (name := keyspace.locate(event.view.key)):
+            if event.view is not None and (name := redis_key_of(keyspace, event.view.key)):
                 key = collection_of(event.view.key) if is_element(event.view.key) else event.view.key
                 event_names = _redis_event_names(event)
                 if event.view.value is None and has_other_type(name, kind_of(key)):
@@ -91,10 +93,10 @@ class KeyEvents:
         """
         keyspace = self._keyspace
         with keyspace.using(key.database):
-            if keyspace.read(keyspace.stored_key(Kind.KV, key.name)).value is not None:
+            if keyspace.read(stored_key(keyspace, Kind.KV, key.name)).value is not None:
                 return changed_kind is not Kind.KV
-            for kind in COLLECTION_TYPES if keyspace.may_be_collection(key.name) else ():
-                if self._has_elements(keyspace.stored_key(kind, key.name)):
+            for kind in COLLECTION_TYPES if may_be_collection(keyspace, key.name) else ():
+                if self._has_elements(stored_key(keyspace, kind, key.name)):
                     return changed_kind is not kind
         return False
 
@@ -103,7 +105,7 @@ class KeyEvents:
 
         The scan must skip tombstones. It yields after each page, and adds the rows that it read to ``cost``.
         """
-        steps = self._keyspace.is_live(collection)
+        steps = has_live_element(self._keyspace, collection)
         cost_max = self._keyspace.cost + EMPTY_CHECK_COST_MAX
         try:
             while self._keyspace.cost < cost_max:

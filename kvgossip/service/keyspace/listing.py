@@ -18,7 +18,9 @@ from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import View
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.databases import scan_database
-from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps
+from kvgossip.service.keyspace.key_types import TYPES, collection_exists, may_be_collection
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import redis_key_of, stored_key
 
 CURSOR_SHIFT_BITS = 11
 """A cursor has 53 bits, because JavaScript clients keep it in a double."""
@@ -41,7 +43,7 @@ def list_names(
     remaining = count
     if start and is_element(start):  # recheck the whole collection, as only earlier elements may be left
         start = collection_of(start)
-    kinds = sorted(TYPES) if keyspace.may_be_collection(prefix) else [Kind.KV]
+    kinds = sorted(TYPES) if may_be_collection(keyspace, prefix) else [Kind.KV]
     scans = [scan for kind in kinds for scan in scan_database(keyspace, kind, Action.READ, prefix)]
     for scan in scans:
         kind = kind_of(scan.prefix)
@@ -51,7 +53,7 @@ def list_names(
             for view in keyspace.step(scan):
                 if remaining == 0:
                     return _cursor_at(keyspace, view.key)
-                located = keyspace.locate(view.key)
+                located = redis_key_of(keyspace, view.key)
                 if located and (is_string or not (yield from _is_shadowed(keyspace, kind, located.name))):
                     visit(view, located.name)
                 if remaining is not None:
@@ -99,7 +101,7 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
     if len(keys) < SAMPLED_ROWS:
         keys += replica.find_keys(0, ID_MAX, rows_max=SAMPLED_ROWS - len(keys))
     readable = [key for key in keys if _has_redis_type(key) and permissions.may_read(_stored_name(key))]
-    live = [keyspace.locate(key) for key in readable if keyspace.read(key).value is not None]
+    live = [redis_key_of(keyspace, key) for key in readable if keyspace.read(key).value is not None]
     names = [key.name for key in live if key is not None and key.database == keyspace.database]
     cursor = 0
     while not names:  # most rows are tombstones or in other databases, or the client may not read them
@@ -114,9 +116,9 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
 
 def _is_shadowed(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
     """Return True if another type hides this name: a string hides a hash, and both hide a set."""
-    if keyspace.read(keyspace.stored_key(Kind.KV, name)).value is not None:
+    if keyspace.read(stored_key(keyspace, Kind.KV, name)).value is not None:
         return True
-    return kind is Kind.SET and (yield from keyspace.has_elements(Kind.MAP, name))
+    return kind is Kind.SET and (yield from collection_exists(keyspace, Kind.MAP, name))
 
 
 def _cursor_if_over_budget(keyspace: Keyspace, scan: Scan, count: int) -> int | None:

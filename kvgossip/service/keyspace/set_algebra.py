@@ -25,7 +25,7 @@ def intersection(keyspace: Keyspace, sets: Sequence[Key], limit: int = 0) -> Ste
         for view in keyspace.step(scan):
             member = collections.name_of_element(view.key)
             if (yield from _is_in_all(keyspace, others, member)):
-                keyspace.charge_result(len(member))
+                keyspace.result.charge(len(member))
                 members.append(member)
                 if len(members) == limit:
                     return members

@@ -13,8 +13,9 @@ from kvgossip.node.read_path.view import peek_element, read_collection_expiry
 from kvgossip.service import validation
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.keyspace import collections, generic
+from kvgossip.service.keyspace import collections, generic, staging
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.keyspace.naming import validated_key
 
 MEMBERS_MAX = 20_000
 """How many members one operation may add, and how many it may remove."""
@@ -29,7 +30,7 @@ def pop(keyspace: Keyspace, collection: Key, count: int) -> Steps[list[bytes]]:
     members = []
     for key in keys:
         member = collections.name_of_element(key)
-        keyspace.charge_result(len(member))
+        keyspace.result.charge(len(member))
         members.append(member)
         yield
     yield from collections.remove(keyspace, collection, members)
@@ -41,8 +42,8 @@ def store(keyspace: Keyspace, name: bytes, members: Collection[bytes]) -> Steps[
     _check_size(len(members), "stored", "add them with SADD")
     replaced_count = yield from generic.count_elements(keyspace, name, MEMBERS_MAX + 1)
     _check_size(replaced_count, "replaced", "delete the destination first")
-    keyspace.check_accepts_values()
-    collection = keyspace.checked_key(Kind.SET, name)
+    staging.check_accepts_values(keyspace)
+    collection = validated_key(keyspace, Kind.SET, name)
     writes = []
     for member in members:
         writes.append(validation.put(collections.element_key(collection, member), b""))

@@ -15,6 +15,7 @@ from kvgossip.model.ids import ID_MAX, Key, Kind, collection_of, element_bounds,
 from kvgossip.node.read_path.view import View, expiry_ms, read_collection_expiry
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.listing import list_names
+from kvgossip.service.keyspace.naming import available_databases, has_used_databases, redis_key_of
 
 EXACT_COST_MAX = 1_000
 SAMPLED_ROWS = 512
@@ -30,7 +31,7 @@ def measure_databases(keyspace: Keyspace) -> Steps[dict[int, DatabaseSize]]:
     """Return the size of each database that has keys which the client may read."""
     sizes = {}
     estimates = None
-    for database in keyspace.all_databases() if keyspace.has_marker() else [0]:
+    for database in available_databases(keyspace) if has_used_databases(keyspace) else [0]:
         with keyspace.using(database):
             size, is_exact = _count(keyspace)
         yield
@@ -62,7 +63,7 @@ def _estimate(keyspace: Keyspace) -> Steps[dict[int, DatabaseSize]]:
         if not _represents_key(keyspace, key):
             continue
         owner = collection_of(key) if is_element(key) else key
-        located = keyspace.locate(owner)
+        located = redis_key_of(keyspace, owner)
         view = keyspace.read(key)
         if located is not None and view.value is not None and permissions.may_read(name_of(owner)):
             expiry_times[located.database].append(_expiry_of(keyspace, view))

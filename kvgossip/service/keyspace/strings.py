@@ -18,14 +18,17 @@ from kvgossip.node.write_path.operations import Increment, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service import validation
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.keyspace import staging
 from kvgossip.service.keyspace.collections import delete_collections
-from kvgossip.service.keyspace.keyspace import (
-    BYTES_PER_COST,
+from kvgossip.service.keyspace.key_types import (
     COLLECTION_TYPES,
-    Keyspace,
-    Steps,
     WrongTypeError,
+    look_up,
+    may_be_collection,
+    require_no_collection,
 )
+from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps
+from kvgossip.service.keyspace.naming import redis_name_of, stored_key, string_key
 
 
 def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Steps[Value | None]:
@@ -34,7 +37,7 @@ def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Step
     On an incomplete node a missing name is an error, unless ``is_type_check`` says that only the type
     matters.
     """
-    kind, value = yield from keyspace.look_up(name, is_type_check=is_type_check)
+    kind, value = yield from look_up(keyspace, name, is_type_check=is_type_check)
     if value is None and kind is not None:
         raise WrongTypeError
     return value
@@ -44,7 +47,7 @@ def prepare(
     keyspace: Keyspace, name: bytes, body: bytes, expires_ms: int = 0, content_type: str = ""
 ) -> Write:
     """Validate and build a write to pass to ``put``."""
-    return validation.put(keyspace.key_of(name, Action.WRITE), body, content_type, expires_ms)
+    return validation.put(string_key(keyspace, name, Action.WRITE), body, content_type, expires_ms)
 
 
 def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
@@ -54,18 +57,18 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
     generator itself, which keeps a plain SET cheap. On an incomplete node, use ``put``, which first checks
     what the string replaces.
     """
-    (written,) = keyspace.write((write,))
+    (written,) = staging.write(keyspace, (write,))
     value = write.value
     assert written is not None
     assert value is not None
     keyspace.cost += len(value.body) // BYTES_PER_COST
     if value.content_type == NX_CONTENT_TYPE:
-        keyspace.record_nx_write(write.key, written, value.expires_ms)
+        staging.record_nx_write(keyspace, write.key, written, value.expires_ms)
     else:
-        keyspace.record_replacement(write.key, written.stamp)
+        staging.record_replacement(keyspace, write.key, written.stamp)
     # An incomplete node may overwrite a string, but cannot delete a hash or set that the string hides.
-    if keyspace.may_be_collection(write.key) and (written.created or not keyspace.is_incomplete):
-        name = keyspace.name_of(write.key)
+    if may_be_collection(keyspace, write.key) and (written.created or not keyspace.is_incomplete):
+        name = redis_name_of(keyspace, write.key)
         if _has_collection_rows(keyspace, name):
             return delete_collections(keyspace, name)
     return None
@@ -79,7 +82,7 @@ def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
     """
     for write in writes if keyspace.is_incomplete else ():
         if keyspace.read(write.key).value is None:
-            yield from keyspace.require_no_collection(keyspace.name_of(write.key))
+            yield from require_no_collection(keyspace, redis_name_of(keyspace, write.key))
         yield
     for write in writes:
         yield from put_one(keyspace, write) or ()
@@ -90,14 +93,16 @@ def replace(keyspace: Keyspace, name: bytes, old: Value | None, body: bytes) -> 
     """Change the bytes of a string that ``get`` has just returned, and keep its TTL and content type."""
     content_type = "" if old is None or old.content_type == NX_CONTENT_TYPE else old.content_type
     keyspace.cost += len(body) // BYTES_PER_COST
-    keyspace.write([prepare(keyspace, name, body, 0 if old is None else old.expires_ms, content_type)])
+    staging.write(
+        keyspace, [prepare(keyspace, name, body, 0 if old is None else old.expires_ms, content_type)]
+    )
 
 
 def increment(keyspace: Keyspace, key: Key, amount: int) -> int:
     """Add to the counter in a string or a field, and return its value on this node."""
     if abs(amount) > COUNTER_VALUE_MAX:
         raise OperationError(Reason.OUT_OF_RANGE, f"the absolute value can be at most {COUNTER_VALUE_MAX}")
-    (written,) = keyspace.write([Increment(key, amount)])
+    (written,) = staging.write(keyspace, [Increment(key, amount)])
     assert written is not None
     assert written.counter_value is not None
     return written.counter_value
@@ -108,10 +113,10 @@ def _has_collection_rows(keyspace: Keyspace, name: bytes) -> bool:
 
     The row with its TTL directly precedes its elements, so one seek per type finds both.
     """
-    if not keyspace.may_be_collection(name):
+    if not may_be_collection(keyspace, name):
         return False
     for kind in COLLECTION_TYPES:
-        collection = keyspace.stored_key(kind, name)
+        collection = stored_key(keyspace, kind, name)
         _, end = element_bounds(collection)
         keyspace.cost += 2
         if keyspace.rows.scan_bytes(collection, end, rows_max=1, bytes_max=1):
