@@ -31,7 +31,7 @@ from kvgossip.node.interface.status import ConvergenceReport
 from kvgossip.sim.case import Case, Report
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.checkers.availability import AvailableAlone
-from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
+from kvgossip.sim.checkers.bootstrap.checker import WholeBeforeServing
 from kvgossip.sim.checkers.cluster_isolation import ClustersStayApart
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.counter_semantics import ChangesAddUp

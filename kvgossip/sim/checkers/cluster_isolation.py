@@ -19,12 +19,12 @@ class ClustersStayApart(Checker):
             return
         is_foreign = durable.node in self._oracle.foreign_nodes
         for change in durable.changes:
-            for writer in _writers(change.written):
+            for writer in _writers(change.stored_after):
                 if writer in self._oracle.undecided_writers:
                     continue
                 if (writer in self._oracle.foreign_writers) != is_foreign:
                     raise self.fail(
-                        f"{durable.node} holds {change.written} of {change.key!r} from another cluster"
+                        f"{durable.node} holds {change.stored_after} of {change.key!r} from another cluster"
                     )
 
 

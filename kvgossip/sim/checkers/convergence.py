@@ -24,7 +24,7 @@ from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 class Convergence(Checker):
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            for write in writes_in(change.key, change.written):
+            for write in writes_in(change.key, change.stored_after):
                 self._check_origin(durable.node, write)
 
     def on_settled(self, states: list[NodeState]) -> None:

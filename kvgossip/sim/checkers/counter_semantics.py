@@ -1,9 +1,12 @@
 """Checks the observed-remove semantics of counters, sets and maps.
 
-A PUT, a DELETE or a TTL change is a *reset*: it cancels exactly the operations that its node had seen. For
-example, node A adds 5 and node B, having seen that, PUTs 100. Meanwhile node C adds 2. The final value must
-be 102: the winning PUT (the *base*) plus the increments that no reset observed. Likewise, removing an element
-removes only the observed writes, and a TTL that was replaced or cleared never returns.
+A PUT or a DELETE is a *reset*: it cancels exactly the operations that its node had seen. For example, node A
+adds 5 and node B, having seen that, PUTs 100. Meanwhile node C adds 2. The final value must be 102: the
+winning PUT (the *base*) plus the increments that no reset observed. Likewise, removing an element removes
+only the observed writes.
+
+These clients change only the TTLs of whole sets and maps, which are in rows of their own. Each such change
+resets that row, so a TTL that was replaced or cleared never returns.
 
 At the end, the checker computes each key's value from the clients' operations. Every node must have that
 value, even after nodes were removed and data directories restored. Data loss makes the result unpredictable,
@@ -84,20 +87,23 @@ class ChangesAddUp(Checker):
             # This row holds only the expiry time of a whole set or map. Any concurrent change may win.
             return [ttl_change.value for ttl_change in surviving]
 
-        surviving_puts = [change for change in surviving if change.op is Op.PUT]
-        if kind_of(key) is Kind.KV:
-            # A plain counter is a ``kv`` key, so its base is last-write-wins.
-            resets = [change for change in changes if _is_reset(change)]
-            bases = [self._value_of_latest(resets)]
-            bases += [put.value for put in surviving_puts if self._survives_gc(put, resets)]
-        else:
-            # Elements of sets and maps are add-wins: a PUT beats a concurrent DELETE.
-            bases = [self._value_of_latest(surviving_puts)]
-
+        bases = self._allowed_bases(key, changes, surviving)
         increments = [change.value for change in surviving if change.op is Op.INCREMENT]
         if not increments:
             return bases
         return [(base or 0) + sum(increments) for base in bases]
+
+    def _allowed_bases(
+        self, key: Key, changes: Sequence[CounterOperation], surviving: Sequence[CounterOperation]
+    ) -> list[int | None]:
+        surviving_puts = [change for change in surviving if change.op is Op.PUT]
+        if kind_of(key) is not Kind.KV:
+            # Elements of sets and maps are add-wins: a PUT beats a concurrent DELETE.
+            return [self._value_of_latest(surviving_puts)]
+        # A plain counter is a ``kv`` key, so its base is last-write-wins.
+        resets = [change for change in changes if _is_reset(change)]
+        unopposed = [put.value for put in surviving_puts if self._survives_gc(put, resets)]
+        return [self._value_of_latest(resets), *unopposed]
 
     def _value_of_latest(self, resets: Sequence[CounterOperation]) -> int | None:
         if not resets:

@@ -26,7 +26,7 @@ from kvgossip.sim.world.registers import Register
 class DurableBeforeSeen(Checker):
     def on_acked(self, operation: ClientWrite) -> None:
         disk = self._oracle.disks[operation.node]
-        row = self._oracle.row(operation.node, operation.key)
+        row = self._oracle.logical_row(operation.node, operation.key)
         if not disk.clock.covers(operation.dot):
             raise self.fail(f"{operation} was acknowledged, but the clock on the disk does not cover it")
         if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
@@ -66,7 +66,7 @@ class DurableBeforeSeen(Checker):
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            for write in writes_in(change.key, change.written):
+            for write in writes_in(change.key, change.stored_after):
                 issued = self._oracle.writes.get(write.dot)
                 if issued is None:
                     raise self.fail(
@@ -77,13 +77,13 @@ class DurableBeforeSeen(Checker):
                 is_same = write.same_as(issued) or self._oracle.is_recreated_tombstone(write)
                 if not is_same and self._oracle.expired_value(write) is None:
                     raise self.fail(f"{write.dot} names {issued}, and at {durable.node} {write}")
-            if isinstance(change.written, MvRegister):
-                self._check_issued(durable.node, change.written.version_vector.last_dots())
+            if isinstance(change.stored_after, MvRegister):
+                self._check_issued(durable.node, change.stored_after.version_vector.last_dots())
         self._check_issued(durable.node, newly_covered_dots(durable.old_clock, durable.new_clock))
 
     def _check_revealed(self, node: str, key: Key, entry: Register, where: str) -> None:
         """Check that the node's disk has ``entry``, or a later state. ``where`` names the read or frame."""
-        row = self._oracle.row(node, key)
+        row = self._oracle.logical_row(node, key)
         for write in writes_in(key, entry):
             if not contains_or_supersedes(row, write.dot, write.stamp, write.value):
                 raise self.fail(f"{where} of {node} shows {write.dot} of {key!r}, but its disk holds {row}")

@@ -16,7 +16,7 @@ class LiveValuesStay(Checker):
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            for write in writes_in(change.key, change.written):
+            for write in writes_in(change.key, change.stored_after):
                 # Expiry leaves a tombstone with the dot of the value. For such a tombstone, the oracle (the
                 # simulator's record of all durable writes) returns the original value.
                 value = self._oracle.expired_value(write)
@@ -25,7 +25,7 @@ class LiveValuesStay(Checker):
         for key, old, collected_earlier in durable.removals:
             # The key's collected tombstones must account for every write that the removed row held. The GC
             # log has by now recorded this very row as expired, so only earlier ones can excuse a live value.
-            collected = self._oracle.row(durable.node, key)
+            collected = self._oracle.logical_row(durable.node, key)
             for write in writes_in(key, old.after_expiry(self._history.wall_ms())):
                 tombstones = collected if write.value is None else collected_earlier
                 if not contains_or_supersedes(tombstones, write.dot, write.stamp, write.value):

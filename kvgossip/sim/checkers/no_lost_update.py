@@ -22,15 +22,15 @@ class NoUnseenLoss(Checker):
     """Checks that no sibling is dropped unobserved, and that no merge moves an LWW register backward."""
 
     def on_durable(self, durable: DurableBatch) -> None:
-        # ``old`` and ``new`` include the key's garbage-collected tombstones, so that GC does not look like a
+        # The logical rows include the key's garbage-collected tombstones, so that GC does not look like a
         # loss. ``with_collected`` does the same for the final rows.
         for change in durable.changes:
-            key, old, new = change.key, change.old, change.new
+            key, old, new = change.key, change.logical_before, change.logical_after
             if isinstance(new, MvRegister):
                 if isinstance(old, MvRegister):
                     self._check_change(durable.node, key, old, new)
                 self._check_known(durable.node, key, new)
-            elif has_regressed(old, new) and not self._oracle.is_local(durable, new.dot):
+            elif has_regressed(old, new) and not self._oracle.is_issued_in(durable, new.dot):
                 raise self.fail(f"{durable.node} merged {old} of {key!r} to a lesser {new}")
 
     def on_settled(self, states: list[NodeState]) -> None:

@@ -38,8 +38,8 @@ class NoResurrection(Checker):
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            self._record_deletes(self._deletes_on_disk, durable.node, change.key, change.written)
-            self._check(self._deletes_on_disk, durable.node, change.key, change.written)
+            self._record_deletes(self._deletes_on_disk, durable.node, change.key, change.stored_after)
+            self._check(self._deletes_on_disk, durable.node, change.key, change.stored_after)
 
     def on_acked(self, operation: ClientWrite) -> None:
         if operation.is_delete:  # its row became durable before this ack, so rescan the disks

@@ -33,7 +33,7 @@ class NodeClockIsHonest(Checker):
 
     def _check_rows_are_covered(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            for write in writes_in(change.key, change.written):
+            for write in writes_in(change.key, change.stored_after):
                 if not durable.new_clock.covers(write.dot):
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r}, but its clock does not"
@@ -46,7 +46,7 @@ class NodeClockIsHonest(Checker):
     def _check_stored(self, node: str, dots: list[Dot]) -> None:
         """Check that the node's disk has the write of each dot, or a legitimate replacement.
 
-        ``_oracle.row`` includes garbage-collected tombstones, so a deleted write counts as replaced. For a
+        The logical row includes garbage-collected tombstones, so a deleted write counts as replaced. For a
         multi-value register, ``is_lost`` also detects a sibling that was dropped although no client overwrote
         it.
         """
@@ -55,7 +55,7 @@ class NodeClockIsHonest(Checker):
             if write is None:
                 continue  # superseded within its own batch, and never acknowledged
             key, stamp, value = write
-            row = self._oracle.row(node, key)
+            row = self._oracle.logical_row(node, key)
             if not contains_or_supersedes(row, dot, stamp, value):
                 raise self.fail(
                     f"the clock of {node} covers {dot}, a write of {key!r}, but {node} holds {row}"

@@ -3,7 +3,7 @@
 A ``kv`` (last-write-wins) write supersedes everything that its node has seen, regardless of wall clocks. An
 ``mv`` (multi-value) write supersedes exactly what its client has seen.
 
-The response to an ``mv`` write (``written``) contains a causal context, which the client sends with its next
+The response to an ``mv`` write contains a causal context, which the client sends with its next
 write. That context must cover the write itself and the client's previous context. It must not cover a
 concurrent sibling, or the next write would replace a value that the client never saw.
 """
@@ -25,15 +25,16 @@ from kvgossip.sim.world.registers import Register
 
 class WritesSupersede(Checker):
     def on_acked(self, operation: ClientWrite) -> None:
-        assert operation.written is not None
+        response = operation.written
+        assert response is not None
         # What a read of the key returned on this node when the write was sent.
         before = operation.before
         if isinstance(before, LwwRegister):
             rank = kv_rank(operation.dot, operation.stamp, operation.value)
             if rank <= entry_rank(before):
                 raise self.fail(f"{operation} does not supersede what its node showed before: {before}")
-        elif operation.written.context is not None:
-            self._check_returned_context(operation, before, operation.written.context)
+        elif response.context is not None:
+            self._check_returned_context(operation, before, response.context)
 
     def _check_returned_context(
         self, operation: ClientWrite, before: Register | None, returned: VersionVector
@@ -44,13 +45,21 @@ class WritesSupersede(Checker):
         # A context may drop dots once its dot cloud (the dots beyond its gap-free part) is at the limit.
         if not returned.includes(sent) and len(returned.cloud) < CONTEXT_CLOUD_MAX:
             raise self.fail(f"the response to {operation} lacks some of the context sent: {returned}")
-        # A blind delete has no context, and must cover all the siblings that its node had.
         if operation.is_blind_delete and isinstance(before, MvRegister):
-            if before.is_tombstone and self._oracle.gc_log.is_collected(operation.key, before):
-                return  # the tombstone was read just as it was being collected
-            if not returned.includes(before.version_vector):
-                raise self.fail(f"{operation} does not cover what its node showed before: {before}")
-            return
+            self._check_blind_delete(operation, before, returned)
+        else:
+            self._check_no_sibling_covered(operation, returned)
+
+    def _check_blind_delete(
+        self, operation: ClientWrite, before: MvRegister, returned: VersionVector
+    ) -> None:
+        """Check that a delete without a context covers all the siblings that its node had."""
+        if before.is_tombstone and self._oracle.gc_log.is_collected(operation.key, before):
+            return  # the tombstone was read just as it was being collected
+        if not returned.includes(before.version_vector):
+            raise self.fail(f"{operation} does not cover what its node showed before: {before}")
+
+    def _check_no_sibling_covered(self, operation: ClientWrite, returned: VersionVector) -> None:
         row = self._oracle.disks[operation.node].rows.get(operation.key)
         siblings = row.siblings if isinstance(row, MvRegister) else ()
         for sibling in siblings:
@@ -61,12 +70,12 @@ class WritesSupersede(Checker):
 
     def on_durable(self, durable: DurableBatch) -> None:
         for change in durable.changes:
-            written = change.written
-            if isinstance(written, MvRegister):
-                self._check_current_siblings(durable.node, change.key, written)
+            old_row, new_row = change.stored_before, change.stored_after
+            if isinstance(new_row, MvRegister):
+                self._check_current_siblings(durable.node, change.key, new_row)
             # Check only ``kv`` writes that this node accepted itself. ``NoUnseenLoss`` checks merges.
-            elif has_regressed(change.replaced, written) and self._oracle.is_local(durable, written.dot):
-                raise self.fail(f"a write at {durable.node} put {written} in place of {change.replaced}")
+            elif has_regressed(old_row, new_row) and self._oracle.is_issued_in(durable, new_row.dot):
+                raise self.fail(f"a write at {durable.node} put {new_row} in place of {old_row}")
 
     def _check_current_siblings(self, node: str, key: Key, entry: MvRegister) -> None:
         """Check that no sibling supersedes another.

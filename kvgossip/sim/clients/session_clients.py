@@ -1,5 +1,8 @@
 """Clients that move between nodes and carry the session token from their last response.
 
+A token lists the writes that the client has seen. It abbreviates the older ones by the number of a *GC
+horizon*, a set of writes that every node of the cluster is known to have.
+
 If a node has not seen all writes of the session, the client moves on, as it would after a 503. Sometimes it
 first triggers anti-entropy on that node. After many rejections in a row it starts a new session, because the
 writes that it saw may be lost. Clients also occasionally query which replicas have their last write.
@@ -111,6 +114,7 @@ class SessionClients:
             return
         rng = client.rng
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        # Avoid the nodes on which a fault is running an unrelated cluster.
         nodes = [node for node in nodes if node.name not in self._cluster.oracle.foreign_nodes]
         if not nodes:
             self._schedule_next(client)
@@ -145,8 +149,7 @@ class SessionClients:
     def _is_in_other_cluster(self, gc_horizon: GcHorizon, replica: Replica) -> bool:
         """Return True if ``replica`` lacks writes of ``gc_horizon`` and is in another cluster.
 
-        A session token refers to a GC horizon (the writes that every node has seen) by number. These numbers
-        are comparable only within one cluster, and nodes with wiped disks may form a second one. Such a node
+        Horizon numbers are comparable only within one cluster, and wiped nodes may form another. Such a node
         can accept a session because its own horizon has a higher number, although it lacks the session's
         writes. No guarantee applies across clusters, so the client must then start a new session.
         """
@@ -203,7 +206,11 @@ class SessionClients:
             client.token = encode_session(self._secret, advanced, replica.gc_horizon)
 
     def _check_acks(self, copies: WriteAckReport) -> None:
-        """Pass reported replicas to the checkers, except cloned nodes, whose twin may have responded."""
+        """Tell the checkers which nodes are reported to have a write.
+
+        Skip nodes whose data directory was copied. Two nodes may then share a replica ID, and the report does
+        not say which of them responded.
+        """
         holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_write}
         for node in self._cluster.up_nodes():
             is_copied = node.name in self._cluster.copied

@@ -45,7 +45,7 @@ class WorkloadProfile:
     conditions: float
     """A write has an If-Match or If-None-Match precondition."""
     moves: float
-    """The client picks a node anew before an operation."""
+    """The client switches to a randomly chosen node before an operation."""
     batches: float
     repeats: float
     """A proxy duplicates the request."""

@@ -55,7 +55,8 @@ class _Scenario:
     def change(self, node: InstantNode, change: Change) -> None:
         self.model.sync_time(self.cluster)
         self.cluster.change(node, change)
-        # ``DropCollection`` empties a map only if it has a TTL, so a full delete also removes each field.
+        # ``DropCollection`` works by making the map's TTL run out now, so it leaves a map that never had one
+        # intact. Like the server, follow it with a delete of each field.
         if isinstance(change, DropCollection):
             for key in FIELDS:
                 self.cluster.change(node, Write(key, None))
@@ -133,8 +134,10 @@ def _rejoin_and_check(scenario: _Scenario) -> None:
 def _draw_initial(ttls_ms: tuple[int, ...], rng: Random, now_ms: int) -> Change:
     key, roll, ttl_ms = rng.choice((*KEYS, *FIELDS)), rng.random(), rng.choice(ttls_ms)
     expires_ms = now_ms + ttl_ms if ttl_ms else NO_TTL
+    if roll < 0.1:
+        return Increment(key, rng.randint(100, 900), expires_ms)
     if roll < 0.55:
-        return Increment(key, rng.randint(100, 900), expires_ms if roll < 0.1 else NO_TTL)
+        return Increment(key, rng.randint(100, 900), NO_TTL)
     if roll < 0.7:
         return Write(key, Value(b"20", "", expires_ms))
     return Touch(MAP if key in FIELDS else key, expires_ms)
@@ -142,12 +145,13 @@ def _draw_initial(ttls_ms: tuple[int, ...], rng: Random, now_ms: int) -> Change:
 
 def _draw_removal(rng: Random, now_ms: int) -> Change:
     key, roll = rng.choice((*KEYS, *FIELDS)), rng.random()
-    target = MAP if key in FIELDS else key
+    if roll < 0.15 and key in FIELDS:
+        return DropCollection(MAP)
     if roll < 0.5:
-        return DropCollection(MAP) if roll < 0.15 and target == MAP else Write(key, None)
+        return Write(key, None)
     if roll < 0.7:  # half of these PUTs expire soon, and are then collected like a DELETE
         return Write(key, Value(b"30", "", rng.choice((NO_TTL, now_ms + 1_500))))
-    return Touch(target, NO_TTL)
+    return Touch(MAP if key in FIELDS else key, NO_TTL)
 
 
 def _draw_recreation(rng: Random, now_ms: int) -> Change:

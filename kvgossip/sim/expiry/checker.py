@@ -1,22 +1,24 @@
 """Checks in a full simulation that TTLs neither destroy nor revive the data of counters, sets and maps.
 
 Most of this data has expired by the end of a run. The checker therefore also reads a node's disk whenever a
-client sends it an operation, and judges the result by the writes that this disk has (``bounds.py``).
+client sends it an operation. For example, a set member must be there if the disk has a timely renewal of the
+set, and must be gone if the set's only TTL has passed. An *owner* is the counter, set or map that has a TTL.
 
-``Bounds`` says which writes a read must include and which it must not. An *owner* is a counter, set or map,
-to which a TTL belongs. A *GC horizon* is the nodes' agreement on what may be collected: it states that all of
-them have the writes in ``seen``, and that the expiries up to ``expired_ms`` are final.
+These rules assume that garbage collection (GC) waits for every node. A *GC horizon* states that all nodes
+have the writes in ``seen``, and that the expiries up to ``expired_ms`` are final. A node for which that may
+be untrue is *stale*: it might renew a set whose members the others have already collected. The causes are:
 
-A node is *stale* if garbage collection went ahead without it, as happens when it is forgotten (removed
-from the cluster) or restored from a backup. For example, a forgotten node renews a set whose elements the
-others have already removed. Once there may be a stale node, only the converged state is checked, with wider
-bounds.
+* A disk lacks an operation within a horizon, because its node was removed, was restored or is new.
+* A disk has lost rows, or was replaced while it had the last copy of an operation.
+* A very slow clock dates a write in a period whose expiries are already final.
+
+Once a node may be stale, only the converged state is checked, and any TTL may or may not have applied.
 """
 
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key
-from kvgossip.sim.expiry.bounds import Bounds
 from kvgossip.sim.expiry.operations import OWNERS, Operation
+from kvgossip.sim.expiry.read_context import ReadContext
 from kvgossip.sim.expiry.reads import Snapshot
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
@@ -24,7 +26,7 @@ from kvgossip.sim.world.history import History
 
 
 class TtlsHold(Checker):
-    """Checks reads against ``Bounds``. The oracle is the simulator's own record of what each disk holds."""
+    """Reads rows from the ``DiskOracle``, the simulator's own record of what each disk holds."""
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
@@ -38,9 +40,7 @@ class TtlsHold(Checker):
     def before_operation(self, node: str, owner: Key, wall_ms: int) -> None:
         """Check the counter, set or map that a client is about to change on ``node``."""
         if not self._has_stale_node:
-            self._snapshot(node, owner).check_values(self._bounds(node, owner, wall_ms))
-        # A very slow clock dates this write in a period whose expiries garbage collection has already made
-        # final, so its node counts as stale.
+            self._snapshot(node, owner).check_values(self._read_context(node, owner, wall_ms))
         if wall_ms < self._collected_ms:
             self._has_stale_node = True
 
@@ -56,7 +56,7 @@ class TtlsHold(Checker):
         self._has_stale_node |= any(map(self._leaves_node_behind, self._horizons.values()))
 
     def on_disk_replaced(self, node: str) -> None:
-        self._has_stale_node |= self._has_erased_operation()
+        self._has_stale_node |= self._has_lost_operation(*OWNERS)
 
     def on_disk_damaged(self, node: str) -> None:
         self._has_stale_node = self._has_lost_rows = True
@@ -67,12 +67,10 @@ class TtlsHold(Checker):
             return
         node, wall_ms = states[0].node, self._history.wall_ms()  # ``Convergence`` compares the other nodes
         for owner in OWNERS:
-            snapshot, bounds = self._snapshot(node, owner), self._bounds(node, owner, wall_ms)
-            snapshot.check_reported_ttls(bounds.operations, wall_ms)
-            # An operation is *erased* if its last copy was on a replaced disk. The bounds do not allow for
-            # that.
-            if not any(operation.dot in self._oracle.erased for operation in bounds.operations):
-                snapshot.check_values(bounds)
+            snapshot, read = self._snapshot(node, owner), self._read_context(node, owner, wall_ms)
+            snapshot.check_reported_ttls(read.operations, wall_ms)
+            if not self._has_lost_operation(owner):
+                snapshot.check_values(read)
 
     @property
     def _collected_ms(self) -> int:
@@ -83,11 +81,13 @@ class TtlsHold(Checker):
         # ``non_registers`` has the rows of counters, sets and maps.
         return Snapshot(node, owner, self._oracle.disks[node].non_registers.get)
 
-    def _bounds(self, node: str, owner: Key, wall_ms: int) -> Bounds:
+    def _read_context(self, node: str, owner: Key, wall_ms: int) -> ReadContext:
         known = self._oracle.disks[node].clock
-        return Bounds(self._durable(owner), known, wall_ms, self._collected_ms, self._has_stale_node)
+        return ReadContext(
+            self._durable_operations(owner), known, wall_ms, self._collected_ms, self._has_stale_node
+        )
 
-    def _durable(self, *owners: Key) -> list[Operation]:
+    def _durable_operations(self, *owners: Key) -> list[Operation]:
         """Return the operations that may have reached a disk."""
         return [
             operation
@@ -96,15 +96,15 @@ class TtlsHold(Checker):
             if self._oracle.was_durable(operation.dot)
         ]
 
-    def _has_erased_operation(self) -> bool:
+    def _has_lost_operation(self, *owners: Key) -> bool:
         """Return True if the last copy of some operation was on a disk that has been replaced."""
-        return any(operation.dot in self._oracle.erased for operation in self._durable(*OWNERS))
+        return any(operation.dot in self._oracle.erased for operation in self._durable_operations(*owners))
 
     def _leaves_node_behind(self, horizon: GcHorizon) -> bool:
         """Return True if some disk lacks an operation that ``horizon`` treats as known to all nodes."""
         settled = [
             operation.dot
-            for operation in self._durable(*OWNERS)
+            for operation in self._durable_operations(*OWNERS)
             if horizon.seen.covers(operation.dot) or operation.wall_ms < horizon.expired_ms
         ]
         return not all(disk.clock.covers_all(settled) for disk in self._oracle.disks.values())

@@ -46,7 +46,7 @@ class Operation:
     """The dots of the writes that the node had applied."""
     wall_ms: int
     """The node's wall clock, which is a lower bound of the write's HLC timestamp."""
-    latest_ms: int
+    stamp_ms_max: int
     """An upper bound of that timestamp. The HLC can run ahead of the wall clock."""
     is_acked: bool = False
     may_create: bool = True
@@ -64,6 +64,14 @@ class Operation:
     def is_in(self, clock: NodeClock) -> bool:
         """Return True if the operation was acknowledged, and a node with this clock has applied it."""
         return self.is_acked and clock.covers(self.dot)
+
+    def has_observed(self, other: "Operation") -> bool:
+        """Return True if the node that accepted this operation had already applied ``other``."""
+        return other.is_in(self.seen)
+
+    def is_certainly_before(self, other: "Operation") -> bool:
+        """Return True if this operation has the earlier timestamp, wherever both lie within their bounds."""
+        return self.stamp_ms_max < other.wall_ms
 
     @property
     def key(self) -> Key:
@@ -96,9 +104,9 @@ class Operation:
         return NO_TTL
 
     @property
-    def latest_expires_ms(self) -> int:
+    def expires_ms_max(self) -> int:
         """An upper bound of the stored expiry time, which always follows the timestamp of its write."""
-        return max(self.expires_ms, self.latest_ms + 1)
+        return max(self.expires_ms, self.stamp_ms_max + 1)
 
     def __str__(self) -> str:
         return f"{self.change} as {self.dot} at {self.wall_ms}"
@@ -116,10 +124,10 @@ def recording(
     """
     group_commit = replica._group_commit
     # A write's timestamp exceeds those in the rows that it reads, even if a fast clock set them.
-    inherited_ms = earlier[-1].latest_ms if earlier else 0
-    latest_ms = max(wall_ms, stamp_ms(group_commit.hlc.last), inherited_ms)
+    inherited_ms = earlier[-1].stamp_ms_max if earlier else 0
+    stamp_ms_max = max(wall_ms, stamp_ms(group_commit.hlc.last), inherited_ms)
     # ``next_dot`` previews the dot (write ID) that the change will get, without using it up.
-    operation = Operation(change, group_commit.writer.next_dot(), group_commit.clock, wall_ms, latest_ms)
+    operation = Operation(change, group_commit.writer.next_dot(), group_commit.clock, wall_ms, stamp_ms_max)
     operation.is_old_format = not group_commit.can_use_ttl_history()
     yield operation
     # A request that was rejected or changed nothing has not used its dot.

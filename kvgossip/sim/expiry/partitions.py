@@ -7,7 +7,7 @@ TTL passes on one side of a partition while the other side renews it.
 The *owner* is the key of the counter, set or map under test. A ``Touch`` changes only its TTL.
 
 The exact result of a read depends on timestamps and delivery order. It is therefore checked against
-``Bounds``: the writes that it must include, and those that it must not.
+the writes that it must include, and those that it must not.
 """
 
 from random import Random
@@ -17,8 +17,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.node.write_path.operations import Change, DropCollection, Increment, Touch, Write
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
-from kvgossip.sim.expiry.bounds import Bounds
 from kvgossip.sim.expiry.operations import COLLECTIONS, OWNERS, TTL_MS, Operation, recording, value_keys
+from kvgossip.sim.expiry.read_context import ReadContext
 from kvgossip.sim.expiry.reads import Snapshot
 from kvgossip.sim.world.instant_cluster import InstantNode
 
@@ -83,7 +83,7 @@ def _check(cluster: ThreeNodeCluster, owner: Key, operations: list[Operation]) -
     for node in cluster.nodes:
         known, wall_ms = node.replica.clock, cluster.wall_ms(node)
         snapshot = Snapshot(node.address, owner, node.replica.get)
-        snapshot.check_values(Bounds(operations, known, wall_ms))
+        snapshot.check_values(ReadContext(operations, known, wall_ms))
         # ``known`` is the set of writes that the node has applied. A reported TTL is binding only if the node
         # has them all, because a missing one could still change it.
         if all(operation.is_in(known) for operation in operations):

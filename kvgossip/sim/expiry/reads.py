@@ -1,6 +1,6 @@
 """Reads a counter, set or map from a node's rows, and checks the result against the rules of expiry.
 
-For example, if ``bounds.py`` requires two of a counter's five increments and forbids one, ``check_values``
+For example, if two of a counter's five increments are required and one is forbidden, ``check_values``
 accepts 2, 3 or 4. Every increment adds 1, and every PUT has an empty body. The *owner* is the key of the
 counter, set or map.
 
@@ -16,8 +16,10 @@ from kvgossip.model.crdt.expiry import NO_TTL, CollectionExpiry
 from kvgossip.model.crdt.reads import visible_element, visible_value
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.sim.expiry.bounds import Bounds
+from kvgossip.sim.expiry.forbidden import ForbiddenWrites
 from kvgossip.sim.expiry.operations import Operation, value_keys
+from kvgossip.sim.expiry.read_context import ReadContext
+from kvgossip.sim.expiry.required import RequiredWrites
 from kvgossip.sim.world.checker import Violation
 
 INVARIANT = "TtlsHold"
@@ -31,25 +33,25 @@ class Snapshot:
         self._owner = owner
         self._rows = {key: find_row(key) for key in (owner, *value_keys(owner))}
 
-    def check_values(self, bounds: Bounds) -> None:
+    def check_values(self, read: ReadContext) -> None:
         """Raise ``Violation`` if a required write is missing, or a forbidden one is visible."""
+        required_writes, forbidden_writes = RequiredWrites(read), ForbiddenWrites(read)
         for key in value_keys(self._owner):
-            of_key = [operation for operation in bounds.operations if operation.key == key]
+            of_key = [operation for operation in read.operations if operation.key == key]
             writes = [operation for operation in of_key if operation.is_put or operation.is_increment]
-            required = [write for write in writes if bounds.is_required(write)]
-            value = self._read(key, bounds.wall_ms)
+            required = [write for write in writes if write in required_writes]
+            value = self._read(key, read.now_ms)
             if not _includes(value, required):
-                raise self._fail(key, bounds.wall_ms, f"which lacks some of {list(map(str, required))}")
+                raise self._fail(key, read.now_ms, f"which lacks some of {list(map(str, required))}")
             if value is not None:
-                allowed = [write for write in writes if not bounds.is_forbidden(write)]
+                allowed = [write for write in writes if write not in forbidden_writes]
                 if not _can_result_from(value, allowed):
-                    raise self._fail(key, bounds.wall_ms, f"although only {list(map(str, allowed))} remain")
+                    raise self._fail(key, read.now_ms, f"although only {list(map(str, allowed))} remain")
 
     def check_reported_ttls(self, operations: Sequence[Operation], wall_ms: int) -> None:
         """Raise ``Violation`` unless each value stays unchanged until its reported expiry, and then ends."""
         # Start once the clock has passed every timestamp, because expiry may be late by the clock skew.
-        # ``latest_ms`` is the upper bound of an operation's timestamp.
-        start_ms = max([wall_ms, *(operation.latest_ms + 1 for operation in operations)])
+        start_ms = max([wall_ms, *(operation.stamp_ms_max + 1 for operation in operations)])
         pending = [operation for operation in operations if operation.expires_ms > start_ms]
         # These are skipped: concurrent writes to an element can expire one by one, which changes its value.
         elements_with_own_ttl = {operation.key for operation in pending} - {self._owner}

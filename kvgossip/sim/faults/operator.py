@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from random import Random
 
-from kvgossip.model.ids import Address, ReplicaId, is_history
+from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
 from kvgossip.node.interface.results import LeaveResult
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
@@ -72,7 +72,7 @@ class Operator:
         """Stop a node and delete a fraction of its rows. It detects the loss at its next start."""
         self._cluster.crash(node, is_power_loss=False)
         view = self._cluster.oracle.copy_disk(node.name)
-        keys = [*view.rows, *filter(is_history, view.non_registers)]
+        keys = [*view.rows, *view.history_keys()]
         lost = [key for key in sorted(keys) if rng.random() < share]
         node.disk.store = node.disk.store.copy_without(lost)
         view.drop_rows(lost)
@@ -162,8 +162,9 @@ class Operator:
     def join_clusters_split_by_wipes(self) -> None:
         """Run ``kvgossip join`` wherever a wiped node has settled in a different cluster than a peer.
 
-        Such clusters stay apart by design (``node/membership/merge_rules.py``). A node logs this only once,
-        so ``Cluster.joins_split_clusters`` misses a split that was logged before it was set.
+        A node has *settled* once its seeds can no longer lead it into another cluster, so such clusters stay
+        apart by design (``node/membership/merge_rules.py``). This is called when the workload ends. Later
+        splits are joined as nodes log them, but each is logged only once, so earlier ones must be found here.
         """
         for node, peer in permutations(self._cluster.nodes, 2):
             is_either_wiped = node.name in self._wiped_names or peer.name in self._wiped_names
@@ -191,9 +192,8 @@ class Operator:
         """Return True if ``node`` has settled in another cluster, and does not know ``peer`` as a member."""
         if not (node.is_up and peer.is_up) or node.running.cluster_id == peer.running.cluster_id:
             return False
-        is_settled = node.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
         peer_id, *_ = self._member_ids(peer)
-        return is_settled and peer_id not in self._member_ids(node)
+        return node.has_settled_in_cluster and peer_id not in self._member_ids(node)
 
     def _member_ids(self, node: SimNode) -> list[ReplicaId]:
         """Return the ID of ``node``, followed by those of the members that it knows."""

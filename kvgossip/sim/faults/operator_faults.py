@@ -10,13 +10,12 @@ fault, and ``oracle.foreign_nodes`` names the nodes that are currently outside t
 """
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from random import Random
 
-from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.sim.faults.bridge import BridgeFault
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.cluster import Cluster
@@ -131,12 +130,7 @@ class OperatorFaults:
         return self._operator.take_over_address(node)
 
     def _seed_between_clusters(self, rng: Random, duration_us: int) -> Action | None:
-        """Start a second cluster, and then a node whose seeds could merge it with this one.
-
-        That node, the *bridge*, is either restored from a backup of this cluster with a seed in the second,
-        or empty with a seed in each. An empty bridge starts only once the second cluster has data and the
-        bridge's other seed has joined this cluster. Before that, a merge would be legitimate.
-        """
+        """Start a second cluster, and then a node whose seeds could merge it with this one."""
         for _ in range(TRIES):
             founder = self._choose_non_seed(rng)
             if founder is not None:
@@ -144,50 +138,20 @@ class OperatorFaults:
         return None
 
     def _start_bridged_cluster(self, founder: SimNode, rng: Random, duration_us: int) -> Action | None:
-        """Start the second cluster at the address of ``founder``, and schedule the start of the bridge."""
+        """Start the second cluster at the address of ``founder``, and schedule the node between the two."""
         others = [node for node in self._cluster.up_nodes() if node.is_started and node is not founder]
         if not others or len(self._cluster.nodes) >= NODES_MAX:
             return None
-        original_seeds = founder.seeds
         backup = self._operator.back_up(rng.choice(others)) if rng.random() < 0.5 else None
-        self._cluster.excuse(founder, duration_us)
-        end_second_cluster = self._operator.take_over_address(founder)
-        # The bridge's seeds in the cluster under test. A restored bridge has none.
-        local_seeds = [] if backup else [rng.choice(original_seeds)]
-        bridge: SimNode | None = None
-        has_ended = False
+        fault = BridgeFault(self._cluster, self._operator, founder, duration_us, self._may_add_node)
+        if backup is None:
+            fault.schedule_empty_bridge(rng)
+        else:
+            fault.schedule_restored_bridge(backup)
+        return fault.end
 
-        def may_start_empty_bridge() -> bool:
-            has_data = founder.replica is not None and founder.replica.status().entry_count > 0
-            return has_data and all(self._has_joined(seed) for seed in local_seeds)
-
-        def start_bridge() -> None:
-            nonlocal bridge
-            if self._is_stopped() or has_ended or len(self._cluster.nodes) >= NODES_MAX:
-                return
-            if backup is None and not may_start_empty_bridge():
-                self._cluster.scheduler.after(SECOND // 4, start_bridge)
-                return
-            self._cluster.injected[Fault.BETWEEN_CLUSTERS] += 1
-            bridge = self._operator.start_between_clusters((*local_seeds, founder.address), backup)
-            self._cluster.excuse(bridge, duration_us)
-
-        def end() -> None:
-            nonlocal has_ended
-            has_ended = True
-            if bridge is not None:
-                self._operator.return_to_cluster(bridge, original_seeds)
-            end_second_cluster()
-            if bridge is not None:
-                self._cluster.start(bridge)
-
-        self._cluster.scheduler.after(SECOND, start_bridge)
-        return end
-
-    def _has_joined(self, address: Address) -> bool:
-        """Return True if the node has recorded on disk that its cluster discovery has ended (``SETTLED``)."""
-        node = next(node for node in self._cluster.nodes if node.address == address)
-        return node.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
+    def _may_add_node(self) -> bool:
+        return not self._is_stopped() and len(self._cluster.nodes) < NODES_MAX
 
     def _damage(self, rng: Random, duration_us: int) -> Action | None:
         """Stop a node and delete some or all of its rows. It restarts when the fault ends."""
@@ -252,10 +216,10 @@ class OperatorFaults:
         second = self._choose(rng) if rng.random() < 0.5 else None
         if second is None or second is node:
             return self._begin_leave(node, duration_us, wipes_disk=wipes_disk)
-        heal = _Cleanup()
-        heal.add(self._network.isolate_group((node, second)))
+        # The partition heals after a few seconds or when the fault ends, whichever comes first.
+        heal_once = cache(self._network.isolate_group((node, second)))
         cleanup = _Cleanup()
-        cleanup.add(heal.run)  # in case the fault ends before the partition does
+        cleanup.add(heal_once)
 
         def leave_both() -> None:
             for leaver in (node, second):
@@ -263,7 +227,7 @@ class OperatorFaults:
                     cleanup.add(self._begin_leave(leaver, duration_us, wipes_disk=wipes_disk))
 
         self._cluster.scheduler.after(SECOND // 2, leave_both)
-        self._cluster.scheduler.after(rng.randrange(SECOND, 8 * SECOND), heal.run)
+        self._cluster.scheduler.after(rng.randrange(SECOND, 8 * SECOND), heal_once)
         return cleanup.run
 
     def _begin_leave(self, node: SimNode, duration_us: int, *, wipes_disk: bool) -> Action:

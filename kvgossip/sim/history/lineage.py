@@ -34,6 +34,11 @@ class TracedWrite(NamedTuple):
     had_row: bool
     """False if the node had no row for the key, for example because its tombstone was collected."""
 
+    @property
+    def body(self) -> bytes | None:
+        """The bytes that were written, or None for a delete."""
+        return None if self.operation.value is None else self.operation.value.body
+
 
 class Lineage:
     def __init__(self) -> None:

@@ -9,6 +9,7 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.history.policy import Policy, decode_policy
 from kvgossip.model.history.record import Record, key_of
 from kvgossip.model.history.record_encoding import decode_record
 from kvgossip.model.ids import Key, Kind
@@ -31,6 +32,11 @@ def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, LwwRegister]:
         for row_key, row in disk.non_registers.items()
         if row_key[0] == kind_byte and isinstance(row, LwwRegister) and row.value is not None
     }
+
+
+def policies_on(disk: DiskView) -> list[Policy]:
+    policies = [decode_policy(row_key, row) for row_key, row in rows_of_kind(disk, Kind.POLICY).items()]
+    return [policy for policy in policies if policy is not None]
 
 
 def records_on(disk: DiskView) -> dict[Key, list[StoredRecord]]:

@@ -58,7 +58,10 @@ class Member(NamedTuple):
     observed: int = 0
     """The events that have reached the node, as a bit mask of their IDs."""
     hlc_ms: int = 0
-    """The latest wall time that the node has heard of, from its own clock or from a peer."""
+    """The latest wall time that the node has heard of, from its own clock or from a peer.
+
+    This models ``node.hlc``, so that the rules do not depend on a clock that the code under test maintains.
+    """
 
 
 class Cluster(NamedTuple):
@@ -112,13 +115,15 @@ class Cluster(NamedTuple):
         if request.action is Action.TOUCH and not sets_ttl and node == member.node:
             return self  # the key does not exist
         observed_ms = [earlier.wall_ms for earlier in self.events if member.observed & earlier.id]
+        # A node that knows a TTL judges it by the clocks of the requests on this key (``causal_ms``).
+        # Conflicts are decided by the HLC, which every sync advances too (``hlc_ms``).
         event = Event(
-            event_id,
-            request.action,
-            request.key,
-            index,
-            member.observed,
-            wall_ms,
+            id=event_id,
+            action=request.action,
+            key=request.key,
+            node=index,
+            observed=member.observed,
+            wall_ms=wall_ms,
             causal_ms=max([wall_ms, *observed_ms]),
             hlc_ms=max(member.hlc_ms, wall_ms),
             expires_ms=expires_ms if sets_ttl else None,

@@ -8,7 +8,7 @@ the writes 1 and 4, and not the write 2.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvgossip.model.ids import Key, is_collection_key
+from kvgossip.model.ids import Key, is_collection_key, is_element
 from kvgossip.sim.ttl.commands import Action
 
 
@@ -37,12 +37,21 @@ class Event(NamedTuple):
     found_key: bool
     """True if a read on the node just before the request would have returned data."""
 
+    @property
+    def is_kv_put(self) -> bool:
+        """True for a PUT of a plain key, rather than of a set member or map field."""
+        return self.action is Action.PUT and not is_element(self.key)
+
     def has_observed(self, other: "Event") -> bool:
         return bool(self.observed & other.id)
 
     def is_after(self, other: "Event") -> bool:
         """Return True if this event is later. Concurrent events in the same millisecond have no order."""
         return self.hlc_ms > other.hlc_ms or self.has_observed(other)
+
+    def may_keep_own_ttl_despite(self, change: "Event") -> bool:
+        """Return True for a ``kv`` PUT that ``change`` has not seen. It wins over a concurrent ``EXPIRE``."""
+        return self.is_kv_put and change is not self and not change.has_observed(self)
 
     def deletes(self, write: "Event") -> bool:
         """Return True if this PUT or DELETE has observed ``write`` and applies to its key.

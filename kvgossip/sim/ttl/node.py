@@ -139,7 +139,11 @@ def _merge_row(key: Key, local: bytes, remote: bytes) -> bytes:
 
 
 def _load(node: Node) -> GroupCommit:
-    """Return a write path whose staged rows are those of ``node``."""
+    """Return a write path whose staged rows are those of ``node``.
+
+    Only the rows, the HLC and the counter of the ``DotIssuer``, which numbers the node's writes, carry state.
+    All other arguments are placeholders.
+    """
     identity = Identity(node.writer, Generation(1), StartNumber(1), is_new=True)
 
     def make_writer(clock: NodeClock) -> DotIssuer:
@@ -175,6 +179,11 @@ def _stage(group_commit: GroupCommit, change: Change, now: Now) -> bool:
 
 
 def _delete_collection(group_commit: GroupCommit, collection: Key, now: Now) -> None:
+    """Delete a set or map in batches, as the server does.
+
+    ``plan`` reads the staged rows and returns the next batch of deletes. ``record`` learns which of them took
+    effect, and moves on to the next batch.
+    """
     first, end = element_bounds(collection)
     # The deletion removes only the writes that a given node clock covers. A ``Node`` has no such clock, so
     # build one that covers all its elements.

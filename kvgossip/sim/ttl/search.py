@@ -5,8 +5,8 @@ For example, this checks every history of up to three steps in the first scenari
     for cluster in explore(Cluster.start(SCENARIOS[0]), depth=3):
         check(cluster)
 
-A *history* is a sequence of steps: client commands, syncs between nodes, and waits that outlast a short TTL
-(``cluster.py``). A *sweep* replaces expired values with tombstones. The ``Oracle`` (``rules.py``) derives
+A *history* is a sequence of steps on the nodes a and b, such as ``a: SET EX short; b: INCR; wait; a: sync``.
+A wait outlasts a short TTL, and a *sweep* replaces expired values with tombstones. The ``Oracle`` derives
 from the requests alone, without the stored rows, which writes a read must and must not show.
 
 After each history, the partition heals, both immediately and after a later sweep, and the key is read at
@@ -21,7 +21,7 @@ from random import Random
 from kvgossip.sim.ttl.cluster import SWEEP, SYNC, WAIT, WAIT_MS, Cluster, Scenario
 from kvgossip.sim.ttl.commands import DATA_TYPES
 from kvgossip.sim.ttl.events import undeleted_writes
-from kvgossip.sim.ttl.node import merge, read, sweep
+from kvgossip.sim.ttl.node import Rows, merge, read, sweep
 from kvgossip.sim.ttl.rules import Oracle
 from kvgossip.sim.world.checker import Violation
 
@@ -77,33 +77,48 @@ def check(cluster: Cluster) -> None:
 
 def find_violations(cluster: Cluster) -> Iterator[Violation]:
     """Heal the partition, either now or after the short TTLs have run out, and check all later reads."""
+    skew_ms = max(cluster.scenario.skews_ms)
+
+    def check_reads(oracle: Oracle, rows: Rows, from_ms: int) -> Iterator[Violation]:
+        return oracle.check(partial(read, rows), slowest_ms=from_ms, fastest_ms=from_ms + skew_ms)
+
+    # A partitioned node may sweep a value before it hears of a longer TTL, which the oracle must allow for.
     swept_in_partition = cluster.scenario.is_partitioned and SWEEP in cluster.history
     oracle = Oracle(cluster.events, swept_in_partition=swept_in_partition)
-    skew_ms = max(cluster.scenario.skews_ms)
     healed = reduce(merge, cluster.rows_by_node())
-    yield from oracle.check(partial(read, healed), cluster.now_ms, cluster.now_ms + skew_ms)
+    yield from check_reads(oracle, healed, cluster.now_ms)
 
     # A merge does not depend on the time, so a later heal differs only if a sweep has changed some row.
     later_ms = cluster.now_ms + skew_ms + WAIT_MS
     healed_then_swept = sweep(healed, later_ms)
     if healed_then_swept != healed:
-        yield from oracle.check(partial(read, healed_then_swept), later_ms, later_ms + skew_ms)
+        yield from check_reads(oracle, healed_then_swept, later_ms)
     swept_then_healed = reduce(merge, [sweep(rows, later_ms) for rows in cluster.rows_by_node()])
     if swept_then_healed not in (healed, healed_then_swept):
         oracle = Oracle(cluster.events, swept_in_partition=True)
-        yield from oracle.check(partial(read, swept_then_healed), later_ms, later_ms + skew_ms)
+        yield from check_reads(oracle, swept_then_healed, later_ms)
 
 
 def _is_redundant(step: str, before: Cluster, after: Cluster) -> bool:
     """Return True if a step had no effect, or only mirrors another history or shifts it in time."""
-    scenario = before.scenario
-    are_nodes_alike = not before.events and not any(scenario.skews_ms)
-    if are_nodes_alike and step.startswith("b:"):
+    if _mirrors_step_on_node_a(step, before):
         return True
     if step == WAIT:
-        # During a partition, a wait lets a slow wall clock catch up with its node's HLC.
-        changes_hlc_lead = scenario.is_partitioned and any(scenario.skews_ms)
-        return not before.events and not changes_hlc_lead
-    return after.rows_by_node() == before.rows_by_node() and undeleted_writes(
-        after.events
-    ) == undeleted_writes(before.events)
+        return _would_wait_only_delay_start(before)
+    has_same_rows = after.rows_by_node() == before.rows_by_node()
+    return has_same_rows and undeleted_writes(after.events) == undeleted_writes(before.events)
+
+
+def _mirrors_step_on_node_a(step: str, cluster: Cluster) -> bool:
+    """Empty nodes with equal clocks are interchangeable, so only node a needs to make the first request."""
+    return step.startswith("b:") and not cluster.events and not any(cluster.scenario.skews_ms)
+
+
+def _would_wait_only_delay_start(cluster: Cluster) -> bool:
+    """Return True if no request was made yet, and a wait would advance all timestamps equally.
+
+    The initial sync pushes a slow node's hybrid logical clock ahead of its wall clock. During a partition
+    nothing pushes it further, so a wait shrinks that lead, and can change which of two writes wins.
+    """
+    is_skewed_partition = cluster.scenario.is_partitioned and any(cluster.scenario.skews_ms)
+    return not cluster.events and not is_skewed_partition

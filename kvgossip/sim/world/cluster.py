@@ -16,7 +16,6 @@ from random import Random
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.replica import Replica
@@ -26,7 +25,7 @@ from kvgossip.sim.world.connections import Connections
 from kvgossip.sim.world.counter_operations import is_non_register
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.disk_oracle import DiskOracle
-from kvgossip.sim.world.disk_view import CLOCK_RECORD, REST_RECORD, DiskView, combine_clock_records
+from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.frames import read_frame
 from kvgossip.sim.world.history import History
@@ -46,7 +45,7 @@ ROWS_MAX = 100_000
 GRACE_US = 5 * SECOND
 """How long after a fault a node may still respond late. This exceeds the slowest sync."""
 CLONE_EVENTS = ("copy-found", "writer-renewed")
-"""Events by which a node reports that its replica ID or writer ID is also in use elsewhere."""
+"""Events by which a node reports that another uses the ID of its directory or of its writes."""
 FAULT_ONLY_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
 """Events that only an injected fault may cause. See ``Cluster.expected_events``."""
 CLOCK_EVENTS = ("clock-wrong", "clock-right")
@@ -212,9 +211,9 @@ class Cluster:
     def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
         """Tell the checkers when a node becomes ready, complete or incomplete.
 
-        A node is *incomplete* until it has copied the cluster's existing data. If it cannot reach a source,
-        it may stop waiting (``is_bootstrapping`` becomes False) and serve while still incomplete.
-        ``on_serving`` is called for both transitions: when the wait ends, and when the copy is complete.
+        A node that joins a cluster with data (``has_joined_data``) is *incomplete* until it has copied that
+        data. It makes clients wait meanwhile (``is_bootstrapping``), unless it cannot reach a source.
+        ``on_serving`` is called both when the wait ends and when the copy is complete.
         """
         has_stopped_waiting = node.is_bootstrapping and not replica.is_bootstrapping
         node.is_bootstrapping = replica.is_bootstrapping
@@ -385,36 +384,11 @@ class Cluster:
 
     def states(self) -> list[NodeState]:
         """Return the status and all readable entries of each running node."""
-        states = []
-        for node in self.up_nodes():
-            status = node.running.status()
-            rows = {}
-            for key in self.history.all_keys():
-                entry = node.running.get(key)
-                if entry is not None:
-                    rows[key] = as_register(entry)
-            state = NodeState(node.name, status.root, status.clock, rows, status.replica, node.running.writer)
-            states.append(state)
-        return states
+        return [node.read_state(self.history.all_keys()) for node in self.up_nodes()]
 
     def clock_samples(self) -> list[ClockSample]:
         """Return the wall-clock error and correction of each running node."""
-        now_us = self.scheduler.now_us
-        samples = []
-        for node in self.up_nodes():
-            now = node.now(now_us)
-            members = node.running.members(now)
-            offset_ms = node.clock.offset_ms(now_us)
-            samples.append(
-                ClockSample(
-                    node.name,
-                    offset_ms=offset_ms,
-                    corrected_offset_ms=offset_ms + node.running.wall_ms(now) - now.wall_ms,
-                    correction_ms=node.running.status().clock_correction_ms,
-                    live_count=sum(m.state in ("alive", "suspect") and not m.is_self for m in members),
-                )
-            )
-        return samples
+        return [node.sample_clock(self.scheduler.now_us) for node in self.up_nodes()]
 
     def check_invariants(self) -> None:
         """Check the invariants of all replicas, stores and wall clocks. This scans every store."""
@@ -438,18 +412,11 @@ class Cluster:
         """Return the registers and the node clock (the dots of all applied writes) in the node's store."""
         store = node.disk.store
         rows = store.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
-        # The node clock is stored in two parts: rarely changed writers, and recently changed ones.
-        clock = combine_clock_records(_clock_part(node, REST_RECORD), _clock_part(node, CLOCK_RECORD))
         registers = [row for row in rows if not is_non_register(row.key)]
-        return {row.key: self.oracle.decode(row.key, row.data) for row in registers}, clock
+        return {row.key: self.oracle.decode(row.key, row.data) for row in registers}, node.stored_node_clock()
 
     def log(self, node: SimNode, message: str) -> None:
         self.trace.record(self.scheduler.now_us, node.name, message)
-
-
-def _clock_part(node: SimNode, meta_key: str) -> NodeClock:
-    data = node.disk.store.get_meta(meta_key)
-    return NodeClock() if data is None else decode_clock(data)
 
 
 def _broken_exchanges(node: SimNode) -> int:

@@ -41,15 +41,15 @@ from kvgossip.store.interface import Batch
 class RowChange(NamedTuple):
     """A register row before and after a batch, in two forms.
 
-    ``replaced`` and ``written`` are the entries exactly as stored. ``old`` and ``new`` are the same entries
-    merged with the key's garbage-collected tombstones, as if GC had never removed those.
+    The *logical* row is the stored row merged with the key's garbage-collected tombstones, as if GC had never
+    removed those.
     """
 
     key: Key
-    old: Register | None
-    new: Register
-    replaced: Register | None
-    written: Register
+    logical_before: Register | None
+    logical_after: Register
+    stored_before: Register | None
+    stored_after: Register
 
 
 class Removal(NamedTuple):
@@ -69,7 +69,7 @@ class DurableBatch(NamedTuple):
     removals: list[Removal]
     old_clock: NodeClock
     new_clock: NodeClock
-    history: Sequence[tuple[Key, LwwRegister | None]] = ()
+    history_rows: Sequence[tuple[Key, LwwRegister | None]] = ()
     """The version-history rows that were written, or removed (None)."""
 
 
@@ -142,6 +142,8 @@ class DiskOracle:
                 if is_history(key):
                     row = disk.non_registers.get(key)
                     history.append((key, row if isinstance(row, LwwRegister) else None))
+                    # Disk damage can drop history rows, unlike other non-registers, and must then subtract
+                    # their digests from the root.
                     disk.row_digests[key] = change.digest or 0
             elif change.data is None or change.digest is None:
                 removals.append(Removal(key, disk.rows.pop(key), self.gc_log.with_collected(key, None)))
@@ -166,29 +168,29 @@ class DiskOracle:
         A batch has one change per key, so it shows no removal, only a row whose version vector starts over.
         That counts as GC only if the old row was a tombstone within the disk's GC horizon.
         """
-        replaced, written = change.replaced, change.written
-        if not isinstance(replaced, MvRegister) or not isinstance(written, MvRegister):
+        before, after = change.stored_before, change.stored_after
+        if not isinstance(before, MvRegister) or not isinstance(after, MvRegister):
             return change
-        is_collectable = replaced.is_tombstone and disk.gc_horizon.can_collect(replaced)
-        if not is_collectable or written.version_vector.includes(replaced.version_vector):
+        is_collectable = before.is_tombstone and disk.gc_horizon.can_collect(before)
+        if not is_collectable or after.version_vector.includes(before.version_vector):
             return change
-        self.gc_log.add_register(change.key, replaced, disk.clock)
-        return change._replace(new=merge_registers(change.new, replaced))
+        self.gc_log.add_register(change.key, before, disk.clock)
+        return change._replace(logical_after=merge_registers(change.logical_after, before))
 
     def _store_register(self, node: str, key: Key, data: bytes, digest: int) -> RowChange:
         disk = self.disks[node]
-        replaced, written = disk.rows.get(key), self.decode(key, data)
-        disk.rows[key] = written
+        before, after = disk.rows.get(key), self.decode(key, data)
+        disk.rows[key] = after
         disk.digests.add((key, digest))
         disk.row_digests[key] = digest
-        for write in writes_in(key, written):
+        for write in writes_in(key, after):
             if write.dot not in self.writes and self.is_issuer(node, write.dot.writer):
                 self.writes[write.dot] = write
                 self._writes_by_key.setdefault(key, []).append(write)
-        old = self.gc_log.with_collected(key, replaced)
-        new = self.gc_log.with_collected(key, written)
-        assert new is not None
-        return RowChange(key, old, new, replaced, written)
+        logical_before = self.gc_log.with_collected(key, before)
+        logical_after = self.gc_log.with_collected(key, after)
+        assert logical_after is not None
+        return RowChange(key, logical_before, logical_after, before, after)
 
     def _note_issued_dots(self, node: str) -> None:
         ranges = self.disks[node].clock.ranges
@@ -208,7 +210,7 @@ class DiskOracle:
 
     # -- queries
 
-    def row(self, node: str, key: Key) -> Register | None:
+    def logical_row(self, node: str, key: Key) -> Register | None:
         """Return the durable entry of ``key`` on ``node``, merged with collected tombstones."""
         return self.gc_log.with_collected(key, self.disks[node].rows.get(key))
 
@@ -216,7 +218,14 @@ class DiskOracle:
         """Return True if ``node`` has no durable row for ``key``, and none was ever collected."""
         if is_non_register(key):
             return key not in self.disks[node].non_registers and key not in self.gc_log.non_registers
-        return self.row(node, key) is None
+        return self.logical_row(node, key) is None
+
+    def missing_keys(self, node: str, keys: Iterable[Key]) -> list[Key]:
+        return sorted(key for key in keys if self.is_missing(node, key))
+
+    def may_be_in_cluster(self, node: str) -> bool:
+        """Return True if ``node`` is in the cluster under test, or may legitimately join it."""
+        return node not in self.foreign_nodes or node in self.undecided
 
     def expired_value(self, write: DiskWrite) -> Value | None:
         """If ``write`` is the tombstone of an expired value, return that value."""
@@ -248,7 +257,7 @@ class DiskOracle:
         """True if ``dot`` was ever durable at the node that issued it."""
         return self._issued.covers(dot)
 
-    def is_local(self, durable: DurableBatch, dot: Dot) -> bool:
+    def is_issued_in(self, durable: DurableBatch, dot: Dot) -> bool:
         """True if the node of this batch issued ``dot`` itself, in this batch."""
         return self.is_issuer(durable.node, dot.writer) and not durable.old_clock.covers(dot)
 

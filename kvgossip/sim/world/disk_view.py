@@ -18,10 +18,10 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
-from kvgossip.model.ids import Key
+from kvgossip.model.ids import Key, is_history
 from kvgossip.sim.world.registers import Register
 
-CLOCK_RECORD, REST_RECORD = "clock", "clock-rest"
+CLOCK_RECORD, IDLE_WRITERS_RECORD = "clock", "clock-rest"
 """Metadata keys of the two parts of the node clock: recently changed writers, and the rest."""
 UNINDEXED_RECORD = "unindexed"
 """Metadata key that records which rows a node has not indexed yet.
@@ -88,9 +88,19 @@ class DiskView:
     has_saved_clock_correction: bool = False
     """True if the node has saved the offset by which it corrects its wall clock, for its next start."""
 
+    def all_keys(self) -> set[Key]:
+        return {*self.rows, *self.non_registers}
+
+    def history_keys(self) -> list[Key]:
+        """Return the keys of the version history's rows."""
+        return [key for key in self.non_registers if is_history(key)]
+
+    def has_row(self, key: Key) -> bool:
+        return key in self.rows or key in self.non_registers
+
     def apply_metadata(self, meta: Mapping[str, bytes | None]) -> None:
         """Apply the metadata of a durable batch, in which None deletes a key."""
-        changed_part, rest_part = meta.get(CLOCK_RECORD), meta.get(REST_RECORD)
+        changed_part, rest_part = meta.get(CLOCK_RECORD), meta.get(IDLE_WRITERS_RECORD)
         if changed_part is not None:
             if rest_part is not None:
                 self.clock_rest = decode_clock(rest_part)

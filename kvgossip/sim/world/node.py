@@ -1,19 +1,24 @@
 """One simulated node: a replica with its disk and clocks, which can be started, crashed and frozen."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.ids import Address, StartNumber
+from kvgossip.model.encoding.entries import decode_clock
+from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Ticket
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.replica import NodeProfile, Replica
-from kvgossip.sim.world.checker import BootstrapState
+from kvgossip.sim.world.checker import BootstrapState, ClockSample, NodeState
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.disk import SimDisk
+from kvgossip.sim.world.disk_view import CLOCK_RECORD, IDLE_WRITERS_RECORD, combine_clock_records
 from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.registers import as_register
 from kvgossip.sim.world.scheduler import Action
 
 Input = Callable[[Replica, Now], None]
@@ -114,6 +119,39 @@ class SimNode:
         self.tickets.clear()
         lost, self.pending = list(self.pending.values()), {}
         return lost
+
+    # -- inspection
+
+    @property
+    def has_settled_in_cluster(self) -> bool:
+        """True if the node has recorded on disk that its seeds can no longer lead it into another cluster."""
+        return self.disk.store.get_meta(META_DISCOVERY) == DiscoveryRecord.SETTLED.value
+
+    def read_state(self, keys: Iterable[Key]) -> NodeState:
+        """Return the status of the running node, and its entries for ``keys``."""
+        replica = self.running
+        status = replica.status()
+        rows = {key: as_register(entry) for key in keys if (entry := replica.get(key)) is not None}
+        return NodeState(self.name, status.root, status.clock, rows, status.replica, replica.writer)
+
+    def sample_clock(self, now_us: int) -> ClockSample:
+        """Return the error of the running node's wall clock, before and after the node corrects it."""
+        now = self.now(now_us)
+        peers = [member for member in self.running.members(now) if not member.is_self]
+        offset_ms = self.clock.offset_ms(now_us)
+        return ClockSample(
+            self.name,
+            offset_ms=offset_ms,
+            corrected_offset_ms=offset_ms + self.running.wall_ms(now) - now.wall_ms,
+            correction_ms=self.running.status().clock_correction_ms,
+            live_count=sum(peer.state in ("alive", "suspect") for peer in peers),
+        )
+
+    def stored_node_clock(self) -> NodeClock:
+        """Return the dots of all writes on the disk. Idle and recently active writers are stored apart."""
+        parts = [self.disk.store.get_meta(name) for name in (IDLE_WRITERS_RECORD, CLOCK_RECORD)]
+        idle, active = (NodeClock() if data is None else decode_clock(data) for data in parts)
+        return combine_clock_records(idle, active)
 
 
 def address_of(number: int) -> Address:

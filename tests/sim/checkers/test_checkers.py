@@ -22,7 +22,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Condition
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
 from kvgossip.sim.checkers.availability import AvailableAlone
-from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
+from kvgossip.sim.checkers.bootstrap.checker import WholeBeforeServing
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.durable_before_seen import DurableBeforeSeen
 from kvgossip.sim.checkers.handoff import LeavingHandsOver
