@@ -282,7 +282,7 @@ def test_same_attempt_from_many_addresses_is_hashed_once(
     monkeypatch.setattr(PasswordHash, "verify", lambda stored, text: bool(checks.append(text)))
     run(scenario)
     assert checks == ["123456"]
-    assert not authenticator._verifier._queued_failures
+    assert not authenticator._verifier._queue
 
 
 def test_canceled_attempt_counts_as_a_failure(authenticator: Authenticator, env: FakeEnvironment) -> None:
@@ -316,7 +316,7 @@ def test_full_verification_queue_rejects_with_a_retry_time(
 
     run(scenario)
     assert authenticator.failure_counts[AuthFailure.BUSY] == 2
-    assert not authenticator._verifier._waiting
+    assert not authenticator._verifier._queue
 
 
 # -- reloading
