@@ -27,6 +27,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seed_status import SeedStatus
+from kvgossip.runtime.addresses.seeds import SeedResolver
 from kvgossip.runtime.arrival_recorder import Laboratory, origins_of
 from kvgossip.runtime.backup import BackupManager
 from kvgossip.runtime.client_writes import ClientWrites, await_reply
@@ -39,6 +40,7 @@ from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, choose_advertised_addresses
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import PeerNetwork
+from kvgossip.runtime.peering.seed_publisher import SeedPublisher
 from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
@@ -150,7 +152,9 @@ class Node(ClientWrites):
         self._watchdog = Watchdog(self._log.write, self.measures.loop_lag)
         self._resource_meter = ResourceMeter(settings.data_dir, lambda: self._watchdog.stall_count)
         self._resolver = DnsResolver()
-        self._join_tracker = JoinTracker(settings, self._resolver, self._log, self.member_feed)
+        self._seeds = SeedResolver(settings.seeds, self._resolver, self._log.write)
+        self._seeds.requires_all_seeds = bool(settings.wait_for_seeds)
+        self._join_tracker = JoinTracker(self._seeds, self.member_feed)
         self._tasks: list[asyncio.Task[None]] = []
         self._drain_task: asyncio.Task[None] | None = None
         self.stops_when_asked = asked_to_stop is not None
@@ -326,8 +330,11 @@ class Node(ClientWrites):
         self._watchdog.start()
         self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
         await self._network.transport.start(sock)
-        publish_seeds = self._join_tracker.publish_seeds(engine, lambda: self.replica.is_waiting_for_seeds)
-        self._tasks.append(asyncio.create_task(publish_seeds))
+        seed_interval_s = self.settings.tuning.seed_interval_ms / 1_000
+        seed_publisher = SeedPublisher(
+            self._seeds, self._network.transport, engine, self.replica, interval_s=seed_interval_s
+        )
+        self._tasks.append(asyncio.create_task(seed_publisher.run()))
         if self._trace is not None:
             self._tasks.append(asyncio.create_task(self._trace.flush_periodically()))
         await engine.start()
@@ -370,7 +377,7 @@ class Node(ClientWrites):
                 self.secret,
                 peer=advertised.peer,
                 api=advertised.api,
-                seeds=self._join_tracker.addresses(),
+                seeds=self._seeds.addresses(),
                 rng=self._rng,
             )
             cleanup.pop_all()

@@ -15,8 +15,9 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handlers import TransportHandlers
 from kvgossip.runtime.transport.handshake import PeerHello
-from kvgossip.runtime.transport.transport import Transport, TransportHandlers
+from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import PeerSocket, bind
 from kvgossip.security.tls.contexts import PortTls
@@ -111,4 +112,4 @@ def hang_dials(peer: LoopbackPeer) -> None:
         await asyncio.Event().wait()
         raise AssertionError
 
-    peer.transport._opener._dialer.connect = connect  # type: ignore[method-assign]
+    peer.transport._connector._opener._dialer.connect = connect  # type: ignore[method-assign]

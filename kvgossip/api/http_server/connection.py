@@ -273,7 +273,7 @@ class Connection(asyncio.Protocol):
         if self._transport is None:
             return False
         if self._lingering_close is not None:
-            return self._lingering_close.has_unsent()
+            return self._lingering_close.poll_unsent()
         return self._transport.get_write_buffer_size() > 0
 
     @property

@@ -36,7 +36,7 @@ class SeedResolver:
         self._lookup_errors: dict[Endpoint, str] = {}
         self._failed: set[Endpoint] = set()
         """Names for which a lookup has failed, as opposed to timed out."""
-        self.are_awaited = False
+        self.requires_all_seeds = False
         """True while readiness waits for all seeds to respond.
 
         Every unresolved name then serves as its own address, and lookups are more frequent.
@@ -44,7 +44,7 @@ class SeedResolver:
 
     def interval_s(self, default_s: float) -> float:
         """Return the delay until the next lookup."""
-        return min(default_s, AWAITED_INTERVAL_S) if self.are_awaited else default_s
+        return min(default_s, AWAITED_INTERVAL_S) if self.requires_all_seeds else default_s
 
     def addresses(self) -> tuple[Address, ...]:
         """Return the addresses of all seeds in configured order, without duplicates."""
@@ -53,7 +53,7 @@ class SeedResolver:
             resolved = self._addresses_of(endpoint)
             if resolved:
                 addresses += resolved
-            elif self.are_awaited:
+            elif self.requires_all_seeds:
                 addresses.append(endpoint.address)
         if not addresses:
             addresses = [endpoint.address for endpoint in self._endpoints]

@@ -4,12 +4,13 @@ The kernel sends a reset if data arrives for a closed socket, or if a socket is 
 reset can discard a response that the client has received but not read. The node therefore half-closes the
 connection and discards further input. It closes the socket when the client does, or after a timeout.
 
-A TLS transport cannot half-close. Its ``close`` flushes pending data, sends ``close_notify`` and discards
-input until the client does the same. The buffer of the underlying transport is not visible, so the connection
-is aborted only after two consecutive polls show that the client has acknowledged everything. Any buffered
-data would have been sent between the two polls. Unlike uvloop's TLS transport, asyncio's aborts the
-connection if data arrives after ``close_notify``, so without uvloop the shutdown waits until the client stops
-sending.
+A TLS transport cannot half-close, so it takes these steps instead:
+
+1. Without uvloop, wait until the client stops sending, because asyncio's TLS transport aborts the connection
+   if data arrives after ``close_notify``.
+2. Call ``close``. It flushes pending data, sends ``close_notify``, and discards input until the client sends
+   its own.
+3. If the client has not closed after the timeout, abort as soon as it has acknowledged the whole response.
 
 Source: RFC 9112, sections 9.6 and 9.8.
 """
@@ -31,7 +32,7 @@ class LingeringClose:
         self._transport = transport
         self._loop = asyncio.get_running_loop()
         self._is_tls = not transport.can_write_eof()
-        self._progress: tcp.Progress | None = None
+        self._last_poll: tcp.Progress | None = None
         """The kernel's TCP byte counters at the previous poll."""
         self._linger_until_s = self._loop.time() + linger_s
         if self._is_tls:
@@ -46,20 +47,21 @@ class LingeringClose:
     def stop(self) -> None:
         self._timer.cancel()
 
-    def has_unsent(self) -> bool:
+    def poll_unsent(self) -> bool:
         """Return True if response data may still be buffered because the client is slow to read.
 
-        With TLS, each call is one poll: it compares the kernel's counters with those of the previous call.
+        The buffer between TLS and the kernel is not visible, so an empty kernel queue proves nothing: the
+        event loop may be about to refill it. With TLS, the result is therefore False only if the queue is
+        empty and nothing more has been acknowledged since the previous poll.
         """
         if self._transport.get_write_buffer_size():
             return True
         if not self._is_tls:
             return False
-        previous, current = self._progress, self._read_progress()
-        self._progress = current
-        return current is not None and (
-            current.has_unacked_data or previous is None or current.bytes_acked != previous.bytes_acked
-        )
+        previous, current = self._poll_tcp()
+        if current is None:
+            return False
+        return current.has_unacked_data or previous is None or current.bytes_acked != previous.bytes_acked
 
     def _close(self) -> None:
         if self._transport.get_write_buffer_size():
@@ -69,27 +71,26 @@ class LingeringClose:
     def _shut_down_tls(self) -> None:
         """Send ``close_notify``. Without uvloop, first wait for a poll interval with no client input."""
         now_s = self._loop.time()
-        # The isinstance test excludes uvloop, whose transports do not inherit from asyncio's.
-        if isinstance(self._transport, asyncio.Transport) and now_s < self._linger_until_s:
-            previous, self._progress = self._progress, self._read_progress()
-            if (
-                previous is None
-                or self._progress is None
-                or previous.bytes_received != self._progress.bytes_received
-            ):
+        is_uvloop = not isinstance(self._transport, asyncio.Transport)  # it has its own base classes
+        if not is_uvloop and now_s < self._linger_until_s:
+            previous, current = self._poll_tcp()
+            if previous is None or current is None or current.bytes_received != previous.bytes_received:
                 self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._shut_down_tls)
                 return
         self._transport.close()
         self._timer = self._loop.call_at(max(now_s, self._linger_until_s), self._abort_when_flushed)
 
     def _abort_when_flushed(self) -> None:
-        if self.has_unsent() and self._loop.time() < self._linger_until_s + UNREAD_TIMEOUT_S:
+        if self.poll_unsent() and self._loop.time() < self._linger_until_s + UNREAD_TIMEOUT_S:
             self._timer = self._loop.call_later(_POLL_INTERVAL_S, self._abort_when_flushed)
         else:
             self._transport.abort()
 
-    def _read_progress(self) -> tcp.Progress | None:
-        return tcp.read_progress(self._transport.get_extra_info("socket"))
+    def _poll_tcp(self) -> tuple[tcp.Progress | None, tcp.Progress | None]:
+        """Return the kernel's TCP byte counters at the previous poll and now, each None if unavailable."""
+        previous = self._last_poll
+        self._last_poll = tcp.read_progress(self._transport.get_extra_info("socket"))
+        return previous, self._last_poll
 
 
 def has_unread(transport: asyncio.Transport) -> bool:

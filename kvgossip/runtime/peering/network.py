@@ -34,8 +34,9 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handlers import TransportHandlers
 from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, PeerHello
-from kvgossip.runtime.transport.transport import Transport, TransportHandlers
+from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.remote_zones import RemoteZonePeers
 from kvgossip.runtime.transport.wan.tuning import CongestionControl, LinkPolicy
 from kvgossip.security.tls.contexts import PortTls

@@ -4,17 +4,23 @@ The transport reports every such address as ``peer-unreachable``, with advice ab
 When nodes are replaced, most of these failures are expected: the member has left or moved, or DNS still
 caches a seed's former address. They are logged as ``peer-absent`` at INFO level instead.
 
-The membership update that explains a failure may arrive shortly after it. The warning is therefore delayed by
-``GRACE_S``, and dropped if the peer is reached in that time. Only a seed that is configured by address and
-has never responded is reported immediately.
+The membership update that explains a failure may arrive shortly after it, so most warnings are delayed. When
+the delay ends, the failure is classified again. The warning is dropped if the peer is reached in that time.
 
-The delay is ``DNS_CACHE_S`` if a stale DNS record is the likely cause. For example, a member that advertises
-a host name stays alive, so other nodes can reach it, while this node may still resolve the name to the IP
-address that the member had before a restart.
+    The address belongs to                                      Warning
+    a member that has left or was replaced                      never
+    a member that stays alive and advertises a host name        after DNS_CACHE_S
+    any other member                                            after GRACE_S
+    no member and no seed                                       never
+    a seed that has been reached before                         never
+    a seed that is dialed exactly as it is configured           immediately
+    a seed's DNS record, while other peers are connected        after DNS_CACHE_S
+    a seed's DNS record, while no peer is connected             after GRACE_S
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import IntEnum, auto
 
 from kvgossip.model.ids import Address
@@ -44,6 +50,16 @@ class _Stage(IntEnum):
         return GRACE_S if self is _Stage.GRACE_OVER else DNS_CACHE_S
 
 
+@dataclass(frozen=True, slots=True)
+class _Verdict:
+    """What to log about a failure."""
+
+    absent_reason: str | None = None
+    """A harmless explanation, to be logged now as ``peer-absent``."""
+    warn_at: _Stage | None = None
+    """The stage from which the failure deserves a warning, if it ever does."""
+
+
 class UnreachableLog:
     """Forwards transport events to ``write``, delaying or downgrading ``peer-unreachable``."""
 
@@ -64,7 +80,7 @@ class UnreachableLog:
     def handle_event(self, event: Event) -> None:
         if event.name == "peer-unreachable":
             if not self._is_closed:
-                self._classify(event, _Stage.JUST_FAILED)
+                self._handle_failure(event, _Stage.JUST_FAILED)
             return
         if event.name in ("peer-reached", "peer-refused", "peer-is-self"):
             self._cancel(Address(str(event.fields["peer"])))
@@ -76,57 +92,58 @@ class UnreachableLog:
         for address in list(self._timers):
             self._cancel(address)
 
-    def _classify(self, event: Event, stage: _Stage) -> None:
-        """Log a failure as a warning or as expected, or postpone the decision."""
+    def _handle_failure(self, event: Event, stage: _Stage) -> None:
+        """Log what is due at ``stage``. If a warning is due later, look at the failure again then."""
         address = Address(str(event.fields["peer"]))
         self._cancel(address)
         members = [status for status in self._members() if status.member.peer == address]
-        if any(status.state != "left" and status.replaced_by is None for status in members):
-            # A current member. If it is still alive after the grace period, suspect a stale DNS record.
-            may_be_cached = _is_host_name(address) and any(status.state == "alive" for status in members)
-            awaits_dns = may_be_cached and stage >= _Stage.GRACE_OVER
-            self._warn_when_due(
-                event, stage, due=_Stage.DNS_CACHE_EXPIRED if awaits_dns else _Stage.GRACE_OVER
-            )
-        elif members:
-            verb = "has left" if members[0].state == "left" else "was replaced"
-            self._log_absent(address, f"member {members[0].member.name} {verb}")
+        if members:
+            verdict = _classify_member(address, members, stage)
         else:
-            self._classify_non_member(event, address, stage)
+            verdict = self._classify_non_member(address, stage)
 
-    def _classify_non_member(self, event: Event, address: Address, stage: _Stage) -> None:
+        if verdict.absent_reason is not None:
+            self._write(Event("peer-absent", {"peer": address, "reason": verdict.absent_reason}))
+        if verdict.warn_at is None:
+            return
+        if stage >= verdict.warn_at:
+            self._write(event)
+        else:
+            delay_s = verdict.warn_at.age_s - stage.age_s
+            self._timers[address] = self._loop.call_later(
+                delay_s, self._handle_failure, event, verdict.warn_at
+            )
+
+    def _classify_non_member(self, address: Address, stage: _Stage) -> _Verdict:
         seed = self._join_tracker.seed_at(address)
         if seed is None:
-            self._log_absent(address, "no member or seed has this address any more")
-        elif self._join_tracker.was_reached(address):
-            self._log_absent(
-                address, f"the node that was reached there through the seed {seed} is gone or has moved"
-            )
-        elif seed == address:  # dialed as it is configured, and never reached
-            self._write(event)
-        elif stage is _Stage.GRACE_OVER and self._join_tracker.has_links:  # from DNS, and other peers work
-            self._log_absent(
-                address, f"no member has this address: DNS may still cache it for the seed {seed}"
-            )
-            self._warn_when_due(event, stage, due=_Stage.DNS_CACHE_EXPIRED)
-        else:
-            self._warn_when_due(event, stage, due=_Stage.GRACE_OVER)
-
-    def _warn_when_due(self, event: Event, stage: _Stage, *, due: _Stage) -> None:
-        """Log the warning if the failure has reached the stage ``due``, or else reclassify it then."""
-        if stage >= due:
-            self._write(event)
-        else:
-            address = Address(str(event.fields["peer"]))
-            self._timers[address] = self._loop.call_later(due.age_s - stage.age_s, self._classify, event, due)
-
-    def _log_absent(self, address: Address, reason: str) -> None:
-        self._write(Event("peer-absent", {"peer": address, "reason": reason}))
+            return _Verdict(absent_reason="no member or seed has this address any more")
+        if self._join_tracker.was_reached(address):
+            reason = f"the node that was reached there through the seed {seed} is gone or has moved"
+            return _Verdict(absent_reason=reason)
+        if seed == address:  # the address did not come from DNS
+            return _Verdict(warn_at=_Stage.JUST_FAILED)
+        if stage is _Stage.GRACE_OVER and self._join_tracker.has_links:
+            reason = f"no member has this address: DNS may still cache it for the seed {seed}"
+            return _Verdict(absent_reason=reason, warn_at=_Stage.DNS_CACHE_EXPIRED)
+        return _Verdict(warn_at=_Stage.GRACE_OVER)
 
     def _cancel(self, address: Address) -> None:
         timer = self._timers.pop(address, None)
         if timer is not None:
             timer.cancel()
+
+
+def _classify_member(address: Address, members: Sequence[MemberStatus], stage: _Stage) -> _Verdict:
+    """``members`` are all the current and former members that advertise ``address``."""
+    if all(status.state == "left" or status.replaced_by is not None for status in members):
+        verb = "has left" if members[0].state == "left" else "was replaced"
+        return _Verdict(absent_reason=f"member {members[0].member.name} {verb}")
+    is_alive = any(status.state == "alive" for status in members)
+    if stage >= _Stage.GRACE_OVER and is_alive and _is_host_name(address):
+        # Other nodes can reach it. This node may still resolve the name to its IP address before a restart.
+        return _Verdict(warn_at=_Stage.DNS_CACHE_EXPIRED)
+    return _Verdict(warn_at=_Stage.GRACE_OVER)
 
 
 def _is_host_name(address: Address) -> bool:

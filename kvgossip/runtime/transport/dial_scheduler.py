@@ -8,7 +8,7 @@ replica has recently tried to send to it (``peer_state.py``). Two rules detect a
 * When one unreachable peer connects, all the others are dialed immediately.
 
 Both rules are suspended while the node is starved of CPU time, and all dials share one rate limit.
-``transport.py`` performs each dial and records its result.
+``connector.py`` performs each dial and records its result.
 
 Without these restrictions, an overloaded host spends its CPU time on handshakes that finish too late, and the
 resulting suspicions cause more dials. There is no backoff per peer, because it would delay noticing a heal.

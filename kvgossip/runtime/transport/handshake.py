@@ -17,6 +17,8 @@ of HELLO are the same in all versions. DUPLICATE replaces PROOF or WELCOME if an
 nodes has opened in the meantime.
 
 Over TLS, the proofs also cover the TLS session, which defeats a man in the middle (``_transcript``).
+A nonce is not entirely random: it also announces the node's *TLS mode* (whether it uses TLS, and which
+certificates it accepts) and the features of its release. ``tls_negotiation.py`` has the layout.
 
 Each process has a random *instance ID*. A node that finds its own in the ANSWER has dialed itself.
 """
@@ -40,24 +42,16 @@ from kvgossip.runtime.transport.rejection_messages import (
     address_conflict_reason,
     clusters_differ,
     is_address_conflict,
-    mirror_reason,
+    rephrase_peer_reason,
     versions_differ,
 )
-from kvgossip.runtime.transport.tls_negotiation import TlsMode
+from kvgossip.runtime.transport.tls_negotiation import TlsMode, supports_channel_binding, with_feature_markers
 
 NONCE_BYTES = 32
 INSTANCE_BYTES = 16
 HANDSHAKE_BYTES_MAX = 1_024
 """Enough for two names of at most 262 characters, the nonce, the instance ID and a proof."""
 REASON_CHARS_MAX = 200
-DIALER_NONCE_SUFFIX = b"plain\x00\x01\x02"
-"""Without this suffix, release 0.3.0 mistakes the dialer for a node of release 0.1.0."""
-CHANNEL_BINDING_MARKER = b"cb\x00\x01"
-"""Follows the TLS mode in a nonce that is sent over TLS. At least 12 random bytes remain.
-
-One in 2**32 nonces of an older release contains it by chance. That handshake fails, and the retry succeeds.
-"""
-_CHANNEL_BINDING_OFFSET = 8
 
 _MAGIC = b"kvgossip"
 _VERSION = Struct(">H")
@@ -165,7 +159,8 @@ class Handshake:
         ``certificate_hash`` identifies the acceptor's certificate and ``channel_binding`` the TLS session, as
         this side sees them. Both are empty without TLS.
         """
-        local = _with_feature_markers(local, is_dialer=is_dialer, is_encrypted=bool(certificate_hash))
+        nonce = with_feature_markers(local.nonce, is_dialer=is_dialer, is_encrypted=bool(certificate_hash))
+        local = replace(local, nonce=nonce)
         self.is_done = False
         self.peer: PeerHello | None = None
         """The peer's hello, which is authenticated only once ``is_done`` is set."""
@@ -258,7 +253,7 @@ class Handshake:
             remote, local = _printable(self.peer.cluster), self._local.cluster
             raise self._error(clusters_differ(remote=repr(remote), local=repr(local)))
         tls_mode = TlsMode.from_nonce(self.peer.nonce)
-        if tls_mode is None:
+        if tls_mode is None:  # releases before 0.3.0 announce none
             raise self._error(RELEASE_IS_OUTDATED)
         # If both nodes accept any certificate, TLS should have worked, so plaintext means interference.
         local_mode = TlsMode.from_nonce(self._local.nonce)
@@ -299,16 +294,13 @@ class Handshake:
         acceptor's certificate and key. Without TLS both values are empty, and the nonces reveal a downgrade
         attack (``tls_negotiation.py``).
 
-        Release 0.3.0 covers only the certificate. Later releases put ``CHANNEL_BINDING_MARKER`` in the nonce,
-        and the proofs cover the channel binding if both nonces have it. A relay cannot strip the marker,
-        because the proofs cover the nonces.
+        Release 0.3.0 covers only the certificate, so the binding is left out for such a peer.
         """
         local, peer = self._local_raw, self._peer_raw
         dialer, acceptor = (local, peer) if self._is_dialer else (peer, local)
         role = b"dialler" if is_dialer else b"acceptor"  # these exact bytes are part of the protocol
         assert self.peer is not None
-        peer_has_binding = self.peer.nonce.startswith(CHANNEL_BINDING_MARKER, _CHANNEL_BINDING_OFFSET)
-        binding = self._channel_binding if peer_has_binding else b""
+        binding = self._channel_binding if supports_channel_binding(self.peer.nonce) else b""
         return b"%b:%d:%b%b%b%b" % (role, len(dialer), dialer, acceptor, self._certificate_hash, binding)
 
     def _error(self, reason: str, *, is_from_peer: bool = False) -> HandshakeError:
@@ -318,10 +310,8 @@ class Handshake:
 
 def encode_hello(local: PeerHello, *, is_encrypted: bool) -> bytes:
     """Return a dialer's first frame, for use before the connection exists."""
-    return (
-        _FrameType.HELLO.value
-        + _with_feature_markers(local, is_dialer=True, is_encrypted=is_encrypted).encode()
-    )
+    nonce = with_feature_markers(local.nonce, is_dialer=True, is_encrypted=is_encrypted)
+    return _FrameType.HELLO.value + replace(local, nonce=nonce).encode()
 
 
 def decode_hello(frame: bytes) -> PeerHello:
@@ -336,28 +326,9 @@ def encode_rejection(error: HandshakeError) -> bytes:
     return _FrameType.REFUSE.value + error.reason[:REASON_CHARS_MAX].encode()
 
 
-def _with_feature_markers(local: PeerHello, *, is_dialer: bool, is_encrypted: bool) -> PeerHello:
-    """Return ``local`` with this release's feature markers embedded in its nonce.
-
-    The hello has no spare field, so a node announces features by overwriting parts of its nonce with fixed
-    bytes. One such marker is the *TLS mode*, which says whether the node uses TLS and which certificates it
-    accepts (``tls_negotiation.py``). Releases before 0.3.0 lack it, and are rejected at their first frame,
-    like nodes of another cluster.
-    """
-    nonce = local.nonce
-    if is_dialer:
-        nonce = nonce[: -len(DIALER_NONCE_SUFFIX)] + DIALER_NONCE_SUFFIX
-    if is_encrypted:
-        nonce = (
-            nonce[:_CHANNEL_BINDING_OFFSET]
-            + CHANNEL_BINDING_MARKER
-            + nonce[_CHANNEL_BINDING_OFFSET + len(CHANNEL_BINDING_MARKER) :]
-        )
-    return replace(local, nonce=nonce)
-
-
 def _decode_reason(body: bytes) -> str:
-    return mirror_reason(_printable(body.decode(errors="replace")))[:REASON_CHARS_MAX]
+    """Decode the reason in a REFUSE frame, in which "this node" meant the peer."""
+    return rephrase_peer_reason(_printable(body.decode(errors="replace")))[:REASON_CHARS_MAX]
 
 
 def _printable(text: str) -> str:

@@ -4,27 +4,25 @@ A *link* is an authenticated connection. The handshake (``handshake.py``) has fo
 the acceptor's ANSWER, the dialer's PROOF (a MAC that shows that it has the secret) and the acceptor's
 WELCOME. HELLO and ANSWER carry the sender's address and its ``instance``, a random ID of the process.
 
-The ANSWER tells a dialer which process it has reached. If a link to that process exists, the attempt aborts.
-Otherwise the dialer sends its proof, and its other attempts to that node wait for the outcome.
+Either node may dial, because a firewall may allow only one direction. A duplicate is stopped during the
+handshake, because closing one of two open links would lose the frames on it. There are two rules:
 
-The node with the lower address breaks ties, in the last step of an inbound handshake. If it has itself sent a
-proof to that peer, it waits briefly for that outbound attempt to finish. It then responds with DUPLICATE
-instead of WELCOME if a link has opened since the inbound handshake began. If the existing link is older, the
-peer would not have dialed unless it considered that link dead, so the new link replaces it.
+1. A dialer sends no PROOF to a process to which it already has a link (``_reserve_peer``). An acceptor
+   registers a link when it sends WELCOME, so from then on, its own dials to that peer abort.
+2. If both nodes have already sent a PROOF, the dial of the lower address wins (``_break_tie``):
 
-This leaves one link because the acceptor registers a link when it sends WELCOME, before the dialer does. An
-attempt that has not sent its proof yet finds that link and aborts. If both nodes send a proof at the same
-time, the node with the lower address keeps its outbound link and rejects the inbound one. If that node's wait
-times out, the second link to open replaces the first.
-
-Either node may dial, because a firewall may allow only one direction. Closing one of two open links instead
-would lose the frames on it.
+    A (lower address)                          B (higher address)
+    sends PROOF on its dial                    sends PROOF on its dial
+    gets B's PROOF, and waits for its dial     gets A's PROOF, sends WELCOME, registers the link
+    gets WELCOME, registers the link
+    answers B's PROOF with DUPLICATE           gets DUPLICATE, and gives up its dial
 """
 
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from os import urandom
 
 from kvgossip.model.cluster_secret import ClusterSecret
@@ -139,20 +137,7 @@ class LinkOpener:
 
     async def accept(self, sock: PeerSocket) -> Link:
         """Run the handshake on an inbound connection. Raises the same errors as ``dial``."""
-        started_s = self._loop.time()
-
-        async def check(handshake: Handshake) -> None:
-            """Runs after each frame from the peer, before this node responds to it."""
-            assert handshake.peer is not None
-            if self._tls is not None and self._tls.is_required and not sock.certificate_hash:
-                reason = plaintext_rejection_reason(self._tls_mode, TlsMode.from_nonce(handshake.peer.nonce))
-                raise HandshakeError(reason, peer=handshake.peer.address)
-            self._check_network(sock, handshake.peer)
-            await self._block_while_partitioned(handshake.peer.address)
-            if handshake.is_done:  # the next frame is WELCOME
-                await self._break_tie(handshake.peer, started_s)
-                self._check_address(handshake.peer)
-
+        check = partial(self._check_inbound, sock, started_s=self._loop.time())
         handshake = self._new_handshake(sock, is_dialer=False)
         async with asyncio.timeout(OPENING_TIMEOUT_S):
             return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
@@ -160,17 +145,12 @@ class LinkOpener:
     async def close(self) -> None:
         await self._dialer.close()
 
-    async def _dial(self, address: Address, dial_done: asyncio.Event) -> Link:
-        async def check(handshake: Handshake) -> None:
-            """Runs after each frame from the peer, before this node responds to it."""
-            assert handshake.peer is not None
-            self._check_network(sock, handshake.peer)
-            await self._block_while_partitioned(handshake.peer.address)
-            if not handshake.is_done:  # the next frame is PROOF
-                await self._reserve_peer(handshake.peer, dial_done)
+    # -- outbound
 
+    async def _dial(self, address: Address, dial_done: asyncio.Event) -> Link:
         await self._block_while_partitioned(address)
         sock = await self._connect(address)
+        check = partial(self._check_outbound, sock, dial_done=dial_done)
         handshake = self._new_handshake(sock, is_dialer=True)
         return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
 
@@ -191,6 +171,14 @@ class LinkOpener:
             if not timeouts:
                 del self._connecting[address]
 
+    async def _check_outbound(self, sock: PeerSocket, handshake: Handshake, dial_done: asyncio.Event) -> None:
+        """Decide whether to continue, after the peer's ANSWER and again after its WELCOME."""
+        assert handshake.peer is not None
+        self._check_network(sock, handshake.peer)
+        await self._block_while_partitioned(handshake.peer.address)
+        if not handshake.is_done:  # the next frame is PROOF
+            await self._reserve_peer(handshake.peer, dial_done)
+
     async def _reserve_peer(self, remote: PeerHello, dial_done: asyncio.Event) -> None:
         """Become the only attempt that sends a proof to ``remote``, or abort if a link already exists."""
         while (other := self._proofs_sent.get(remote.address)) is not None:
@@ -200,10 +188,28 @@ class LinkOpener:
             raise DuplicateLinkError("a link is open already", peer=remote.address)
         self._proofs_sent[remote.address] = dial_done
 
+    # -- inbound
+
+    async def _check_inbound(self, sock: PeerSocket, handshake: Handshake, started_s: float) -> None:
+        """Decide whether to respond, after the peer's HELLO and again after its PROOF."""
+        assert handshake.peer is not None
+        if self._tls is not None and self._tls.is_required and not sock.certificate_hash:
+            reason = plaintext_rejection_reason(self._tls_mode, TlsMode.from_nonce(handshake.peer.nonce))
+            raise HandshakeError(reason, peer=handshake.peer.address)
+        self._check_network(sock, handshake.peer)
+        await self._block_while_partitioned(handshake.peer.address)
+        if handshake.is_done:  # the next frame is WELCOME
+            await self._break_tie(handshake.peer, started_s)
+            self._check_address(handshake.peer)
+
     async def _break_tie(self, remote: PeerHello, started_s: float) -> None:
         """Reject an inbound handshake if another link to ``remote`` has opened since ``started_s``.
 
-        Only the node with the lower address does this, after it has waited for its own outbound attempt.
+        Only the node with the lower address does this, after it has waited for its own outbound attempt. If
+        that wait times out, the second link to open replaces the first.
+
+        A link from before ``started_s`` is replaced too: the peer would not have dialed unless it considered
+        that link dead.
         """
         if self._hello.address > remote.address:
             return
@@ -220,12 +226,6 @@ class LinkOpener:
         if link is not None and link.peer.instance == remote.instance and link.opened_s >= started_s:
             raise DuplicateLinkError("a link is open already", peer=remote.address)
 
-    def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
-        """Reject a peer with a public IP address, if this node accepts only private ones."""
-        peername = sock.get_extra_info("peername")
-        if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
-            raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
-
     def _check_address(self, remote: PeerHello) -> None:
         """Reject a process whose link was displaced by another process that advertises the same address.
 
@@ -234,6 +234,14 @@ class LinkOpener:
         link = self._link_to(remote.address)
         if link is not None and link.replaced_instance == remote.instance:
             raise AddressConflictError(address_conflict_reason(remote.address), peer=remote.address)
+
+    # -- both directions
+
+    def _check_network(self, sock: PeerSocket, remote: PeerHello) -> None:
+        """Reject a peer with a public IP address, if this node accepts only private ones."""
+        peername = sock.get_extra_info("peername")
+        if self._rejects_public_peers and (not peername or is_public_address(peername[0])):
+            raise HandshakeError(PUBLIC_PEER_WITHOUT_SECRET, peer=remote.address)
 
     def _fresh_hello(self) -> PeerHello:
         """Return a hello with a new nonce, whose first bytes state the TLS mode (``tls_negotiation.py``)."""

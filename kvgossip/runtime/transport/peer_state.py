@@ -41,8 +41,8 @@ class PeerState:
     waiting_since_s: float | None = None
     """When frames started waiting for a link, or None if none are waiting."""
     has_failed: bool = False
-    """True after a failed dial or a queue timeout. New frames are dropped until a link opens."""
-    is_rejected: bool = False
+    """True after a failed dial, a queue timeout or a silent link. Frames are dropped until a link opens."""
+    failed_definitely: bool = False
     """True if the last dial failed with an error other than a timeout, such as a refused connection."""
     logged_error: str = ""
     """The most recently logged error, or empty if the peer is healthy."""
@@ -68,6 +68,12 @@ class PeerState:
             return False
         self.logged_error = reason
         return True
+
+    def clear_failure(self) -> None:
+        """Accept frames again and cancel the queue timeout, because a link has opened."""
+        self.has_failed = False
+        self.last_error = ""
+        self.waiting_since_s = None
 
     def schedule_dial(self, rng: Random, *, since_s: float, delay_s: float) -> None:
         self.next_dial_s = since_s + delay_s * rng.uniform(0.75, 1.25)

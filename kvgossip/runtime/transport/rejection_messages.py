@@ -1,9 +1,9 @@
 """Human-readable reasons for a rejected handshake.
 
 The rejecting node calls its peer "it" and itself "this node", and sends that text to the peer, in whose log
-it would mean the opposite. The receiver therefore swaps the roles with ``mirror_reason``, which also handles
-the messages of older releases. For example, "it speaks wire version 2 and this node 3" becomes "it speaks
-wire version 3 and this node 2". Unrecognized reasons are quoted.
+it would mean the opposite. The receiver therefore swaps the roles with ``rephrase_peer_reason``, which also
+handles the messages of older releases. For example, "it speaks wire version 2 and this node 3" becomes "it
+speaks wire version 3 and this node 2". Unrecognized reasons are quoted.
 """
 
 import re
@@ -124,7 +124,7 @@ def wrong_secret_reason(reasons: Iterable[str], *, has_secret: bool) -> str:
     return message
 
 
-def mirror_reason(reason: str) -> str:
+def rephrase_peer_reason(reason: str) -> str:
     """Rephrase a peer's rejection reason from this node's point of view."""
     if not reason:
         return "it gave no reason"

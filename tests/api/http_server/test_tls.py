@@ -177,7 +177,7 @@ def test_close_requires_two_polls_showing_all_data_acknowledged(
 
     async def main() -> None:
         closing = LingeringClose(Encrypted(), linger_s=5.0)
-        assert [closing.has_unsent() for _ in range(4)] == [True, True, True, False]
+        assert [closing.poll_unsent() for _ in range(4)] == [True, True, True, False]
         closing.stop()
 
     monkeypatch.setattr(lingering_close.tcp, "read_progress", read_progress)

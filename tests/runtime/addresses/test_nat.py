@@ -21,7 +21,7 @@ class NodeBehindNat(LoopbackNode):
 
     def _assemble(self, advertised: AdvertisedAddresses) -> Engine:
         engine = super()._assemble(advertised)
-        dialer = self._network.transport._opener._dialer
+        dialer = self._network.transport._connector._opener._dialer
         connect, local = dialer.connect, Address(self.settings.peer_place)
         dialer.connect = lambda to: connect(local if to == PRIVATE_ADDRESS else to)  # type: ignore[method-assign]
         return engine

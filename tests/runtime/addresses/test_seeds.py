@@ -181,9 +181,9 @@ def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
     run(main())
 
 
-def test_unresolved_name_counts_as_a_seed_while_all_seeds_are_awaited() -> None:
+def test_unresolved_name_counts_as_a_seed_while_all_seeds_requires_all_seeds() -> None:
     seeds = SeedResolver(("127.0.0.9:7701", "nodes.example:7701"), DnsResolver(), lambda event: None)
-    seeds.are_awaited = True
+    seeds.requires_all_seeds = True
     assert seeds.addresses() == ("127.0.0.9:7701", "nodes.example:7701")
 
 

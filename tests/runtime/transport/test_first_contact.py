@@ -107,7 +107,7 @@ def test_overlapping_dials_result_in_one_link(
 ) -> None:
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer(name=name) as second:
-            dialer = first.transport._opener._dialer
+            dialer = first.transport._connector._opener._dialer
             connect, healed, attempts = dialer.connect, asyncio.Event(), []
 
             async def through_partition(address: Address) -> PeerSocket:

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.handshake import (
-    CHANNEL_BINDING_MARKER,
     HANDSHAKE_BYTES_MAX,
     Handshake,
     HandshakeError,
@@ -24,7 +23,7 @@ from kvgossip.runtime.transport.rejection_messages import (
     PEER_REQUIRES_TLS,
     RELEASE_IS_OUTDATED,
 )
-from kvgossip.runtime.transport.tls_negotiation import TlsMode
+from kvgossip.runtime.transport.tls_negotiation import CHANNEL_BINDING_MARKER, TlsMode
 
 KEY = b"k" * 32
 GOLDEN_PROOFS = ["f390a284da643de7fade0339ee698cc4", "442bd829c94792606832e8e69edd2928"]

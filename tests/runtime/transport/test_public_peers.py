@@ -82,7 +82,7 @@ def test_public_peer_is_rejected_and_logged_on_both_sides(
     monkeypatch.setattr(link_opener, "is_public_address", lambda host: checked_hosts.append(host) is None)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
-        (first if is_dialer else second).transport._opener._rejects_public_peers = True
+        (first if is_dialer else second).transport._connector._opener._rejects_public_peers = True
         first.send(second, b"secret")
         await until(lambda: "peer-refused" in first.event_names() and "peer-refused" in second.event_names())
         for node in (first, second):

@@ -10,7 +10,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import dial_scheduler, peer_state, transport
+from kvgossip.runtime.transport import connector, dial_scheduler, peer_state
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerSocket
@@ -166,7 +166,7 @@ def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
 
 def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first node of a cluster may have started without seeds, and so listens only on loopback."""
-    monkeypatch.setattr(transport, "is_loopback_address", lambda address: False)
+    monkeypatch.setattr(connector, "is_loopback_address", lambda address: False)
     hint = "If it is running, it may be listening on loopback only; start it with --seeds"
 
     async def main() -> None:
@@ -278,7 +278,7 @@ def test_subnet_is_never_dialed() -> None:
 def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    monkeypatch.setattr(transport, "RETRY_S", 60.0)
+    monkeypatch.setattr(connector, "RETRY_S", 60.0)
     monkeypatch.setattr(dial_scheduler, "RETRY_S", 60.0)
     monkeypatch.setattr(dial_scheduler, "OVERLAP_INTERVAL_S", 60.0)
     monkeypatch.setattr(dial_scheduler, "STARVED_S", 60.0)
@@ -288,7 +288,7 @@ def test_one_reconnected_peer_triggers_a_redial_of_all_others(
 
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer() as second, LoopbackPeer() as third:
-            dialer = first.transport._opener._dialer
+            dialer = first.transport._connector._opener._dialer
             connect, is_partitioned = dialer.connect, True
 
             async def through_partition(address: Address) -> PeerSocket:

@@ -1,0 +1,54 @@
+"""The callbacks through which a transport reports to its node, and the reporting of dropped frames."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import Event
+
+
+@dataclass(frozen=True, slots=True)
+class TransportHandlers:
+    """The callbacks of a transport. They must not raise."""
+
+    receive: Callable[[Address, bytes], None]
+    handle_connected: Callable[[Address], None]
+    handle_send_failed: Callable[[Address], None]
+    handle_event: Callable[[Event], None]
+    handle_rejected: Callable[[Address], None] = lambda to: None
+    """Called with the dialed address when either side rejects an outbound handshake."""
+    handle_reached_at: Callable[[str], None] = lambda dialed: None
+    """Called with the address that an inbound peer reports having dialed."""
+    handle_address_conflict: Callable[[], None] = lambda: None
+    """Called when another node advertises this node's address."""
+    handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None
+    """Called with a dialed address and the different address that the node there advertises."""
+
+
+class DroppedFrames:
+    """Counts dropped frames, and reports their destinations in the next loop iteration.
+
+    The report is deferred because the handler must not run inside ``Transport.send``, and because one report
+    per address and loop iteration is enough.
+    """
+
+    def __init__(self, handle_send_failed: Callable[[Address], None]) -> None:
+        self.count = 0
+        self._handle_send_failed = handle_send_failed
+        self._loop = asyncio.get_running_loop()
+        self._unreported: dict[Address, None] = {}
+        """An ordered set."""
+
+    def record(self, count: int, *addresses: Address) -> None:
+        """Count ``count`` frames, and report a failed send to each of ``addresses``."""
+        self.count += count
+        for address in addresses:
+            if not self._unreported:
+                self._loop.call_soon(self._report)
+            self._unreported[address] = None
+
+    def _report(self) -> None:
+        addresses, self._unreported = self._unreported, {}
+        for address in addresses:
+            self._handle_send_failed(address)
