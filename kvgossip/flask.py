@@ -46,12 +46,12 @@ class Session(SecureCookieSession):
         super().__init__(initial)
         self._id = ""
         self._visitor: WebSession | None = None
-        """The handle that reads and writes the stored session, or None if none is loaded or stored yet."""
+        """The visitor's stored session, or None if none is loaded or stored yet."""
         self._entry: Entry | None = None
         """The stored version that the items are based on."""
         self._is_cleared = False
         self._loader: Callable[[Session], None] | None = None
-        """None once the session is loaded."""
+        """Loads the stored items on first use, and is then removed."""
 
     @property
     def id(self) -> str:
@@ -68,6 +68,10 @@ class Session(SecureCookieSession):
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         """Copy and pickle the items without the connections."""
         return type(self), (dict(self),)
+
+    @property
+    def _is_loaded(self) -> bool:
+        return self._loader is None
 
     def _ensure_loaded(self) -> None:
         self.accessed = True
@@ -122,24 +126,13 @@ class Sessions(SessionInterface):
         if not session.accessed and not session.modified:
             return
         response.vary.add("Cookie")
-        if session._loader is not None and not session.modified:
+        if not session._is_loaded and not session.modified:
             return  # its items were not used, or loading them has failed
-        name = self.get_cookie_name(app)
-        if not session:
-            if session.modified:
-                self._revoke(app, session)
-                response.delete_cookie(name, **self._cookie_attributes(app))
-            return
-        if session._is_cleared:
+        if session:
+            self._save_items(app, session, response)
+        elif session.modified:  # the request has emptied the session, as in a logout
             self._revoke(app, session)
-        web_session = self._store(app, session)
-        if web_session is not None:
-            response.set_cookie(
-                name,
-                f"{session._id}.{web_session.client.session}",
-                expires=self.get_expiration_time(app, session),
-                **self._cookie_attributes(app),
-            )
+            response.delete_cookie(self.get_cookie_name(app), **self._cookie_attributes(app))
 
     def regenerate(self, session: SessionMixin) -> None:
         """Give the session a new ID and revoke the old one. Call it at login, against session fixation.
@@ -156,9 +149,9 @@ class Sessions(SessionInterface):
         session.modified = True
 
     def _load(self, session: Session, id_: str, token: str) -> None:
-        web_session = self._web_session(id_, token)
+        web_session = self._open_web_session(id_, token)
         entry = web_session.load()
-        if session._loader is None:
+        if session._is_loaded:
             return  # a thread with a copy of the request context was faster
         if entry is not None:  # an unknown ID is dropped, which prevents session fixation
             # Calling ``dict`` directly neither triggers another load nor marks the session as modified.
@@ -166,32 +159,38 @@ class Sessions(SessionInterface):
             session._id, session._visitor, session._entry = id_, web_session, entry
         session._loader = None
 
-    def _store(self, app: Flask, session: Session) -> WebSession | None:
-        """Write or touch a non-empty session. Return its ``WebSession`` if the cookie should be set.
-
-        A touch (``renew``) changes the TTL without rewriting the value.
-        """
-        web_session, ttl = session._visitor, self._ttl_s(app)
-        if self.should_set_cookie(app, session):
+    def _save_items(self, app: Flask, session: Session, response: Response) -> None:
+        """Create, update or renew a session that has items, and set its cookie if necessary."""
+        if session._is_cleared:  # the items were added after ``clear``, so they go into a new session
+            self._revoke(app, session)
+        web_session = session._visitor
+        ttl = self._ttl_s(app)
+        if self.should_set_cookie(app, session):  # it is modified, or permanent and refreshed by each request
             if web_session is None:
-                return self._create(session, ttl)
-            return web_session if self._update(session, web_session, ttl) else None
-        if web_session is None or session._entry is None:
-            return None
-        expires_ms = session._entry.expires_ms
-        needs_renewal = expires_ms is not None and expires_ms / 1_000 - time.time() <= ttl * (
-            1 - RENEW_FRACTION
+                web_session = self._create(session, ttl)
+            elif not self._update(session, web_session, ttl):
+                return  # the session has ended meanwhile
+            self._set_cookie(app, session, web_session, response)
+        elif web_session is not None and session._entry is not None:  # it is stored, and was only read
+            if _is_due_for_renewal(session._entry, ttl) and app.config["SESSION_REFRESH_EACH_REQUEST"]:
+                with suppress(UnreachableError, Unavailable):  # the next request tries again
+                    web_session.renew(ttl)
+            # A stalled read probably waited for a write that was lost with its node. A cookie with a current
+            # token spares the next request that wait.
+            if web_session.has_stalled:
+                self._set_cookie(app, session, web_session, response)
+
+    def _set_cookie(self, app: Flask, session: Session, web_session: WebSession, response: Response) -> None:
+        response.set_cookie(
+            self.get_cookie_name(app),
+            f"{session._id}.{web_session.client.session}",
+            expires=self.get_expiration_time(app, session),
+            **self._cookie_attributes(app),
         )
-        if needs_renewal and app.config["SESSION_REFRESH_EACH_REQUEST"]:
-            with suppress(UnreachableError, Unavailable):  # the next request tries again
-                web_session.renew(ttl)
-        # A stalled read probably waited for a write that was lost with its node. A cookie with a current
-        # token spares the next request that wait.
-        return web_session if web_session.has_stalled else None
 
     def _create(self, session: Session, ttl: float) -> WebSession:
         id_, body = secrets.token_urlsafe(24), self._encode(session)
-        web_session = self._web_session(id_, "")
+        web_session = self._open_web_session(id_, "")
         written = web_session.client.set(web_session.key, body, type=JSON, ttl=ttl, retry=True)
         session._id, session._visitor = id_, web_session
         session._entry = Entry(web_session.key, body, JSON, written.etag)
@@ -213,7 +212,9 @@ class Sessions(SessionInterface):
 
         If ``newer`` is None, the session has ended, and only this request's changes remain.
         """
-        base, merged, dumps = self._decode(session._entry), self._decode(newer), self.serializer.dumps
+        base = self._decode(session._entry)
+        merged = self._decode(newer)
+        dumps = self.serializer.dumps
         for name in base.keys() - session.keys():
             merged.pop(name, None)
         for name, value in session.items():
@@ -226,7 +227,9 @@ class Sessions(SessionInterface):
     def _revoke(self, app: Flask | None, session: Session) -> None:
         if session._visitor is not None:
             session._visitor.revoke(0 if app is None else self._ttl_s(app))
-        session._id, session._visitor, session._entry, session._is_cleared = "", None, None, False
+        session._id = ""
+        session._visitor = session._entry = None
+        session._is_cleared = False
 
     def _encode(self, session: Session) -> bytes:
         return self.serializer.dumps(dict(session)).encode()
@@ -255,5 +258,12 @@ class Sessions(SessionInterface):
     def _ttl_s(self, app: Flask) -> float:
         return clamp_ttl(self._ttl or app.permanent_session_lifetime)
 
-    def _web_session(self, id_: str, token: str) -> WebSession:
+    def _open_web_session(self, id_: str, token: str) -> WebSession:
         return WebSession(self._client, token, self._prefix + hash_id(id_))
+
+
+def _is_due_for_renewal(entry: Entry, ttl_s: float) -> bool:
+    if entry.expires_ms is None:
+        return False
+    remaining_s = entry.expires_ms / 1_000 - time.time()
+    return remaining_s <= ttl_s * (1 - RENEW_FRACTION)

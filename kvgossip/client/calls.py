@@ -91,18 +91,27 @@ def put(
     permits a retry when the outcome is unknown.
     """
     body, inferred_type = encode_value(key, value)
-    content_type, duration = content_type or inferred_type, None if ttl is None else ttl_text(ttl)
+    content_type = content_type or inferred_type
+    duration = None if ttl is None else ttl_text(ttl)
     if kind == "kv" and if_match == "" and not if_absent and replicas is None and context is None:
         # Fast path for an unconditional write, which is much cheaper without the general steps below.
         operation = ClientOperation("put", kind, key, None, body, content_type, duration)
         target = target_of(kind, key) if duration is None else f"{target_of(kind, key)}?ttl={duration}"
         headers = {"Content-Type": content_type}
-        # Positional for speed. Apart from ``may_retry``, the flags have their default values.
+        # Keywords would be slower. This sets ``may_retry`` and ``operation``, and repeats the other defaults.
         request = Request("PUT", target, body, headers, None, False, False, retry, False, operation)
         return Call(request, _read_simple_put)
-    etag, if_absent = etag_of(if_match), if_absent or if_match is None
     operation = ClientOperation(
-        "put", kind, key, None, body, content_type, duration, 0, context, etag, if_absent, False, replicas
+        "put",
+        kind,
+        key,
+        body=body,
+        type=content_type,
+        duration=duration,
+        token=context,
+        if_match=etag_of(if_match),
+        if_absent=if_absent or if_match is None,
+        replicas=replicas,
     )
     return Call(build_write_request(operation, may_retry=retry), read_written)
 
@@ -132,13 +141,13 @@ def build_write_request(operation: ClientOperation, *, may_retry: bool = False) 
     are None are omitted. ``operation.token`` is an increment's idempotency key, or else a causal context.
     """
     action, kind, key, element = operation[:4]
-    query: dict[str, object] = {ELEMENT_NAMES.get(kind, ""): element}
+    query: dict[str, object] = {}
+    if kind in ELEMENT_NAMES:
+        query[ELEMENT_NAMES[kind]] = element
     if action == "add":
         query["add"] = operation.number
-    query["ttl"], query["copies"] = (
-        operation.duration or ("never" if action == "touch" else None),
-        operation.replicas,
-    )
+    query["ttl"] = operation.duration or ("never" if action == "touch" else None)
+    query["copies"] = operation.replicas
     headers = {"Content-Type": operation.type} if action == "put" else {}
     if operation.if_absent:
         headers["If-None-Match"] = "*"
@@ -146,7 +155,8 @@ def build_write_request(operation: ClientOperation, *, may_retry: bool = False) 
         headers["If-Match"] = operation.if_match
     if operation.token:
         headers["Idempotency-Key" if action == "add" else "Kv-Context"] = operation.token
-    body, target = operation.body if action == "put" else None, target_of(kind, cast(Text, key), query)
+    body = operation.body if action == "put" else None
+    target = target_of(kind, cast(Text, key), query)
     return Request(_METHODS[action], target, body, headers, may_retry=may_retry, operation=operation)
 
 
@@ -157,7 +167,8 @@ def get_siblings(key: str) -> Call[Siblings]:
         expect_status(response, 200, 300)
         return Siblings.of_json(key, json.loads(response.body), response.context or "")
 
-    headers, operation = {"Accept": "application/json"}, ClientOperation("get", "mv", key)
+    headers = {"Accept": "application/json"}
+    operation = ClientOperation("get", "mv", key)
     return Call(Request("GET", target_of("mv", key), headers=headers, operation=operation), read)
 
 
@@ -213,7 +224,8 @@ def read_written(response: HttpResponse) -> WriteResult:
         replicas, members = map(int, copies_header.split("/"))
         if response.status == 202:
             raise too_few_replicas(replicas, members)
-    etag, is_unrecorded = headers.get("ETag", ""), "Kv-Unrecorded" in headers
+    etag = headers.get("ETag", "")
+    is_unrecorded = "Kv-Unrecorded" in headers
     return WriteResult(response.status == 201, etag, replicas, response.context or "", is_unrecorded)
 
 

@@ -12,7 +12,27 @@ from collections.abc import Callable
 _inherited: list[object] = []
 
 
-def abandon(resource: object) -> None:
+class ForkDetector:
+    """Lets exactly one thread of each forked process restart something, without using a lock."""
+
+    def __init__(self) -> None:
+        self.owner_pid = _worker_pid()
+        """The process that needs no restart. Comparing it with ``os.getpid()`` is a cheap first check."""
+        self._claims: dict[int | None, object] = {}
+
+    def run_once_if_forked(self, restart: Callable[[], None]) -> None:
+        pid = _worker_pid()
+        if pid == self.owner_pid:
+            return
+        # Several threads may notice the fork. ``setdefault`` is atomic, so only one of them stores its claim.
+        claim = object()
+        if self._claims.setdefault(pid, claim) is claim:
+            restart()
+            self.owner_pid = pid
+            self._claims = {pid: claim}
+
+
+def never_close(resource: object) -> None:
     """Keep a resource of the parent process from ever being closed or finalized in this one.
 
     Closing it could end the parent's TLS session, change the parent's event loop, or wait for a lock whose
@@ -49,3 +69,12 @@ def call_after_fork(callback: Callable[[], None]) -> None:
                 previous_hook()
 
         vars(uwsgi)["post_fork_hook"] = call_both
+
+
+def _worker_pid() -> int | None:
+    """Return the process ID, or None in uWSGI's loader, which is not a worker yet.
+
+    Without a master process, the loader becomes the first worker and keeps its ID. The change from None makes
+    that count as a fork, so this worker also starts its threads.
+    """
+    return None if is_uwsgi_loader() else os.getpid()

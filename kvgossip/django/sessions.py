@@ -40,24 +40,27 @@ class SessionStore(SessionBase):
     _session_key: str | None
     # These defaults belong to the class, because a session that 0.3.0 pickled lacks the attributes.
     _opened: tuple[str, WebSession] | None = None
-    """The session ID and the handle that ``_web_session`` has cached for it."""
+    """The session ID and the handle that ``_attach`` has cached for it."""
     _stored: bytes | None = None
     """The serialized data that this object last read or wrote."""
     _may_recreate = False
-    """True if the record may be missing without a logout: it is new, or was saved as expired."""
+    """True if the stored session may be missing without a logout.
+
+    Either this object saved it as expired, or it is so new that its node may fail before replicating it.
+    """
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the connections, so that a session can be copied and pickled."""
         return {**vars(self), "_opened": None}
 
     def load(self) -> dict[str, Any]:
-        entry = None if self.session_key is None else self._web_session().load()
+        entry = None if self.session_key is None else self._attach().load()
         if entry is None:
             self._session_key = None
             return {}
         data: dict[str, Any] = self.decode(entry.body.decode(errors="replace"))
         self._stored = self.serializer().dumps(data)
-        if self._web_session().has_stalled:
+        if self._attach().has_stalled:
             # The read was slow, probably because the cookie's token covers a write that was lost with its
             # node. This makes the middleware set a cookie with a current token.
             self.modified = True
@@ -85,30 +88,27 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)
         if self.session_key is None:  # loading found no such session
             raise UpdateError
-        web_session, serialized = self._web_session(), self.serializer().dumps(data)
+        web_session = self._attach()
+        serialized = self.serializer().dumps(data)
         if must_create:
             self._insert(data)
         elif not self._update(data, is_changed=serialized != self._stored):
-            # A new record may have been lost with its node before it was replicated.
-            if not self._may_recreate or web_session.is_revoked():
-                raise UpdateError
-            with suppress(CreateError):
-                self._insert(data)
+            self._recreate(data)
         self._stored = serialized
         self._session_key = f"{self._id()}.{web_session.client.session}"
 
     def exists(self, session_key: str | None) -> bool:
-        return bool(session_key and self._web_session(session_key).load())
+        return bool(session_key and self._handle_for(session_key).load())
 
     def delete(self, session_key: str | None = None) -> None:
         cookie = self.session_key if session_key is None else session_key
         if cookie:
-            self._web_session(cookie).revoke(self.get_session_cookie_age())
+            self._handle_for(cookie).revoke(self.get_session_cookie_age())
 
     def cycle_key(self) -> None:
         """Move the data to a new session, and revoke the old one."""
         self._get_session()
-        old = None if self.session_key is None else self._web_session()  # it knows the old session's expiry
+        old = None if self.session_key is None else self._attach()  # it knows the old session's expiry
         self.create()
         if old is not None:
             old.revoke(self.get_session_cookie_age())
@@ -140,13 +140,11 @@ class SessionStore(SessionBase):
 
     def _insert(self, data: dict[str, Any]) -> None:
         """Store a new session, unless it has already expired. Raises ``CreateError`` if its ID is in use."""
-        web_session, age_s = self._web_session(), self.get_expiry_age()
-        legacy_key = _legacy_key(self._id())
-        if legacy_key is not None and web_session.client.get_entry(legacy_key) is not None:
-            raise CreateError
-        key = legacy_key if legacy_key is not None and writes_legacy_format() else web_session.key
-        if age_s > 0:
-            if not put_if_absent(web_session.client, key, self.encode(data).encode(), TEXT, clamp_ttl(age_s)):
+        web_session = self._attach()
+        ttl_s = self.get_expiry_age()
+        key = _key_for_new_session(web_session, self._id())
+        if ttl_s > 0:
+            if not put_if_absent(web_session.client, key, self.encode(data).encode(), TEXT, clamp_ttl(ttl_s)):
                 raise CreateError
         elif web_session.load() is not None:
             raise CreateError
@@ -160,17 +158,26 @@ class SessionStore(SessionBase):
 
         A touch (``renew``) changes only the TTL, so it cannot overwrite a concurrent request's changes.
         """
-        web_session, age_s = self._web_session(), self.get_expiry_age()
-        if age_s <= 0:
+        web_session = self._attach()
+        ttl_s = self.get_expiry_age()
+        if ttl_s <= 0:
             entry = web_session.load()
             if entry is not None:
                 web_session.client.delete(entry.key, retry=True)
                 self._may_recreate = True
             return entry is not None
         # After a slow read, ``load`` sets ``modified`` only to refresh the cookie, which needs no rewrite.
-        if is_changed or (self.modified and not web_session.has_stalled):
-            return web_session.update(self.encode(data).encode(), TEXT, clamp_ttl(age_s))
-        return web_session.renew(clamp_ttl(age_s))
+        is_marked_by_application = self.modified and not web_session.has_stalled
+        if is_changed or is_marked_by_application:
+            return web_session.update(self.encode(data).encode(), TEXT, clamp_ttl(ttl_s))
+        return web_session.renew(clamp_ttl(ttl_s))
+
+    def _recreate(self, data: dict[str, Any]) -> None:
+        """Store a session that has gone missing. Raises ``UpdateError`` if a logout may be the reason."""
+        if not self._may_recreate or self._attach().is_revoked():
+            raise UpdateError
+        with suppress(CreateError):
+            self._insert(data)
 
     def _get_new_session_key(self) -> str:
         """Skip the base class's existence check: the insert is conditional."""
@@ -180,15 +187,35 @@ class SessionStore(SessionBase):
     def _id(self) -> str:
         return split_cookie(self.session_key)[0]
 
-    def _web_session(self, cookie: str | None = None) -> WebSession:
-        """Open the session that ``cookie`` identifies, or by default this object's own, which is cached."""
-        id_, token = split_cookie(cookie or self.session_key)
+    def _attach(self) -> WebSession:
+        """Return the handle of this object's session. If its ID has changed, forget the previous session."""
+        id_, token = split_cookie(self.session_key)
+        if self._opened is None or self._opened[0] != id_:
+            self._opened = (id_, _open(id_, token))
+            self._stored = None
+            self._may_recreate = False
+        return self._opened[1]
+
+    def _handle_for(self, cookie: str) -> WebSession:
+        """Return a handle for any session, without changing this object."""
+        id_, token = split_cookie(cookie)
         if self._opened is not None and self._opened[0] == id_:
             return self._opened[1]
-        web_session = WebSession(client(), token, _hashed_key(id_), _legacy_key(id_))
-        if cookie is None:
-            self._opened, self._stored, self._may_recreate = (id_, web_session), None, False
-        return web_session
+        return _open(id_, token)
+
+
+def _open(id_: str, token: str) -> WebSession:
+    return WebSession(client(), token, _hashed_key(id_), _legacy_key(id_))
+
+
+def _key_for_new_session(web_session: WebSession, id_: str) -> str:
+    """Choose the hashed key or the key of 0.3.0. Raises ``CreateError`` if the latter is already in use."""
+    legacy_key = _legacy_key(id_)
+    if legacy_key is None:
+        return web_session.key
+    if web_session.client.get_entry(legacy_key) is not None:
+        raise CreateError
+    return legacy_key if writes_legacy_format() else web_session.key
 
 
 def _hashed_key(id_: str) -> str:
@@ -196,4 +223,5 @@ def _hashed_key(id_: str) -> str:
 
 
 def _legacy_key(id_: str) -> str | None:
+    """Return the key that release 0.3.0 used, or None if it cannot have stored such an ID."""
     return PREFIX + id_ if _LEGACY_ID.fullmatch(id_) else None

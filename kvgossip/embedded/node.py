@@ -54,6 +54,14 @@ class Node(AsyncClient):
     It runs only inside its ``async with`` block, and logs to the logger ``kvgossip.node``.
     """
 
+    # These attributes are set when the node starts.
+    _caller: Caller
+    """Owns the live session, which each operation updates. ``close`` deletes it."""
+    _session: Session
+    """The tokens from which a new ``_caller`` starts, and after ``close``, those with which it ended."""
+    _token_cache: SessionCache
+    """Parses and verifies session tokens."""
+
     def __init__(
         self,
         *,
@@ -143,9 +151,11 @@ class Node(AsyncClient):
             cleanup.push_async_callback(ports.close)
             cleanup.push_async_callback(node.drain)
             await wait_until_ready(node)
-            self._node, self._pool, self._sessions = node, InProcessWatchPool(node), SessionCache(node)
+            self._node = node
+            self._pool = InProcessWatchPool(node)
+            self._token_cache = SessionCache(node)
             self._session = Session()
-            self._caller = self._caller_for(node)
+            self._caller = self._new_caller(node)
             self._cleanup = cleanup.pop_all()
         return self
 
@@ -160,7 +170,7 @@ class Node(AsyncClient):
         """
         node, self._node = self._node, None
         if node is not None:
-            self._session = Session(self.session)
+            self._session = Session(self.session)  # keeps the final token readable
             del self._pool, self._caller
             await self._cleanup.aclose()
             self.unreplicated_writes = node.unreplicated_count
@@ -175,8 +185,9 @@ class Node(AsyncClient):
 
     def resume(self, session: str | None = "") -> Self:
         """Return a client of this node that continues the given session, as ``AsyncClient.resume`` does."""
-        node, client = self._caller.node, super().resume(session)
-        client._caller = Caller(node) if session is None else client._caller_for(node)
+        node = self._caller.node
+        client = super().resume(session)  # a shallow copy of this object, with its own ``_session``
+        client._caller = Caller(node) if session is None else client._new_caller(node)
         return client
 
     @property
@@ -205,20 +216,21 @@ class Node(AsyncClient):
         operation = call.request.operation
         assert operation is not None, "every call of the client has one"
         try:
-            result = await execute(await self._admit(operation), operation)
+            result = await execute(await self._wait_until_servable(operation), operation)
         except RequestError:
             raise
         except KvGossipError as error:
             raise to_client_error(error) from None
         return cast(T, result) if call.finish is None else call.finish(result)
 
-    async def _admit(self, operation: ClientOperation) -> Caller:
+    async def _wait_until_servable(self, operation: ClientOperation) -> Caller:
         """Wait until the node is ready and has all writes of the session, and return the caller to use.
 
         If those writes do not arrive in time (``Reason.BEHIND``), start a new session, as a remote client
         does.
         """
-        caller, staleness = self._caller, operation.duration if operation.action == "get" else None
+        caller = self._caller
+        staleness = operation.duration if operation.action == "get" else None
         await wait_until_ready(caller.node, TIMEOUT_S)
         staleness_s = (
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
@@ -230,16 +242,16 @@ class Node(AsyncClient):
                 raise
             if self._caller is caller:  # otherwise another call has already abandoned the session
                 self._session.abandon()
-                self._caller = self._caller_for(caller.node)
+                self._caller = self._new_caller(caller.node)
         return self._caller
 
-    def _caller_for(self, node: runtime.Node) -> Caller:
+    def _new_caller(self, node: runtime.Node) -> Caller:
         """Create a caller that continues ``_session``, dropping any tokens from other clusters."""
         valid_tokens = []
         for token in self._session.text.split(", "):
             with suppress(TokenError):
-                valid_tokens.append(self._sessions.read(token).text)
-        return Caller(node, session=self._sessions.read(",".join(valid_tokens)))
+                valid_tokens.append(self._token_cache.read(token).text)
+        return Caller(node, session=self._token_cache.read(",".join(valid_tokens)))
 
 
 def _process_name() -> str:

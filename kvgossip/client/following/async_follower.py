@@ -15,7 +15,7 @@ from typing import Any, Self
 from kvgossip.client.following.async_watch_loop import read_forever
 from kvgossip.client.following.live_mapping import LiveMapping
 from kvgossip.client.following.reconnect_policy import Interrupted, ReconnectPolicy
-from kvgossip.client.fork import abandon
+from kvgossip.client.fork import never_close
 from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.old_names import accepts_old_keywords
 
@@ -65,7 +65,7 @@ class AsyncFollower(LiveMapping):
         """Stop following changes. The mapping stays readable, with the values that it has now."""
         # After a fork, the task belongs to the parent's event loop, so it must not be canceled here.
         if self._pid not in (None, os.getpid()):
-            abandon(self._task)
+            never_close(self._task)
             self._task = None
         if self._task is not None:
             self._task.cancel()
@@ -82,8 +82,8 @@ class AsyncFollower(LiveMapping):
                     "this mapping has not been started; use `async with kv.follow(...) as keys`"
                 )
             if self._task is not None and _has_running_loop():  # a forked process needs a task of its own
-                abandon(self._task)
-                self._reset_tracker()
+                never_close(self._task)
+                self._request_all_keys_again()
                 self._start()
         return self._values
 
@@ -102,7 +102,7 @@ class AsyncFollower(LiveMapping):
                     is_ready.set()
             elif isinstance(step, Interrupted):
                 pause_s = self._on_interrupted(reconnect_policy, step.error)
-                if self._is_misconfigured:
+                if self._has_permanent_error:
                     is_ready.set()
                 await asyncio.sleep(pause_s)
 

@@ -102,7 +102,7 @@ class LiveMapping(Mapping[str, Any]):
         return self._values
 
     @property
-    def _is_misconfigured(self) -> bool:
+    def _has_permanent_error(self) -> bool:
         """Whether the last request failed with an error that retrying rarely fixes, such as a wrong token."""
         error = self._last_error
         if isinstance(error, UnexpectedResponseError):
@@ -150,7 +150,7 @@ class LiveMapping(Mapping[str, Any]):
         self._warned_keys.discard(name)
         return value
 
-    def _reset_tracker(self) -> None:
+    def _request_all_keys_again(self) -> None:
         """Request all keys again after a fork, which may have interrupted the processing of an event."""
         prefix, self._last_error = self._tracker.prefix, None
         self._tracker = ChangeTracker(prefix)

@@ -9,7 +9,7 @@ import os
 from dataclasses import dataclass, field
 
 from kvgossip.client.errors import RequestError
-from kvgossip.client.fork import abandon
+from kvgossip.client.fork import never_close
 from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection_errors import check_response_origin
 from kvgossip.client.http.failover import Attempt, AttemptResult, Attempts, send_with_failover
@@ -100,7 +100,7 @@ class AsyncConnectionPool:
     def _current_pool(self) -> _LoopPool:
         """Return the running loop's pool. After a fork, the parent's connections are left unused but open."""
         if self._pid != os.getpid():
-            abandon(self._pools)
+            never_close(self._pools)
             self._pools, self._pid = {}, os.getpid()
         loop = asyncio.get_running_loop()
         pool = self._pools.get(loop)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from math import inf
 
-from kvgossip.client.fork import abandon
+from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection_errors import connection_error
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
@@ -63,7 +63,7 @@ class Connection:
             return
         if transport.is_inherited:
             # After a fork, closing the socket would also end the parent's connection.
-            abandon(transport)
+            never_close(transport)
         else:
             transport.close()
 

@@ -1,20 +1,19 @@
 """The failover policy of all clients: decides which node gets a request next, without doing any I/O.
 
-A read can be retried on any node. A write moves to the next node only if it was certainly not applied: no
-connection was made, or the response says that nothing was stored. Otherwise it could be applied twice, and
-the retry could overwrite another client's write. A caller can accept that risk with ``Request.may_retry``. A
-response from a proxy proves nothing, because the proxy may have forwarded the request before it failed.
+The functions are generators. They yield each ``Attempt``, are sent its result, and return the response.
 
-While other nodes remain, a node gets only ``FAILOVER_TIMEOUT_S`` to accept a connection and to respond to a
-quick request (a small, retryable one: ``Request.is_quick``). If all others fail, it gets a second attempt
-with the full timeout, so a slow node still works.
+A write that is sent twice could be applied twice, and overwrite another client's write. What follows a failed
+attempt therefore depends on the request:
 
-An increment with an ``Idempotency-Key`` can be retried safely, but only on a node that knows of the first
-attempt. While its outcome is unknown, it is pinned to the node that received it.
+* A read goes to the next node, as does a write whose caller accepts that risk (both are ``is_retryable``).
+* Any other write goes to the next node only if it was certainly not applied (not ``maybe_applied``): no
+  connection was made, or the node says that it stored nothing. A proxy's error proves nothing, because the
+  proxy may have forwarded the request before it failed.
+* An increment with an idempotency key can safely be sent again, but only to a node that knows of the first
+  attempt. While its outcome is unknown, it is *pinned* to the node that received it.
 
-``send_with_failover`` is a generator. It yields each attempt, is sent the result, and returns the response. A
-GET or a PUT always starts with ``first_attempt``, so a caller may make that attempt itself, and needs the
-generator only if it fails.
+For example, a PUT moves on to n2 if n1 refuses the connection. If n1 instead closes the connection after the
+PUT was sent, the caller gets an error that says that the write may have been applied.
 """
 
 from collections.abc import Generator, Sequence
@@ -51,18 +50,21 @@ Attempts = Generator[Attempt, AttemptResult, HttpResponse]
 def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float) -> Attempts:
     """Try the nodes in order until one serves the request. Raises ``RequestError`` if none does.
 
-    A write that can be partially applied, such as a batch, usually cannot fail over once it is sent, so a
-    readiness probe first selects a working node. If a node lacks writes that the session has seen
-    (``is_behind``), its response is returned, and ``Session`` decides what to do.
+    If a node lacks writes that the client has seen (``is_behind``), its response is returned, and ``Session``
+    decides what to do.
     """
-    pinned = node_order.pinned_node(request)
-    if pinned is not None:
-        outcome = yield from _retry_on_same_node(node_order, Attempt(pinned, request, timeout_s))
+    pinned_node = node_order.pinned_node(request)
+    if pinned_node is not None:
+        outcome = yield from _send_to_pinned_node(node_order, Attempt(pinned_node, request, timeout_s))
         if isinstance(outcome, HttpResponse):
             return outcome
-        if outcome is not None:
+        node_may_be_alive = outcome.maybe_applied or isinstance(outcome, TimedOut)
+        if node_may_be_alive:
             raise _unknown_outcome_error(outcome, request)
-    if request.may_apply_partially and not request.is_retryable and len(node_order.order()) > 1:
+        # The pinned node is down, so only another node can serve the caller's retry. That node recognizes the
+        # duplicate only if the first attempt has been replicated to it.
+    if request.is_multi_key and not request.is_retryable and len(node_order.order()) > 1:
+        # A batch or range delete can fail halfway, and then cannot fail over. Find a working node first.
         probe = Request("GET", "/readyz", must_be_from_node=request.must_be_from_node)
         ready = yield from send_with_failover(node_order, probe, timeout_s)
         if ready.status != 200:
@@ -71,7 +73,14 @@ def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float
 
 
 def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Attempt:
-    """Return the attempt at the first of ``urls``, which gets less time if there are others."""
+    """Return the attempt at the first of ``urls``, which gets less time if there are others to try.
+
+    The short timeout always limits connecting. For a small, retryable request (``is_quick``), it also limits
+    the wait for the response (``fail_fast``).
+
+    A GET or a PUT always starts with this attempt, so a caller may make it directly, and needs a generator
+    only if it fails.
+    """
     if len(urls) == 1:
         return Attempt(urls[0], request, timeout_s)
     fail_fast_request = request._replace(fail_fast=True) if request.is_quick else request
@@ -103,6 +112,7 @@ def send_in_order(
             if isinstance(outcome, UnreachableError) and outcome.maybe_applied and not request.is_retryable:
                 return (yield from _resolve_lost_write(node_order, attempt, outcome))
             if isinstance(outcome, TimedOut) and attempt.connect_timeout_s < timeout_s:
+                # The node may only be slow. If all others fail, try it again with the full timeout.
                 attempts.append(Attempt(url, request, timeout_s))
             errors[url] = outcome
         elif _is_final(outcome, request):
@@ -124,7 +134,9 @@ def _is_final(response: HttpResponse, request: Request) -> bool:
     if response.status not in (500, 503) or response.is_behind:
         return True
     # A server error: try the next node, unless that could apply all or part of a write twice.
-    return not request.is_retryable and (response.may_be_applied or request.may_apply_partially)
+    if request.is_retryable:
+        return False
+    return response.maybe_applied or request.is_multi_key
 
 
 def _record_failure(node_order: NodeOrder, url: NodeUrl, error: RequestError) -> None:
@@ -141,20 +153,18 @@ def _resolve_lost_write(node_order: NodeOrder, attempt: Attempt, error: Unreacha
     request = attempt.request
     if request.idempotency_key is not None:
         node_order.pin(request, attempt.url)
-        if not isinstance(error, TimedOut) and request.body_chunks is None:
-            outcome = yield from _retry_on_same_node(node_order, attempt)
+        can_resend_now = not isinstance(error, TimedOut) and request.body_chunks is None
+        if can_resend_now:
+            outcome = yield from _send_to_pinned_node(node_order, attempt)
             if isinstance(outcome, HttpResponse) and outcome.status < 400:
                 return outcome
     raise _unknown_outcome_error(error, request)
 
 
-def _retry_on_same_node(
+def _send_to_pinned_node(
     node_order: NodeOrder, attempt: Attempt
-) -> Generator[Attempt, AttemptResult, HttpResponse | UnreachableError | None]:
-    """Retry an idempotent increment on its pinned node.
-
-    Return None if that node is down, which allows failover.
-    """
+) -> Generator[Attempt, AttemptResult, HttpResponse | UnreachableError]:
+    """Send an increment again, and unpin it on success. Errors other than an outage are raised."""
     outcome = yield attempt
     if isinstance(outcome, HttpResponse):
         if outcome.status < 400:
@@ -163,7 +173,7 @@ def _retry_on_same_node(
     if not isinstance(outcome, UnreachableError):
         raise outcome
     _record_failure(node_order, attempt.url, outcome)
-    return outcome if outcome.maybe_applied or isinstance(outcome, TimedOut) else None
+    return outcome
 
 
 def _unknown_outcome_error(error: UnreachableError, request: Request) -> UnreachableError:

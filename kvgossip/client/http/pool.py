@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kvgossip.client.errors import RequestError
-from kvgossip.client.fork import abandon
+from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.connection_errors import check_response_origin
 from kvgossip.client.http.failover import AttemptResult, Attempts, first_attempt, send_with_failover
@@ -122,6 +122,6 @@ class ConnectionPool:
 
     def _reset_after_fork(self) -> None:
         """Abandon the idle connections of the process that this one was forked from."""
-        abandon(self._idle)
+        never_close(self._idle)
         self._idle = {}
         self._pid = os.getpid()

@@ -84,9 +84,7 @@ class Request(NamedTuple):
         """
         if not self.is_retryable or self.body_chunks is not None or len(self.body or b"") > QUICK_BYTES_MAX:
             return False
-        return self.target == "/v1/batch" or (
-            self.target.startswith(_QUICK_PATHS) and not self.may_apply_partially
-        )
+        return self.target == "/v1/batch" or (self.target.startswith(_QUICK_PATHS) and not self.is_multi_key)
 
     @property
     def is_retryable(self) -> bool:
@@ -94,12 +92,12 @@ class Request(NamedTuple):
         return self.may_retry or self.method in ("GET", "HEAD")
 
     @property
-    def may_apply_partially(self) -> bool:
-        """Whether a rejected request may have been partially applied, as a batch or a range delete can be."""
-        is_multi_key = self.target.startswith(("/v1/kv?", "/v1/mv?"))
+    def is_multi_key(self) -> bool:
+        """Whether this is a batch or a range delete, which may be partly applied even if it is rejected."""
+        is_range = self.target.startswith(("/v1/kv?", "/v1/mv?"))
         if self.target.startswith(("/v1/set/", "/v1/map/")):
-            is_multi_key = "?" not in self.target  # else it names one member or field
-        return self.target == "/v1/batch" or (self.method == "DELETE" and is_multi_key)
+            is_range = "?" not in self.target  # else it names one member or field
+        return self.target == "/v1/batch" or (self.method == "DELETE" and is_range)
 
 
 class HttpResponse(NamedTuple):
@@ -151,7 +149,7 @@ class HttpResponse(NamedTuple):
         return self.status == 503 and self.problem == "behind"
 
     @property
-    def may_be_applied(self) -> bool:
+    def maybe_applied(self) -> bool:
         """False if the node reports that it is unavailable and has certainly stored nothing."""
         return self.status != 503 or self.problem == "outcome-unknown"
 

@@ -44,7 +44,11 @@ _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
 _Tokens = dict[object, str]
 """Each token has a unique key, so that a request removes exactly the tokens that it has sent."""
 SessionSnapshot = tuple[str, _Tokens, _Tokens]
-"""The header value for a request, a copy of the tokens in it, and the live table that they came from."""
+"""A session at the start of a request: ``(header, sent_tokens, live_tokens)``.
+
+``sent_tokens`` is a copy of the tokens in the header. ``live_tokens`` is the session's own dictionary, which
+is replaced only when a new session starts. This is a plain tuple because every request builds one.
+"""
 
 
 @dataclass(slots=True)
@@ -87,17 +91,17 @@ class Session:
 
     def snapshot(self) -> SessionSnapshot:
         """Capture the tokens to send with a request that starts now."""
-        current = self._tokens
-        sent = current.copy()
-        text = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
-        return (text or NEW_SESSION) if self._is_enabled else "", sent, current
+        live_tokens = self._tokens
+        sent = live_tokens.copy()
+        header = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
+        return (header or NEW_SESSION) if self._is_enabled else "", sent, live_tokens
 
     def update(self, snapshot: SessionSnapshot, response: HttpResponse) -> None:
         """Replace the tokens in ``snapshot`` with the token from the request's final response."""
-        text, sent, _ = snapshot
-        token = response.session if text else None
+        header, sent, _ = snapshot
+        token = response.session if header else None
         # Nothing needs replacing if the node returned the only token that was sent.
-        if token is not None and (token != text or len(sent) != 1):
+        if token is not None and (token != header or len(sent) != 1):
             self._replace(sent, token)
 
     def send(
@@ -109,43 +113,54 @@ class Session:
     ) -> Attempts:
         """Send a request like ``failover.send_with_failover``, as part of this session.
 
-        If the caller has already made the first attempt, ``first_attempt_state`` holds the snapshot and the
-        node order that it used. The generator still yields that same attempt first, regardless of what other
-        requests have changed since.
+        A caller that has already made the first attempt passes the snapshot and the node order that it used
+        as ``first_attempt_state``. The generator then starts by yielding that same attempt, regardless of
+        what other requests have changed since, and the caller feeds back the result that it already has.
         """
-        has_searched = False
+        snapshot, urls = first_attempt_state or (self.snapshot(), None)
+        has_switched_node = False
         while True:
-            snapshot, urls = first_attempt_state or (self.snapshot(), None)
-            text, sent, current = snapshot
-            session_request, first_attempt_state = request.with_session(text), None
-            response = yield from (
-                send_with_failover(node_order, session_request, timeout_s)
-                if urls is None
-                else send_in_order(node_order, urls, session_request, timeout_s)
-            )
-            if sent and response.status == 400 and response.problem == "bad-token":
-                # The token is from another cluster, or the secret has changed, or the node runs 0.2.0 and
-                # accepts only one token at a time. Retry with only the latest token, and then with none.
-                texts = _distinct(sent)
-                self._replace(sent, texts[-1] if len(texts) > 1 else "")
-            elif sent and response.is_behind:
-                if self._tokens is not current:
-                    continue  # another request has started a new session meanwhile
-                # Look once for a node that has the session's writes, and retry there. Failing that, a strict
-                # session returns the error, and any other retries as a new session.
-                if not has_searched and (yield from _find_up_to_date_node(node_order, text, timeout_s)):
-                    has_searched = True
-                elif self._is_strict:
-                    return response
-                else:
-                    self._abandon(current)
+            header, sent, live_tokens = snapshot
+            if urls is None:
+                response = yield from send_with_failover(node_order, request.with_session(header), timeout_s)
             else:
+                response = yield from send_in_order(node_order, urls, request.with_session(header), timeout_s)
+            is_bad_token = response.status == 400 and response.problem == "bad-token"
+            if not (sent and (is_bad_token or response.is_behind)):
                 self.update(snapshot, response)
                 return response
+
+            # The node cannot serve this session. Remove the cause, and then retry.
+            if is_bad_token:
+                self._drop_rejected(sent)
+            elif self._has_restarted_since(snapshot):
+                pass  # another request has already given up on the missing writes
+            elif not has_switched_node and (
+                yield from _prefer_up_to_date_node(node_order, header, timeout_s)
+            ):
+                has_switched_node = True
+            elif self._is_strict:
+                return response
+            else:
+                self._abandon(live_tokens)
+            snapshot, urls = self.snapshot(), None
 
     def abandon(self) -> None:
         """Start a new session, because no node has the writes of this one."""
         self._abandon(self._tokens)
+
+    def _has_restarted_since(self, snapshot: SessionSnapshot) -> bool:
+        _, _, live_tokens = snapshot
+        return self._tokens is not live_tokens
+
+    def _drop_rejected(self, sent: _Tokens) -> None:
+        """Keep only the latest of several rejected tokens, or drop the only one.
+
+        A node of release 0.2.0 accepts one token at a time. If even a single token is rejected, it is from
+        another cluster, or the cluster's secret has changed.
+        """
+        tokens = _distinct(sent)
+        self._replace(sent, tokens[-1] if len(tokens) > 1 else "")
 
     def _replace(self, sent: _Tokens, token: str) -> None:
         """Replace ``sent`` with ``token``, which covers them. Tokens added by other requests are kept."""
@@ -177,7 +192,7 @@ def _distinct(tokens: _Tokens) -> list[str]:
     return list(dict.fromkeys(tokens.values()))[-TOKENS_MAX:]
 
 
-def _find_up_to_date_node(
+def _prefer_up_to_date_node(
     node_order: NodeOrder, session: str, timeout_s: float
 ) -> Generator[Attempt, AttemptResult, bool]:
     """Prefer another node that has all the session's writes. Return False if no reachable node does."""
