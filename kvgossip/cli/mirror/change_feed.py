@@ -4,8 +4,10 @@
     feed.poll()  # [], and the feed starts here
     feed.poll()  # the keys that have changed since
 
-Unlike an open stream, a poll proves that nothing else has changed, and it reports TTL resets even on release
-0.4.0. It cannot replace the stream, because garbage collection between two polls can invalidate the token.
+The mirror learns of most changes from an open watch stream (``watches.py``), and polls in addition. Unlike a
+silent stream, a poll proves that nothing else has changed, and it reports TTL changes even on release 0.4.0.
+Polls alone would not do, because tombstone garbage collection between two of them can invalidate the token
+from which the next one resumes.
 """
 
 import time
@@ -35,12 +37,15 @@ class ChangeFeed:
             "GET", watch_target(self._range, {"wait": "0", "token": self.token or None})
         )
         events = page["events"]
-        is_node_behind = not (events or page["present"])
-        if is_node_behind or any(event["event"] == "reset" for event in events):
+        is_caught_up = page["present"]  # this page reaches the node's current state
+        # An empty page that does not catch up means that the node lacks writes that the token covers.
+        is_node_behind = not events and not is_caught_up
+        is_token_invalid = any(event["event"] == "reset" for event in events)
+        if is_node_behind or is_token_invalid:
             self.token = self._client.request_json("GET", watch_target(self._range, {"wait": "0"}))["token"]
             return None
         self.token = page["token"]
-        if page["present"]:
+        if is_caught_up:
             self.complete_at_s = started_s
         return [make_key(self._range.kind, event["key"].encode()) for event in events if "key" in event]
 

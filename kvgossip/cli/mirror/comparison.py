@@ -1,4 +1,12 @@
-"""A recurring comparison of key ranges. It advances one batch at a time, so that changes need not wait."""
+"""A recurring comparison of key ranges between a mirror's source and destination.
+
+A *pass* lists the ranges on both sides, and reports the keys that differ. It advances one batch at a time, so
+that the mirror can copy live changes in between. A *regular* pass follows the previous one after a pause. The
+mirror *requests* an earlier one if it may have missed changes. Both pauses grow with the duration of the
+previous pass, which bounds the load on the nodes.
+
+Sets and maps can be watched only by name, so a pass also collects some names for the mirror to watch.
+"""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -11,9 +19,12 @@ from kvgossip.model.ids import Key, collection_of, is_element
 STEP_S_MAX = 0.1
 """With large values or a slow link, a batch is cut short after this time."""
 PAUSE_FACTOR = 9
-"""A pause is at least this many times as long as the reads before it, which so take a tenth of the time."""
+"""A regular pause lasts at least this many times the previous pass's reads: at most 10% is spent reading."""
 REQUESTED_PAUSE_FACTOR = 99
-"""The same before a requested pass. A busy source causes a request with each garbage collection."""
+"""Requested passes get only 1% of the time, because requests can be frequent.
+
+On a busy source, each garbage collection of tombstones invalidates the mirror's position in the changes.
+"""
 WATCHED_COLLECTIONS_MAX = 64
 """Each watched set or map costs a thread and a connection."""
 
@@ -24,7 +35,7 @@ class Comparison:
         """When the last finished pass began, or 0 during the first."""
         self.key_count = 0
         """The keys that the first pass has compared."""
-        self.collections: set[Key] = set()
+        self.collections_to_watch: set[Key] = set()
         """The first sets and maps that the last finished pass found at the source."""
         self._source = source
         self._destination = destination
@@ -35,6 +46,10 @@ class Comparison:
         self._is_requested = False
         self._regular_due_s = 0.0
         self._requested_due_s = 0.0
+
+    @property
+    def has_finished_a_pass(self) -> bool:
+        return bool(self.complete_at_s)
 
     @property
     def due_s(self) -> float:
@@ -50,7 +65,7 @@ class Comparison:
         started_s = time.monotonic()
         keys = next(self._pass, None)
         self._reading_s += time.monotonic() - started_s
-        if keys is None:
+        if keys is None:  # the pass has finished
             self._requested_due_s = time.monotonic() + REQUESTED_PAUSE_FACTOR * self._reading_s
             self._regular_due_s = time.monotonic() + max(self._pause_s, PAUSE_FACTOR * self._reading_s)
             self._pass, self._reading_s = self._run_pass(), 0.0
@@ -58,18 +73,16 @@ class Comparison:
 
     def _run_pass(self) -> Iterator[list[Key]]:
         started_s = time.monotonic()
-        self._is_requested, self._regular_due_s = False, 0.0
+        self._is_requested = False
+        self._regular_due_s = 0.0  # each further batch of this pass is due at once
         collections: set[Key] = set()
         actions = compare_ranges(self._source, self._destination, self._ranges)
         for batch in batched(actions, duration_s_max=STEP_S_MAX):
             for key, action in batch:
-                if (
-                    is_element(key)
-                    and action is not Action.DELETE
-                    and len(collections) < WATCHED_COLLECTIONS_MAX
-                ):
+                is_at_source = action is not Action.DELETE
+                if is_element(key) and is_at_source and len(collections) < WATCHED_COLLECTIONS_MAX:
                     collections.add(collection_of(key))
-            if not self.complete_at_s:
+            if not self.has_finished_a_pass:
                 self.key_count += len(batch)
             yield [key for key, action in batch if action is not Action.KEEP]
-        self.complete_at_s, self.collections = started_s, collections
+        self.complete_at_s, self.collections_to_watch = started_s, collections

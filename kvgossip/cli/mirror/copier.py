@@ -2,6 +2,9 @@
 
 Callers pass names, never values. A name that is outdated or repeated therefore costs a read, but cannot
 write an old value or count an increment twice.
+
+A source node that lags behind its cluster may lack a key only because it has not received it yet. The delete
+of such a key is *withheld* (``Source.may_delete``), and tried again later, like a write that was rejected.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -40,8 +43,8 @@ class Copier:
             self._copy_batch(batch)
         self._status.pending = len(self._pending)
 
-    def undo_local_writes(self, changed_at_destination: Iterable[Key]) -> None:
-        """Copy these keys again, except those that have just what the mirror wrote."""
+    def undo_destination_writes(self, changed_at_destination: Iterable[Key]) -> None:
+        """Overwrite other clients' changes. Skip the keys whose change was the mirror's own write."""
         for batch in batched(changed_at_destination):
             states = zip(batch, read_current_values(self._destination, batch), strict=True)
             self.copy(
@@ -85,7 +88,7 @@ class Copier:
             self._status.written += 1
         if len(self._own_writes) >= OWN_WRITES_MAX:
             self._own_writes.clear()
-        if not is_element(pair.key):
+        if not is_element(pair.key):  # the destination's sets and maps are not watched
             self._own_writes[pair.key] = _fingerprint(pair.wanted)
 
     def _postpone(self, key: Key) -> bool:

@@ -21,18 +21,24 @@ PROBE_WAIT_S = 1.0
 
 def check_separate_clusters(source: Source, destination: Nodes, prefixes: Sequence[str]) -> None:
     """Raise ``CommandError`` if ``destination`` is in the cluster of the verified ``source``."""
-    other = Source(destination, destination, prefixes)  # identified in the same way as a source
+    # Open the destination as if it were a source, to learn its identity in the same way.
+    other = Source(node=destination, destination=destination, prefixes=prefixes)
     with closing(other.client):
-        if source.cluster_id and other.cluster_id:
-            is_same = source.cluster_id == other.cluster_id
-        else:
-            other.verify(None)
-            is_same = source.resembles(other) and _receives_probe(source.client, other.client, prefixes[0])
+        is_same = _is_same_cluster(source, other, probe_prefix=prefixes[0])
     if is_same:
         raise usage_error(
             f"{source.client.url} and {other.client.url} belong to the same cluster; correct --from or --to."
             " If one is a restored copy of the other, make it a separate cluster with `kvgossip rename`"
         )
+
+
+def _is_same_cluster(source: Source, destination: Source, *, probe_prefix: str) -> bool:
+    if source.cluster_id and destination.cluster_id:
+        return source.cluster_id == destination.cluster_id
+    destination.sample()  # reads a few keys, to learn which nodes wrote them
+    if not source.may_share_cluster_with(destination):
+        return False
+    return _receives_probe(source.client, destination.client, probe_prefix)
 
 
 def _receives_probe(source: Client, destination: Client, prefix: str) -> bool:

@@ -1,32 +1,32 @@
 """Reads a mirror's source node, and decides whether a key that it lacks may be deleted at the destination.
 
 Every key is read by name just before it is copied or deleted. Unlike a listing, such a read fails if the
-permission is gone. Two further questions are answered from the saved ``SourceRecord``:
+permission is gone.
 
-* **Is this the same cluster?** The cluster ID settles that, but a read-only account cannot see it. Without
-  it, the node must accept the recorded session tokens, which are signed with the cluster's name and secret.
-  Two clusters may share those, so the node must also hold a value from a known writer, or resume the recorded
-  watch. A source without such proof, as on the first run, is accepted only if no key would be lost.
-* **Has this node all the writes that were mirrored?** If it cannot serve the recorded sessions, it is
-  *behind*, for example after a failover. Its values are copied, but only its tombstones cause deletes.
+All reads share one session, whose token covers the writes that they have seen. The mirror saves that token,
+and presents it when it next connects. Suppose that it copied a new key from n1, and then fails over to n2,
+which has not received the key. Because n2 cannot serve the saved session, it is *behind*. Its values are
+still copied, but only its tombstones cause deletes, so the new key stays at the destination.
+
+The reads also collect the IDs of the nodes that wrote the values. ``source_identity.py`` recognizes the
+cluster by these *writers*.
 """
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
 from itertools import islice
 from typing import Any
 
-from kvgossip.cli.client.batches import display_name, encode_operation, key_fields
+from kvgossip.cli.client.batches import encode_operation, key_fields
 from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.client.current_values import parse_get_results, read_range
 from kvgossip.cli.client.reply import Reply
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.mirror.change_feed import ChangeFeed
 from kvgossip.cli.mirror.cluster import check_usable
-from kvgossip.cli.mirror.ranges import batched, compare_ranges, find_ranges
+from kvgossip.cli.mirror.ranges import find_ranges
 from kvgossip.cli.mirror.source_record import SourceRecord
-from kvgossip.cli.sync.reconcile import Action, KeyState
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.sync.reconcile import KeyState
 from kvgossip.client.http.session import NEW_SESSION, TOKENS_MAX
 from kvgossip.client.http.urls import FLAG, prefix_target
 from kvgossip.model import permissions
@@ -37,13 +37,22 @@ SAMPLE_KEYS = 32
 WRITERS_MAX = 256
 
 
+class SessionStatus(Enum):
+    """A node's response to a session token."""
+
+    ACCEPTED = auto()
+    BEHIND = auto()
+    """The node lacks writes that the token covers."""
+    FOREIGN = auto()
+    """The token was signed with another cluster name or secret."""
+
+
 class Source:
-    """A connection to one source node. Call ``verify`` first. The methods raise ``CommandError``."""
+    """A connection to one source node. Call ``sample`` first. The methods raise ``CommandError``."""
 
     def __init__(self, node: Nodes, destination: Nodes, prefixes: Sequence[str]) -> None:
         self.node = node
         self.client = Client(node)
-        self._destination = destination
         self._prefixes = prefixes
         self.cluster_id: str | None = None
         if self.check_usable().may_observe:
@@ -53,7 +62,7 @@ class Source:
         self._awaited_sessions: list[str] = []
         """Earlier sessions with writes that this node lacks."""
         self._writers: dict[str, None] = {}
-        """An ordered set."""
+        """The IDs of the known writers, as an ordered set."""
         self._tombstones: set[Key] = set()
         """The keys of the latest ``read`` that the node reported as deleted."""
 
@@ -68,22 +77,22 @@ class Source:
     def check_usable(self) -> permissions.Permissions:
         return check_usable(self.client, permissions.Action.READ, self._prefixes)
 
-    def verify(self, record: SourceRecord | None) -> None:
-        """Check that the node belongs to the recorded cluster. None accepts any cluster."""
+    def sample(self) -> None:
+        """Start the session, and read a few keys of each range to learn their writers."""
         self._join_session(NEW_SESSION)
         for kind, prefix in self.ranges:
             self._inspect([key for key, _ in islice(read_range(self.node, kind, prefix), SAMPLE_KEYS)])
-        if record is None:
-            return
-        if self._is_recognized(record):
-            self._writers = dict.fromkeys(record.writers) | self._writers
-        else:
-            self._check_nothing_is_lost()
 
-    def resembles(self, other: "Source") -> bool:
-        """Return True if two verified nodes share their cluster name, secret and writers (if any)."""
+    def has_any_writer(self, writers: Iterable[str]) -> bool:
+        return any(writer in self._writers for writer in writers)
+
+    def add_earlier_writers(self, writers: Iterable[str]) -> None:
+        self._writers = dict.fromkeys(writers) | self._writers
+
+    def may_share_cluster_with(self, other: "Source") -> bool:
+        """Return True if two sampled nodes share their cluster name, secret and writers (if any)."""
         has_writers = bool(self._writers or other._writers)
-        if has_writers and self._writers.keys().isdisjoint(other._writers):
+        if has_writers and not self.has_any_writer(other._writers):
             return False
         return self._request_in_session(other._session).problem != "bad-token"
 
@@ -91,9 +100,20 @@ class Source:
         sessions = [*self._awaited_sessions, self._session][-TOKENS_MAX:]
         return SourceRecord(sessions, self.cluster_id, list(self._writers)[-WRITERS_MAX:], watch_token)
 
-    def recheck_sessions(self) -> None:
-        """Find out whether a node that was behind has caught up."""
-        self._awaited_sessions = [token for token in self._awaited_sessions if self._join_session(token)]
+    def resume_sessions(self, tokens: Iterable[str]) -> set[SessionStatus]:
+        """Continue the saved sessions, which sets ``is_behind``. Return the statuses that occurred."""
+        statuses = {token: self._join_session(token) for token in tokens}
+        self._awaited_sessions = [token for token in statuses if statuses[token] is SessionStatus.BEHIND]
+        return set(statuses.values())
+
+    def poll_caught_up(self) -> bool:
+        """Ask a node that is behind whether it has the missing writes by now, and update ``is_behind``."""
+        self._awaited_sessions = [
+            token
+            for token in self._awaited_sessions
+            if self._join_session(token) is not SessionStatus.ACCEPTED
+        ]
+        return not self.is_behind
 
     def read(self, keys: Sequence[Key]) -> Iterator[KeyState]:
         """Yield the current state of each key, buffering one at a time."""
@@ -101,59 +121,23 @@ class Source:
 
     def may_delete(self, key: Key) -> bool:
         """Return True if a key that the latest ``read`` found absent is really gone."""
-        return not self.is_behind or key in self._tombstones
+        return not self.is_behind or self.has_tombstone(key)
 
-    # -- identity
-
-    def _is_recognized(self, record: SourceRecord) -> bool:
-        """Return True if this is the recorded cluster, and False if unknown. Raises if it is another."""
-        problems = {token: self._join_session(token) for token in record.sessions}
-        self._awaited_sessions = [token for token, problem in problems.items() if problem == "behind"]
-        if self.cluster_id and record.cluster_id:
-            if self.cluster_id != record.cluster_id:
-                raise self._other_cluster_error("its cluster ID differs")
-            return True
-        if "bad-token" in problems.values():
-            raise self._other_cluster_error("its cluster name or secret differs")
-        if any(writer in self._writers for writer in record.writers):
-            return True
-        if self.is_behind:
-            raise self._other_cluster_error("it lacks the writes that were mirrored")
-        if not (record.writers and record.watch_token):
-            return False
-        return ChangeFeed(self.client, self.ranges[0], record.watch_token).poll() is not None
-
-    def _check_nothing_is_lost(self) -> None:
-        """Raise if the destination has a key of which the source has neither a value nor a tombstone."""
-        occupied = [key_range for key_range in self.ranges if any(read_range(self._destination, *key_range))]
-        actions = compare_ranges(self.node, self._destination, occupied)
-        for keys in batched(key for key, action in actions if action is Action.DELETE):
-            for key, current in self.read(keys):
-                if not current.values and key not in self._tombstones:
-                    name = display_name(key).replace("\t", " ")
-                    raise CommandError(
-                        f"{self.client.url} lacks keys that the destination has, such as {name}, and is not"
-                        " known to be their source. Correct --from, or run once with --accept-source to"
-                        " delete them",
-                        ExitCode.CONFLICT,
-                    )
-
-    def _other_cluster_error(self, reason: str) -> CommandError:
-        return CommandError(
-            f"{self.client.url} seems to belong to a different cluster than before: {reason}. Correct --from,"
-            " or run once with --accept-source to replace the mirrored keys with this cluster's",
-            ExitCode.CONFLICT,
-        )
+    def has_tombstone(self, key: Key) -> bool:
+        """Return True if the latest ``read`` found the key deleted, and not merely unknown."""
+        return key in self._tombstones
 
     # -- requests
 
-    def _join_session(self, token: str) -> str:
-        """Merge ``token`` into the session. Return ``behind`` or ``bad-token`` if the node rejects it."""
+    def _join_session(self, token: str) -> SessionStatus:
+        """Merge ``token`` into the current session, if the node accepts it."""
         reply = self._request_in_session(f"{self._session}, {token}")
-        if reply.problem in ("behind", "bad-token"):
-            return reply.problem
+        if reply.problem == "behind":
+            return SessionStatus.BEHIND
+        if reply.problem == "bad-token":
+            return SessionStatus.FOREIGN
         self._session = reply.check(200).session or self._session
-        return ""
+        return SessionStatus.ACCEPTED
 
     def _request_in_session(self, session: str) -> Reply:
         target = prefix_target("kv", raw(self._prefixes[0]), {"keys": FLAG, "limit": 1, "max-wait": "0"})

@@ -1,6 +1,6 @@
 """What a mirror remembers of its source cluster, so that it recognizes the cluster after a restart.
 
-The record is a small JSON file without keys, values or credentials. ``source.py`` explains how it is used.
+The record is a small JSON file without keys, values or credentials. ``source_identity.py`` uses it.
 """
 
 import os

@@ -16,6 +16,7 @@ from kvgossip.cli.mirror.cluster import Cluster, check_usable
 from kvgossip.cli.mirror.replicator import Replicator
 from kvgossip.cli.mirror.same_cluster import check_separate_clusters
 from kvgossip.cli.mirror.source import Source
+from kvgossip.cli.mirror.source_identity import verify_source
 from kvgossip.cli.mirror.source_record import RecordFile
 from kvgossip.cli.mirror.status import State, Status
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -102,7 +103,9 @@ class Supervisor:
         for node in self._candidates(self.source):
             try:
                 source = Source(node, destination, self.prefixes)
-                source.verify(None if trusts_any else record)
+                source.sample()
+                if not trusts_any:
+                    verify_source(source, record, destination)
                 check_separate_clusters(source, destination, self.prefixes)
             except CommandError as error:
                 errors.append(error)
