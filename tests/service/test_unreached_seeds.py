@@ -52,7 +52,7 @@ def test_mirroring_names_the_seed_once(site, tmp_path, capsys, monkeypatch):
             consumer.handle_event({"event": name})
         raise CommandError("stopped")
 
-    monkeypatch.setattr("kvgossip.cli.watch.event_stream.run_consumer", deliver_and_stop)
+    monkeypatch.setattr("kvgossip.cli.watch.consumer.run_consumer", deliver_and_stop)
     run(site, "watch", "--files", tmp_path)
     assert capsys.readouterr().err.count(f"never reached seed {site.node.settings.seeds[1]} ") == 1
 
@@ -69,7 +69,7 @@ def test_a_restarted_mirror_keeps_files_until_their_keys_are_deleted(site, tmp_p
     with closing(DirectoryMirror(tmp_path, "kv keys that begin with ''")) as earlier_run:
         for name in ("unknown", "deleted", "resent"):
             earlier_run.put(name, b"old")
-    monkeypatch.setattr("kvgossip.cli.watch.event_stream.run_consumer", deliver_and_stop)
+    monkeypatch.setattr("kvgossip.cli.watch.consumer.run_consumer", deliver_and_stop)
     run(site, "watch", "--files", tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == {MANIFEST, "unknown"}
     assert "kept 3 files" in capsys.readouterr().err

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from kvgossip.cli.client.batches import display_name, key_fields
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.client.databases import stored_prefixes
-from kvgossip.cli.data.collection_ttls import with_effective_expiry
 from kvgossip.cli.data.diff_sources import ABSENT, DiffSource, ExportSource, KeySnapshot, NodeSource
 from kvgossip.cli.data.formats.options import ReadOptions
 from kvgossip.cli.data.import_convert import as_sorted_export
@@ -100,7 +99,7 @@ class _Comparison:
     def run(self) -> None:
         pending: list[SnapshotPair] = []
         for key, a, b in merge_join(self._a.read(), self._b.read(), absent=ABSENT):
-            if _is_same(a, b):
+            if a.matches(b):
                 self.same_count += 1
                 continue
             pending.append(SnapshotPair(key, a, b))
@@ -119,12 +118,10 @@ class _Comparison:
             time.sleep(self._pause_s)
             unstable = []
             for before, current in zip(pending, self._reread(pending), strict=True):
-                unchanged_count = (before.a.version == current.a.version) + (
-                    before.b.version == current.b.version
-                )
-                if _is_same(current.a, current.b):
+                is_unchanged = (before.a.version == current.a.version, before.b.version == current.b.version)
+                if current.a.matches(current.b):
                     self.same_count += 1
-                elif unchanged_count == 2 or (unchanged_count == 1 and not rechecks_left):
+                elif all(is_unchanged) or (any(is_unchanged) and not rechecks_left):
                     differing.append(current)
                 else:
                     unstable.append(current)
@@ -139,15 +136,3 @@ class _Comparison:
     def _reread(self, pending: Sequence[SnapshotPair]) -> Iterator[SnapshotPair]:
         keys, previous_a, previous_b = zip(*pending, strict=True)
         return map(SnapshotPair, keys, self._a.reread(keys, previous_a), self._b.reread(keys, previous_b))
-
-
-def _is_same(a: KeySnapshot, b: KeySnapshot) -> bool:
-    """Compare the values if both sides have read them, and otherwise the ETags."""
-    if a.content is None or b.content is None:
-        return a.version == b.version
-    if a.typed_content == b.content or b.typed_content == a.content:
-        return True
-    if a.has_separate_ttls and b.has_separate_ttls:
-        return a.content == b.content and a.collection_expires_ms == b.collection_expires_ms
-    effective_a = with_effective_expiry(a.content, a.collection_expires_ms)
-    return effective_a == with_effective_expiry(b.content, b.collection_expires_ms)

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.client.current_values import CurrentValues, read_current_values, read_range
 from kvgossip.cli.client.expiry import node_time_ms
-from kvgossip.cli.data.collection_ttls import collection_expiry_ms
+from kvgossip.cli.data.collection_ttls import collection_expiry_ms, with_effective_expiry
 from kvgossip.cli.data.export_format import check_lines, read_values
 from kvgossip.cli.data.import_convert import SortedExport
 from kvgossip.cli.flags.nodes import Nodes
@@ -38,7 +38,23 @@ class KeySnapshot(NamedTuple):
     ``collection_expires_ms`` of 0 then does not prove that there was no TTL.
     """
     typed_content: Content | None = None
-    """For a flat file, what ``apply`` stores. It matches just like ``content``, which ``import`` stores."""
+    """A second reading of a settings file, which counts as equal too.
+
+    From ``{"port": 80}``, ``kvgossip import`` stores the text ``80`` (``content``), but ``kvgossip apply``
+    stores a JSON number (``typed_content``). Either command may have written the node's value.
+    """
+
+    def matches(self, other: "KeySnapshot") -> bool:
+        """Compare the values if both sides have read them, and otherwise the ETags."""
+        if self.content is None or other.content is None:
+            return self.version == other.version
+        if self.typed_content == other.content or other.typed_content == self.content:
+            return True
+        if self.has_separate_ttls and other.has_separate_ttls:
+            return self.content == other.content and self.collection_expires_ms == other.collection_expires_ms
+        # One side may be an old export, so compare only the earlier of each element's two expiry times.
+        effective = with_effective_expiry(self.content, self.collection_expires_ms)
+        return effective == with_effective_expiry(other.content, other.collection_expires_ms)
 
 
 ABSENT = KeySnapshot(None, frozenset())

@@ -2,13 +2,15 @@
 
 A causal context in a line is ignored, because the importer reads each key before writing it.
 
-Lines are parsed by the node's own batch parser, so that a line that is valid here is also valid there. A
-*shorthand* line has no ``op`` field: it has a key and a value, like the result of a read, and stands for a
-put.
+A line has one of these shapes (some fields are left out):
 
-A ``kv`` key is last-write-wins, and an ``mv`` key keeps concurrent values as siblings. A *collection* (a set
-or map) has one line per *element* (member or field). An export gives the TTL of the whole collection in a
-*touch* line, an operation that sets only a TTL. A read result gives it in each element's ``expiries`` field.
+    {"op": "put", "key": "a", "value": "1"}                  a value; "op" is optional
+    {"key": "a", "siblings": [{...}, {...}]}                 the concurrent values of an ``mv`` key
+    {"kind": "set", "key": "s", "member": "m"}               an element of a collection (a set or map)
+    {"op": "touch", "kind": "set", "expires_ms": 1700...}    the TTL of a whole collection, in an export
+    {"key": "a", "status": 404}                              the result of reading a missing key
+
+Lines are parsed by the node's own batch parser, so that a line that is valid here is also valid there.
 """
 
 import json
@@ -28,7 +30,7 @@ from kvgossip.api.batches.operation import Put, Touch, checked_expiry, to_write
 from kvgossip.api.batches.shorthand_line import Expiries, ShorthandLine, as_put
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.cli.data.collection_ttls import CollectionTtls, collection_expiry_ms
-from kvgossip.cli.data.formats.json_file import problem_detail
+from kvgossip.cli.data.formats.json_shapes import problem_detail
 from kvgossip.cli.data.key_writer import KeyValues
 from kvgossip.cli.files.text_lines import TextLine, read_text_lines
 from kvgossip.cli.terminal.exit_code import CommandError
@@ -131,7 +133,7 @@ def read_line(line: TextLine, now_ms: int) -> ParsedLine:
     """Parse a key and its values. A ``ttl`` counts from ``now_ms``. Raises ``InvalidLineError``."""
     try:
         return _parse_line(line.text, now_ms)
-    except PARSE_ERRORS:
+    except PARSE_ERRORS:  # the only valid shape without a value or a TTL is a 404 result
         return _read_not_found(line)
     except (ProblemError, KvGossipError) as error:
         raise InvalidLineError(error) from None
@@ -142,9 +144,7 @@ def _parse_line(text: bytes, now_ms: int) -> ParsedLine:
     try:
         operation = parse_operation(text)
     except ValueError:  # unlike an operation, the line of an mv key can have several values
-        line = _decode_shorthand(text)
-        field = "siblings" if isinstance(line.siblings, list) else "values"
-        puts = [as_put(replace(line, **{field: [sibling]})) for sibling in getattr(line, field) or ()]
+        puts = _parse_siblings(text)
         if not puts:
             raise
         return _from_puts(puts, now_ms)
@@ -152,12 +152,29 @@ def _parse_line(text: bytes, now_ms: int) -> ParsedLine:
         return ParsedLine(operation.key(), (), checked_expiry(operation.expires_ms))
     if not isinstance(operation, Put):
         raise InvalidLineError("it is not a put; use kvgossip batch for other operations")
-    expiries = _decode_expiries(text).expiries if operation.kind in ("set", "map") else None
-    if expiries is None or operation.expires_ms is UNSET:
-        return _from_puts([operation], now_ms)
-    # A read reports the earlier of the two expiry times as ``expires_ms``. Store only the element's own.
-    operation.expires_ms = expiries.element_ms or UNSET
-    key, values, _ = _from_puts([operation], now_ms)
+    if operation.kind in ("set", "map"):
+        return _parse_element(operation, text, now_ms)
+    return _from_puts([operation], now_ms)
+
+
+def _parse_siblings(text: bytes) -> list[Put]:
+    """Return a put for each sibling. A get lists them in ``siblings``, and a listing in ``values``."""
+    line = _decode_shorthand(text)
+    if isinstance(line.siblings, list):
+        return [as_put(replace(line, siblings=[sibling])) for sibling in line.siblings]
+    return [as_put(replace(line, values=[sibling])) for sibling in line.values or ()]
+
+
+def _parse_element(put: Put, text: bytes, now_ms: int) -> ParsedLine:
+    """Separate an element's own TTL from its collection's.
+
+    The result of a read has both in ``expiries``, and the earlier of the two in ``expires_ms``.
+    """
+    expiries = _decode_expiries(text).expiries
+    if expiries is None or put.expires_ms is UNSET:
+        return _from_puts([put], now_ms)
+    put.expires_ms = expiries.element_ms or UNSET
+    key, values, _ = _from_puts([put], now_ms)
     return ParsedLine(key, values, checked_expiry(expiries.collection_ms))
 
 

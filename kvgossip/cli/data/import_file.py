@@ -40,6 +40,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.humanize import pluralize
 from kvgossip.cli.terminal.output import Listing, print_note, prompt_for_stdin
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
 
 
@@ -148,38 +149,41 @@ class _Importer:
         apply_changes(self.nodes, needed, self.counts, preview=self.preview)
 
     def _find_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
-        """Return the writes that a key needs, or None if it needs none or is skipped.
+        """Return the writes that a key needs, or None if it needs none or is skipped."""
+        if kind_of(key) is Kind.MV:
+            return self._find_mv_change(key, values, current)
+        return self._replace_values(key, values, current)
 
-        ``a.subsumes(b)`` means that ``a`` has the same content as ``b`` and expires no earlier, so that ``b``
-        adds nothing. An *extra* sibling is a stored value that no value in the file outlives.
-        """
-        is_mv = kind_of(key) is Kind.MV
-        has_extra_siblings = is_mv and not all(
-            any(v.subsumes(stored) for v in values) for stored in current.values
-        )
-        siblings = "keep" if key in self.imported_mv_keys else self.siblings
-        if has_extra_siblings and siblings is None:
+    def _find_mv_change(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
+        """Apply ``--siblings`` to the values that only the node has."""
+        only_on_node = _missing_from(values, candidates=current.values)
+        policy = "keep" if key in self.imported_mv_keys else self.siblings
+        if only_on_node and policy is None:
             self.conflict_count += 1
             print_note(f"{display_name(key)} has other values on the node")
             return None
-        if is_mv and not self.is_sorted:
+        if not self.is_sorted:
             self.imported_mv_keys.add(key)
+        if not current.values or (only_on_node and policy == "replace"):
+            return self._replace_values(key, values, current)
+        only_in_file = _missing_from(current.values, candidates=values)
+        if not only_in_file:
+            self.unchanged_count += 1
+            return None
+        return plan_add_siblings(key, only_in_file)
+
+    def _replace_values(self, key: Key, values: Values, current: CurrentValues) -> KeyChange | None:
+        """Plan to overwrite a key, unless it already has these values and TTLs."""
         # A set or map keeps the TTL that it has on the node unless the file has another.
         collection_ms = collection_expiry_ms(self.collection_ttls, key) or current.collection_expires_ms
         if self._has_same_values(values, current) and collection_ms == current.collection_expires_ms:
             self.unchanged_count += 1
             return None
-        if not is_mv or not current.values or (has_extra_siblings and siblings == "replace"):
-            had_ttl = any(stored.expires_ms for stored in current.values)
-            if had_ttl and not collection_ms and not any(value.expires_ms for value in values):
-                self.lost_ttl_count += 1
-            return plan_replace(key, values, current)
-        # This is an ``mv`` key whose stored siblings stay, so add only the values that they lack.
-        missing = [v for v in values if not any(stored.subsumes(v) for stored in current.values)]
-        if not missing:
-            self.unchanged_count += 1
-            return None
-        return plan_add_siblings(key, missing)
+        had_ttl = any(stored.expires_ms for stored in current.values)
+        will_have_ttl = collection_ms or any(value.expires_ms for value in values)
+        if had_ttl and not will_have_ttl:
+            self.lost_ttl_count += 1
+        return plan_replace(key, values, current)
 
     def _has_same_values(self, values: Values, current: CurrentValues) -> bool:
         """Return True if the node already has exactly these values, including their expiry times.
@@ -192,3 +196,8 @@ class _Importer:
         may_be_old_export = not self.collection_ttls
         effective = with_effective_expiry(current.values, current.collection_expires_ms)
         return may_be_old_export and set(values) == effective
+
+
+def _missing_from(values: Sequence[Value], *, candidates: Sequence[Value]) -> list[Value]:
+    """Return the candidates that ``values`` lacks, or has only with an earlier expiry time."""
+    return [candidate for candidate in candidates if not any(value.subsumes(candidate) for value in values)]

@@ -75,7 +75,9 @@ def roll_back(
     ``allow_other_cluster`` accepts a backup of a different cluster. ``allow_partial`` accepts a backup of a
     node that may have lacked data.
     """
-    counts, unchanged_count, is_dry_run = WriteCounts(), 0, preview is not None
+    counts = WriteCounts()
+    unchanged_count = 0
+    is_dry_run = preview is not None
     with opened_backup(name) as source, seekable(source) as file:
         header = verify(file).header
         _check_partial(header, allow_partial=is_dry_run or allow_partial)
@@ -84,33 +86,24 @@ def roll_back(
         _check_cluster(client, nodes, header, allow_other_cluster=is_dry_run or allow_other_cluster)
         now_ms = node_time_ms(client)
         selected_kinds = tuple(Kind[kind.upper()] for kind in kinds)
-        prefixes = stored_prefixes(nodes, prefix)
-        raw_prefixes = tuple(map(os.fsencode, prefixes))
+        prefixes = stored_prefixes(nodes, prefix)  # binary Redis keys are stored under a second prefix
         # Warns if the rollback restores a value that was erased from the history, such as a leaked password.
         purged = PurgedValues(client, selected_kinds, prefixes)
-        # The expiry time of each set and map in the backup. It fills up as ``saved`` is consumed.
-        ttls: dict[Key, int] = {}
-        saved = _backup_keys(file, raw_prefixes, selected_kinds, now_ms, purged, ttls)
-        # Each key is paired with its desired values. A key that only the node has gets none, and is deleted.
-        current = (
-            (key, ())
-            for kind, stored_prefix in product(selected_kinds, prefixes)
-            for key in _current_keys(nodes, kind, stored_prefix)
-        )
-        desired = ((key, values) for key, values, _ in merge_join(saved, current, absent=()))
+        backup = _Backup(file, now_ms, purged)
+        desired = _desired_values(backup, nodes, selected_kinds, prefixes)
         is_complete = False
         try:
             for batch in in_batches(desired):
-                changes = _find_changes(nodes, batch, ttls)
+                changes = _find_changes(nodes, batch, backup.collection_ttls)
                 unchanged_count += len(batch) - len(changes)
                 purged.warn(changes)
                 apply_changes(nodes, changes, counts, preview=preview)
                 if not is_dry_run:
-                    counts.failed += _remove_later_ttls(nodes, changes, ttls)
+                    counts.failed += _remove_later_ttls(nodes, changes, backup.collection_ttls)
             is_complete = not counts.failed
         finally:
             if not is_dry_run:
-                _log_rewind(nodes, prefix, counts, is_complete=is_complete)
+                _log_rollback(nodes, prefix, counts, is_complete=is_complete)
     if preview is not None:
         preview.close()
     verb = "would put" if is_dry_run else "put"
@@ -122,7 +115,7 @@ def roll_back(
     return ExitCode.FAILURE if counts.failed else ExitCode.OK
 
 
-def _log_rewind(nodes: Nodes, prefix: str, counts: WriteCounts, *, is_complete: bool) -> None:
+def _log_rollback(nodes: Nodes, prefix: str, counts: WriteCounts, *, is_complete: bool) -> None:
     """Have the node log the rollback. A failure here is printed, and changes neither result nor exit code."""
     printable_prefix = os.fsencode(prefix).decode(errors="backslashreplace")
     query = query_of({"prefix": printable_prefix, "put": counts.put, "deleted": counts.delete})
@@ -167,27 +160,40 @@ def _check_cluster(client: Client, nodes: Nodes, header: About, *, allow_other_c
 # -- comparing the backup with the node
 
 
-def _backup_keys(
-    file: IO[bytes],
-    prefixes: tuple[bytes, ...],
-    kinds: Sequence[Kind],
-    now_ms: int,
-    purged: PurgedValues,
-    ttls: dict[Key, int],
-) -> Iterator[KeyValues]:
-    """Yield the keys of the backup whose values have not expired at ``now_ms``.
+class _Backup:
+    """Reads a backup once, in key order."""
 
-    The TTL of a set or map is added to ``ttls`` before its elements are yielded.
-    """
-    values_of = LiveValueReader(now_ms)
-    for rows in BackupReader(file.read).rows():
-        for key, _, entry in rows:
-            if isinstance(entry, CollectionExpiry) and (expires_ms := expiry_ms(entry.expiry, now_ms)):
-                ttls[key] = expires_ms
-            values = values_of(key, entry)
-            if values and kind_of(key) in kinds and name_of(key).startswith(prefixes):
-                purged.inspect(key, entry)
-                yield key, values
+    def __init__(self, file: IO[bytes], now_ms: int, purged: PurgedValues) -> None:
+        self._file = file
+        self._now_ms = now_ms
+        self._purged = purged
+        self.collection_ttls: dict[Key, int] = {}
+        """The expiry times of the sets and maps read so far. Each is known before its first element."""
+
+    def read(self, kinds: Sequence[Kind], prefixes: Sequence[str]) -> Iterator[KeyValues]:
+        """Yield the selected keys whose values have not expired."""
+        raw_prefixes = tuple(map(os.fsencode, prefixes))
+        now_ms = self._now_ms
+        values_of = LiveValueReader(now_ms)
+        for rows in BackupReader(self._file.read).rows():
+            for key, _, entry in rows:
+                if isinstance(entry, CollectionExpiry) and (expires_ms := expiry_ms(entry.expiry, now_ms)):
+                    self.collection_ttls[key] = expires_ms
+                values = values_of(key, entry)
+                if values and kind_of(key) in kinds and name_of(key).startswith(raw_prefixes):
+                    self._purged.inspect(key, entry)
+                    yield key, values
+
+
+def _desired_values(
+    backup: _Backup, nodes: Nodes, kinds: Sequence[Kind], prefixes: Sequence[str]
+) -> Iterator[KeyValues]:
+    """Yield each key with its values in the backup. A key that only the node has gets none."""
+    node_keys = (
+        (key, ()) for kind, prefix in product(kinds, prefixes) for key in _current_keys(nodes, kind, prefix)
+    )
+    for key, backup_values, _ in merge_join(backup.read(kinds, prefixes), node_keys, absent=()):
+        yield key, backup_values
 
 
 def _current_keys(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[Key]:

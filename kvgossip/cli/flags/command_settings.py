@@ -127,6 +127,12 @@ def all_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
     yield from tuning_settings()
 
 
+def serve_settings(arguments: argparse.Namespace) -> Iterator[Setting]:
+    """Yield the settings of ``kvgossip serve``, without building the parsers of the other commands."""
+    for _, command in commands_of(arguments.build("serve")):
+        yield from command.get_default("settings")
+
+
 def tuning_settings(profile: str = "lan") -> tuple[Setting, ...]:
     """Return a setting for each field of ``Tuning``, with the defaults of the ``lan`` or ``wan`` profile."""
     from dataclasses import fields

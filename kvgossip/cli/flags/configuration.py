@@ -19,7 +19,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from kvgossip.cli.flags.command_settings import commands_of, tuning_settings
+from kvgossip.cli.flags.command_settings import serve_settings, tuning_settings
 from kvgossip.cli.flags.setting import (
     COMPUTED_DEFAULT,
     CONFIG_VARIABLE,
@@ -109,10 +109,10 @@ def settings_of_node(
     if not file and not any(name.startswith(PREFIX) for name in environment):
         return {}
     file_values = _read_file(arguments, expand_home(Path(file))) if file else {}
-    ((_, serve),) = commands_of(arguments.build("serve"))
+    no_flags = argparse.Namespace()
     resolved = {
-        setting.key: _resolve(setting, argparse.Namespace(), environment, file_values, file)
-        for setting in serve.get_default("settings")
+        setting.key: _resolve(setting, no_flags, environment, file_values, file)
+        for setting in serve_settings(arguments)
         if setting.key in names
     }
     return {name: result.value for name, result in resolved.items() if result.source != "default"}

@@ -16,18 +16,14 @@ The *watch token* in an event is the position from which a new connection resume
 """
 
 import random
-import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
-from queue import Empty, SimpleQueue
-from threading import Lock, Thread
-from typing import NoReturn, Protocol
+from threading import Lock
 
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.client.reply import command_error
-from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.client.errors import RejectedError, RequestError, UnexpectedResponseError, UnreachableError
@@ -45,77 +41,6 @@ _REJECTS_TOKEN = (400, 413, 414, 431)
 _REJECTS_ACCOUNT = (401, 403)
 _KEY_EVENTS = ("put", "conflict", "delete", "expire")
 
-Handler = Callable[[Event], None]
-
-
-class Consumer(Protocol):
-    """Acts on watch events. Every method except ``wait_s`` may raise ``CommandError``."""
-
-    def wait_s(self) -> float | None:
-        """Return the seconds until ``react`` is due even without an event, or None for no deadline."""
-        ...
-
-    def react(self) -> None:
-        """Called after each event, when ``wait_s`` has elapsed, and when a child process exits."""
-        ...
-
-    def stop(self) -> None: ...
-
-
-def run_consumer(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> NoReturn:
-    """Watch each target of ``handlers`` until this process is stopped. Raises ``CommandError``.
-
-    A thread reads each stream. The handlers and ``consumer`` run in the main thread.
-    """
-    # An item is an event with its handler, the error of a reader thread, or None if a child has exited.
-    queue: SimpleQueue[tuple[Handler, Event] | Exception | None] = SimpleQueue()
-    outage = OutageReporter()
-
-    def read(client: Client, target: str) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # leave signals to the main thread
-        try:
-            for event in follow(client, target, outage=outage):
-                queue.put((handlers[target], event))
-        except Exception as error:
-            queue.put(error)
-
-    exit_cleanly_on_signals()
-    signal.signal(signal.SIGCHLD, lambda *_: queue.put(None))
-    for target in handlers:
-        Thread(target=read, args=(Client(nodes), target), daemon=True).start()
-    try:
-        while True:
-            item = None
-            with suppress(Empty):
-                item = queue.get(timeout=consumer.wait_s())
-            if isinstance(item, Exception):
-                raise item
-            if item is not None:
-                handle, event = item
-                handle(event)
-            consumer.react()
-    finally:
-        consumer.stop()
-
-
-def exit_cleanly_on_signals() -> None:
-    """Turn SIGTERM and SIGHUP into ``SystemExit``, so that child processes are stopped too.
-
-    Only the first signal counts, since a closing terminal may send several. A signal that is ignored, as
-    under nohup, or forwarded to a child process keeps its disposition.
-    """
-    signums = [
-        signum for signum in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(signum) is signal.SIG_DFL
-    ]
-
-    def handle_signal(signum: int, _: object) -> NoReturn:
-        for other in signums:
-            signal.signal(other, signal.SIG_IGN)
-        sys.exit(128 + signum)
-
-    for signum in signums:
-        signal.signal(signum, handle_signal)
-
 
 class OutageReporter:
     """Reports an outage once on stderr, however many watches and retries it affects.
@@ -125,29 +50,36 @@ class OutageReporter:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._targets: set[str] = set()
+        self._failed_targets: set[str] = set()
         """The watches that have failed and not caught up since."""
         self._is_reported = False
-        self._causes: set[str] = set()
+        self._reported_causes: set[str] = set()
         """The causes that have already been reported separately."""
         self._quiet_until_s = 0.0
 
     def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
         """Print ``error`` if it starts a new outage, or if it has a special cause not yet reported."""
-        cause = "incomplete" if is_incomplete else "account" if error.status in _REJECTS_ACCOUNT else ""
+        causes = set()
+        if is_incomplete:
+            causes.add("incomplete")
+        elif error.status in _REJECTS_ACCOUNT:
+            causes.add("account")
         with self._lock:
-            self._targets.add(target)
-            is_due = not self._is_reported and time.monotonic() >= self._quiet_until_s
-            if is_due or (cause and cause not in self._causes):
-                self._is_reported, self._causes = True, {cause} if is_due else self._causes | {cause}
+            self._failed_targets.add(target)
+            is_new_outage = not self._is_reported and time.monotonic() >= self._quiet_until_s
+            if is_new_outage:
+                self._reported_causes.clear()
+            if is_new_outage or causes - self._reported_causes:
+                self._is_reported = True
+                self._reported_causes |= causes
                 self._quiet_until_s = time.monotonic() + QUIET_S
                 with suppress(OSError):  # a closed stderr must not stop the program under `run`
                     print(f"kvgossip: {escape(str(error))}; trying again", file=sys.stderr)
 
     def record_recovery(self, target: str) -> None:
         with self._lock:
-            self._targets.discard(target)
-            self._is_reported = self._is_reported and bool(self._targets)
+            self._failed_targets.discard(target)
+            self._is_reported = self._is_reported and bool(self._failed_targets)
 
 
 def follow(
@@ -157,11 +89,10 @@ def follow(
 
     Raises ``CommandError`` only before the first event.
     """
-    outage, events, reconnect_policy = (
-        outage or OutageReporter(),
-        _Events(target, only_new),
-        ReconnectPolicy(client.pool.node_order),
-    )
+    outage = outage or OutageReporter()
+    events = _Events(target, only_new)
+    reconnect_policy = ReconnectPolicy(client.pool.node_order)
+    # ``read_forever`` yields lists of events while a stream lasts, then ``Interrupted``, and then reconnects.
     for step in read_forever(client.pool, events, reconnect_policy):
         if isinstance(step, list):
             if step[-1]["event"] in ("present", "mark"):  # caught up, or a heartbeat
@@ -169,7 +100,7 @@ def follow(
             yield from step
         elif isinstance(step, Interrupted):
             error = step.error
-            if not events.has_ended:
+            if not events.has_ended:  # the node sent no ``end`` event, so the stream broke
                 error = error or UnreachableError(f"{client.url}: the connection was closed")
             if error is not None:
                 is_incomplete = isinstance(error, RejectedError) and error.problem == "incomplete"
@@ -207,9 +138,13 @@ class _Events(Subscription[Event]):
             raise TypeError
         if kind == "end":
             return []
-        resets = [{"event": "reset", "reason": "the watch has no token to resume from"}] * self._needs_reset
-        self.target, self._needs_reset, self._rejection_count = self._resume_target, False, 0
-        return [*resets, event]
+        events = [event]
+        if self._needs_reset:
+            events.insert(0, {"event": "reset", "reason": "the watch has no token to resume from"})
+        self.target = self._resume_target
+        self._needs_reset = False
+        self._rejection_count = 0
+        return events
 
 
 def _explain(client: Client, error: RequestError, *, only_new: bool = False) -> CommandError:

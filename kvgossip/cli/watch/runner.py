@@ -6,8 +6,8 @@ import sys
 from collections.abc import Sequence
 from subprocess import DEVNULL
 
+from kvgossip.cli.watch.consumer import Handler
 from kvgossip.cli.watch.environment import EnvironmentBuilder
-from kvgossip.cli.watch.event_stream import Handler
 from kvgossip.cli.watch.pending_changes import ChangeTracker
 from kvgossip.cli.watch.supervisor import Supervisor
 
@@ -16,7 +16,7 @@ class ProgramRunner:
     """Consumes one watch per prefix. The program is only started when all of them have caught up.
 
     A watch has caught up once it has received all current keys. ``run_consumer``
-    (``cli/watch/event_stream.py``) passes each event to a ``handler``, and then calls ``react``.
+    (``cli/watch/consumer.py``) passes each event to a ``handler``, and then calls ``react``.
     """
 
     def __init__(

@@ -3,7 +3,7 @@
 Without a handler, a signal such as SIGUSR1 would kill this process and orphan the child, which is in a
 process group of its own. So the signals that terminate a process by default are forwarded, and so is
 SIGWINCH, which servers use as a command. SIGINT, SIGTERM and SIGHUP stop both processes instead
-(``cli/watch/event_stream.py``).
+(``cli/watch/consumer.py``).
 
 Source: signal(7), "Standard signals".
 """

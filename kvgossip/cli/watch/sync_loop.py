@@ -19,7 +19,7 @@ _KEY_ONLY_FIELDS = ("key", "etag", "stamp")
 
 
 class WatchSync:
-    """The ``Consumer`` that applies watch events (see ``cli/watch/event_stream.py``)."""
+    """The ``Consumer`` that applies watch events (see ``cli/watch/consumer.py``)."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         """Raises ``CommandError`` if the directory, the command or the signal name is unusable."""

@@ -63,7 +63,8 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.broken_pipe import exit_when_pipe_closes
-    from kvgossip.cli.watch.event_stream import exit_cleanly_on_signals, follow, run_consumer
+    from kvgossip.cli.watch.consumer import exit_cleanly_on_signals, run_consumer
+    from kvgossip.cli.watch.event_stream import follow
 
     _check_flags(arguments)
     target = _target(arguments)

@@ -118,9 +118,9 @@ def test_resource_without_data_is_read_as_settings_on_request(file_format: str, 
     settings = {"apiVersion": "v1", "kind": "KubeletConfiguration", "clusterDNS": ["a"]}
     with pytest.raises(CommandError, match="use --input-format"):
         read("stdin", dump(settings))
-    assert_values(read("stdin", dump(settings), file_format=file_format), settings)
+    assert_values(read("stdin", dump(settings), explicit_format=file_format), settings)
     config_map = {"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}}
-    assert_values(read("stdin", dump(config_map), file_format=file_format), {"a": "b"})
+    assert_values(read("stdin", dump(config_map), explicit_format=file_format), {"a": "b"})
 
 
 TEXTS = st.text('no01.: \n"\\#é', max_size=4)
@@ -169,7 +169,7 @@ def test_collision_names_both_lines(name: str, content: str) -> None:
 def test_ambiguous_format_needs_the_flag(content: str, file_format: str, expected: dict[str, object]) -> None:
     with pytest.raises(CommandError, match=f"ambiguous format.* line 2.*--input-format {file_format}"):
         read("stdin", content)
-    assert_values(read("stdin", content, file_format=file_format), expected)
+    assert_values(read("stdin", content, explicit_format=file_format), expected)
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,10 @@
 "Native" means kvgossip's own format, as written by ``kvgossip export``: one JSON object per line. A saved
 HTTP listing is native too. After its keys, it may have a ``{"session": ...}`` line with the client's session
 token, or a ``{"problem": ...}`` line with the error that cut it short.
+
+A file of one line can be ambiguous. ``{"key": "a", "value": "b"}`` is either the exported key ``a``, or two
+settings named ``key`` and ``value``. It counts as native unless ``options.expects_settings`` is set, as it is
+by ``kvgossip apply`` and by ``--input-format``.
 """
 
 import json
@@ -10,7 +14,12 @@ import re
 from io import SEEK_END
 from typing import IO
 
-from kvgossip.cli.data.formats.json_file import READ_AS_RECORD, is_record, may_be_settings, problem_detail
+from kvgossip.cli.data.formats.json_shapes import (
+    READ_AS_ONE_KEY,
+    describes_one_key,
+    may_be_settings,
+    problem_detail,
+)
 from kvgossip.cli.data.formats.options import ReadOptions, format_of_name
 from kvgossip.cli.data.formats.parsed import ImportFormatError, ParsedFile
 from kvgossip.cli.data.formats.text_formats import read_text_format
@@ -33,12 +42,13 @@ def parse_foreign_format(file: IO[bytes], name: str, options: ReadOptions) -> Pa
     Raises ``ImportFormatError``, or ``CommandError`` if the file is not text.
     """
     start, second = read_first_two_lines(file, name)
-    file_format = options.file_format or format_of_name(name)
+    extension_format = format_of_name(name)
+    file_format = options.explicit_format or extension_format
     if not start:
         return _read_blank(file, file_format)
     if _is_native(start, second, options):
-        if file_format and not second and _is_ambiguous_record(start):
-            print_note(f"{name}: {READ_AS_RECORD}")
+        if file_format and not second and _is_ambiguous(start):
+            print_note(f"{name}: {READ_AS_ONE_KEY}")
         return None
     notices = []
     try:
@@ -48,25 +58,27 @@ def parse_foreign_format(file: IO[bytes], name: str, options: ReadOptions) -> Pa
             raise
         text = error.content.decode("latin-1")
         notices.append("the file is not valid UTF-8, so it is read as ISO 8859-1, as in Java")
-    parsed = read_text_format(text, file_format, options)
+    parsed = read_text_format(text, extension_format, options)
     return parsed._replace(notices=[*notices, *parsed.notices])
 
 
 def _read_blank(file: IO[bytes], file_format: str | None) -> ParsedFile | None:
-    """Accept zero bytes only in the formats that allow it. An export without keys has one blank line."""
-    if file_format is None or file.seek(0, SEEK_END) > 0:
-        return None
+    """Parse a file that has at most white space, or return None to treat it as native."""
+    if file_format is None:
+        return None  # the native reader rejects zero bytes, which suggest a failed export
+    if file.seek(0, SEEK_END) > 0:
+        return None  # an export without keys is one blank line, whatever the file's name
     if file_format == "json":
         raise ImportFormatError("is empty, which is not valid JSON: create it again, or write {} for no keys")
     return ParsedFile("empty", [])
 
 
-def _is_ambiguous_record(line: bytes) -> bool:
+def _is_ambiguous(line: bytes) -> bool:
     try:
         fields = json.loads(line)
     except (ValueError, RecursionError):
         return False
-    return is_record(fields) and may_be_settings(fields)
+    return describes_one_key(fields) and may_be_settings(fields)
 
 
 def _is_native(first: bytes, second: bytes, options: ReadOptions) -> bool:
@@ -95,4 +107,4 @@ def _is_lone_native_object(fields: dict[str, object]) -> bool:
     """Check the whole shape of a file's only object, since flat JSON may also have a field named ``key``."""
     is_problem = problem_detail(fields) is not None
     is_session = fields.keys() == {"session"} and _SESSION.fullmatch(str(fields["session"])) is not None
-    return is_record(fields) or is_problem or is_session
+    return describes_one_key(fields) or is_problem or is_session

@@ -13,7 +13,8 @@ result unless it misreads that format::
 import re
 from collections.abc import Callable
 
-from kvgossip.cli.data.formats.env_file import EnvSurvey, has_shell_style, read_env_file, survey_env_file
+from kvgossip.cli.data.formats.env_detection import EnvSurvey, has_shell_style, survey_env_file
+from kvgossip.cli.data.formats.env_file import read_env_file
 from kvgossip.cli.data.formats.options import ReadOptions
 from kvgossip.cli.data.formats.parsed import (
     REPEATED,

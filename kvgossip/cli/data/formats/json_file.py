@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import Sequence, Set
 from typing import Any
 
-from kvgossip.api.batches.shorthand_line import ShorthandLine
 from kvgossip.cli.data.formats.json_config import read_json_config
+from kvgossip.cli.data.formats.json_shapes import READ_AS_ONE_KEY, describes_one_key, may_be_settings
 from kvgossip.cli.data.formats.kubernetes import is_manifest, is_resource, read_resources
 from kvgossip.cli.data.formats.options import ReadOptions
 from kvgossip.cli.data.formats.parsed import (
@@ -32,10 +32,6 @@ from kvgossip.cli.data.formats.parsed import (
 from kvgossip.cli.data.formats.tree import DEPTH_MAX
 from kvgossip.cli.terminal.humanize import pluralize
 
-READ_AS_RECORD = "read as one exported key; if its fields are settings, use --input-format json"
-
-_OPERATIONS = ("put", "get", "delete", "add", "touch")
-_RECORD_FIELDS = frozenset(ShorthandLine.__struct_encode_fields__)
 _DECODER = json.JSONDecoder(object_pairs_hook=Fields)
 _BLANK = re.compile(r"[ \t\n\r]*")
 
@@ -62,6 +58,11 @@ def read_json(text: str, options: ReadOptions) -> ParsedFile:
         return _read_list(document)
     if not isinstance(document, Fields):
         raise ImportFormatError("is a single JSON value without a name: store it with kvgossip put KEY FILE")
+    return _read_object(document, text, options)
+
+
+def _read_object(document: Fields, text: str, options: ReadOptions) -> ParsedFile:
+    """Parse a kvgossip listing, an etcd response, a single key, or settings with one key per field."""
     if "cursor" in document and _are_objects(document.get("items"), {"key"}):
         return _read_page(document)
     header, pairs = document.get("header"), document.get("kvs") or []
@@ -71,9 +72,11 @@ def read_json(text: str, options: ReadOptions) -> ParsedFile:
                 "is only the first page of an etcd response: get the keys without --limit"
             )
         return _read_etcd(pairs)
-    is_settings = options.expects_settings and may_be_settings(document)
-    if is_record(document) and not is_settings:
-        notices = [READ_AS_RECORD] if may_be_settings(document) else []
+    if describes_one_key(document):
+        is_ambiguous = may_be_settings(document)  # {"key": "a", "value": "b"} could also be two settings
+        if is_ambiguous and options.expects_settings:
+            return read_json_config(text, options)
+        notices = [READ_AS_ONE_KEY] if is_ambiguous else []
         return ParsedFile("the output of kvgossip get", [_read_native(document)], notices)
     return read_json_config(text, options)
 
@@ -89,39 +92,6 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> JsonSyntaxError:
         reason = error.msg + syntax_advice(text, error.lineno)
     location = f"line {error.lineno}, column {error.colno}"
     return JsonSyntaxError(f"looks like JSON, but is invalid at {location}: {reason}")
-
-
-def is_record(fields: dict[str, Any]) -> bool:
-    """Return whether an object describes one key, as opposed to flat JSON with a ``key`` field.
-
-    ``{"key": "a", "value": "b"}`` describes the key ``a``, whereas ``{"key": "a", "port": 80}`` is flat JSON
-    with two keys. Batch operations, batch results, the output of ``get -o json``, listing items and Consul
-    entries are each recognized by their characteristic fields.
-    """
-    if "key" not in fields or isinstance(fields["key"], dict):
-        return False
-    if fields.get("op") in _OPERATIONS or fields.keys() & {"value_base64", "siblings"}:
-        return True
-    if fields.keys() >= {"etag", "stamp"} or fields.keys() == {"key", "flags", "value"}:  # or Consul
-        return True
-    has_value = bool(fields.keys() & {"value", "values"}) or fields.keys() >= {"kind", "member"}
-    is_response = isinstance(fields.get("status"), int) and ("line" in fields or fields["status"] == 404)
-    return is_response or (has_value and fields.keys() <= _RECORD_FIELDS)
-
-
-def may_be_settings(fields: dict[str, Any]) -> bool:
-    """Return whether an object lacks the fields that clearly mark it as kvgossip's own output."""
-    is_operation = "key" in fields and fields.get("op") in _OPERATIONS
-    is_stored_key = "key" in fields and bool(fields.keys() & {"etag", "siblings", "value_base64"})
-    return not (is_operation or is_stored_key or problem_detail(fields))
-
-
-def problem_detail(line: object) -> str | None:
-    """Return the error message if ``line`` is the ``{"problem": {...}}`` that ends an aborted listing."""
-    match line:
-        case {"problem": {"type": str(), "detail": str(detail)}, **others} if "key" not in others:
-            return detail
-    return None
 
 
 def _documents(text: str) -> Sequence[Any]:

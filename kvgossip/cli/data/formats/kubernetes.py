@@ -61,7 +61,7 @@ def is_resource(document: object) -> bool:
 def is_manifest(document: object, options: ReadOptions) -> bool:
     """With ``--input-format``, other kinds of resources, such as a ``KubeletConfiguration``, are settings."""
     can_hold_data = isinstance(document, dict) and document.get("kind") in MANIFEST_KINDS
-    return is_resource(document) and (can_hold_data or options.file_format is None)
+    return is_resource(document) and (can_hold_data or options.explicit_format is None)
 
 
 def read_resources(documents: Sequence[object], options: ReadOptions) -> ParsedFile:

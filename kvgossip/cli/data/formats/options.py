@@ -13,8 +13,8 @@ class ReadOptions(NamedTuple):
     """Name every key of a Kubernetes manifest ``NAMESPACE/KIND/NAME/KEY``."""
     last_wins: bool = False
     """If a file gives one key different values, use the last one instead of failing."""
-    file_format: str | None = None
-    """One of ``FORMATS``, which overrides the file's extension."""
+    explicit_format: str | None = None
+    """The value of ``--input-format``, which overrides the file's extension."""
     typed: bool = False
     """Store the numbers and booleans of a flat file as JSON instead of text."""
     expects_settings: bool = False
@@ -56,7 +56,7 @@ def read_options(arguments: argparse.Namespace) -> ReadOptions:
     return ReadOptions(
         qualify=arguments.qualify,
         last_wins=arguments.last_wins,
-        file_format=arguments.input_format,
+        explicit_format=arguments.input_format,
         typed=arguments.typed if "typed" in arguments else not arguments.untyped,
         expects_settings=arguments.input_format is not None,
     )

@@ -10,13 +10,8 @@ For example, ``host = "db1"`` in a section includes the quotes in INI, but not i
 import re
 from functools import partial
 
-from kvgossip.cli.data.formats.env_file import (
-    EnvSurvey,
-    has_shell_style,
-    is_env_file,
-    read_env_file,
-    survey_env_file,
-)
+from kvgossip.cli.data.formats.env_detection import has_shell_style, is_env_file, survey_env_file
+from kvgossip.cli.data.formats.env_file import read_env_file
 from kvgossip.cli.data.formats.flat_files import read_flat_file
 from kvgossip.cli.data.formats.ini_file import read_ini
 from kvgossip.cli.data.formats.json_file import JsonSyntaxError, read_json
@@ -47,60 +42,69 @@ _SUPPORTED_FORMATS = (
 )
 
 
-def read_text_format(text: str, file_format: str | None, options: ReadOptions) -> ParsedFile:
-    """Parse ``text``, given the format from the flag or the extension. Raises ``ImportFormatError``."""
+def read_text_format(text: str, extension_format: str | None, options: ReadOptions) -> ParsedFile:
+    """Parse ``text``, given the format that its file name suggests. Raises ``ImportFormatError``."""
+    file_format = options.explicit_format or extension_format
     match = _FIRST_LINE.search(text)
-    first = match[1].rstrip() if match else ""
-    if first.startswith("```"):
+    first_line = match[1].rstrip() if match else ""
+    if first_line.startswith("```"):
         raise ImportFormatError("starts with a Markdown code fence: remove the lines with ```")
-    if first.startswith(_ETCD_FIELDS_PREFIX):
+    if first_line.startswith(_ETCD_FIELDS_PREFIX):
         raise ImportFormatError("was written by etcdctl -w fields: use -w json instead")
-    if _starts_like_json(text, first, file_format):
+    if _starts_like_json(text, first_line, file_format):
         try:
             return read_json(text, options)
         except JsonSyntaxError:
             if file_format != "yaml" and not _FLOW_YAML.match(text):
                 raise
         return _read_yaml(text, options)
-    if _YAML.match(first) and _KIND.search(text) and _KUBERNETES.search(text) and not options.file_format:
+    if options.explicit_format is not None:
+        return _read_as(options.explicit_format, text, options)
+    if _is_yaml_manifest(text, first_line):
         return _read_yaml(text, options)
-    if file_format is None:
-        return _read_by_content(text, first, options)
-    if options.file_format is None:
-        return _read_by_extension(file_format, text, first, options)
-    return _read_as(file_format, text, options)
+    if extension_format is not None:
+        return _read_by_extension(extension_format, text, first_line, options)
+    return _read_by_content(text, first_line, options)
 
 
-def _starts_like_json(text: str, first: str, file_format: str | None) -> bool:
+def _is_yaml_manifest(text: str, first_line: str) -> bool:
+    return bool(_YAML.match(first_line) and _KIND.search(text) and _KUBERNETES.search(text))
+
+
+def _starts_like_json(text: str, first_line: str, file_format: str | None) -> bool:
     if _LIST_OF_OBJECTS.match(text):
         return True
-    opens_section = SECTION_HEADER.fullmatch(first) and first != text.strip()  # a lone ["a"] is JSON
-    if opens_section or (first.startswith("[") and file_format in ("ini", "toml")):
+    opens_section = (
+        SECTION_HEADER.fullmatch(first_line) and first_line != text.strip()
+    )  # a lone ["a"] is JSON
+    if opens_section or (first_line.startswith("[") and file_format in ("ini", "toml")):
         return False
-    return text.lstrip().startswith(("{", "[")) or (file_format is None and first.startswith(("//", "/*")))
+    return text.lstrip().startswith(("{", "[")) or (
+        file_format is None and first_line.startswith(("//", "/*"))
+    )
 
 
-def _read_by_extension(file_format: str, text: str, first: str, options: ReadOptions) -> ParsedFile:
-    if not options.typed and is_env_file(text, first):
-        flat = read_flat_file(text, file_format, partial(_read_as, file_format, text))
+def _read_by_extension(extension_format: str, text: str, first_line: str, options: ReadOptions) -> ParsedFile:
+    if not options.typed and is_env_file(text, first_line):
+        flat = read_flat_file(text, extension_format, partial(_read_as, extension_format, text))
         if flat is not None:
             return flat
-    return _read_as(_check_extension(file_format, text, first), text, options)
+    return _read_as(_correct_extension(extension_format, text, first_line), text, options)
 
 
-def _check_extension(file_format: str, text: str, first: str) -> str:
+def _correct_extension(extension_format: str, text: str, first_line: str) -> str:
     """Return the format to use, given that of the extension. Raise if the content suggests another one."""
-    if file_format in ("json", "yaml") and _SHELL_ASSIGNMENT.match(first):
-        return "env" if survey_env_file(text) == EnvSurvey() else file_format
-    if file_format == "env" and (section := survey_env_file(text).section):
+    if extension_format in ("json", "yaml") and _SHELL_ASSIGNMENT.match(first_line):
+        return "env" if survey_env_file(text).is_plain_env else extension_format
+    if extension_format == "env" and (section := survey_env_file(text).section):
         raise _ambiguous(section, "env", "ini")
-    if file_format == "ini":  # shell variables and YAML are often named .cfg too
+    if extension_format == "ini":  # shell variables and YAML are often named .cfg too
         survey = survey_env_file(text)
-        if survey == EnvSurvey():
+        if survey.is_plain_env:
             return "env"
         if survey.nesting and not survey.section:
             raise _ambiguous(survey.nesting, "ini", "yaml")
-    return file_format
+    return extension_format
 
 
 def _read_as(file_format: str, text: str, options: ReadOptions) -> ParsedFile:
@@ -120,10 +124,10 @@ def _read_as(file_format: str, text: str, options: ReadOptions) -> ParsedFile:
     return read_env_file(text)
 
 
-def _read_by_content(text: str, first: str, options: ReadOptions) -> ParsedFile:
+def _read_by_content(text: str, first_line: str, options: ReadOptions) -> ParsedFile:
     survey = survey_env_file(text)
-    is_env = is_env_file(text, first)
-    if _YAML.match(first) and (survey.nesting or not is_env):
+    is_env = is_env_file(text, first_line)
+    if _YAML.match(first_line) and (survey.nesting or not is_env):
         return _read_yaml(text, options)
     if survey.section:
         return _read_ini_or_toml(text, options)

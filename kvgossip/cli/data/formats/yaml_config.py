@@ -51,7 +51,7 @@ def read_yaml_config(text: str, options: ReadOptions) -> ParsedFile:
 def _is_yaml_manifest(document: object, options: ReadOptions) -> bool:
     """Without ``--input-format``, a manifest in YAML may omit its ``apiVersion``."""
     has_manifest_kind = isinstance(document, Table) and document.get("kind") in MANIFEST_KINDS
-    return is_manifest(document, options) or (has_manifest_kind and options.file_format is None)
+    return is_manifest(document, options) or (has_manifest_kind and options.explicit_format is None)
 
 
 def _keys_that_kubectl_reads_differently(text: str, manifest: ParsedFile, options: ReadOptions) -> list[str]:

@@ -109,15 +109,20 @@ class _SourceKey:
 class _Reply:
     """The reply to a ``read_command``, with expiry times by the node's clock, or 0 for none."""
 
-    content: Any
-    """The bytes of a string, ``[cursor, items]`` for a collection, or a ``Rejected``.
-
-    The items of a hash alternate between field names and values.
-    """
     exists: bool
     expires_ms: int
+    rejection: Rejected | None = None
+    string: bytes = b""
+    items: Sequence[bytes] = ()
+    """A page of a set's members, or of a hash's alternating field names and values."""
+    next_cursor: bytes = b"0"
+    """Where the scan of a hash or set continues. Redis returns 0 after the last page."""
     field_expires_ms: Sequence[int] = ()
     are_field_ttls_refused: bool = False
+
+    @property
+    def field_names(self) -> Sequence[bytes]:
+        return self.items[::2]
 
 
 class Reader:
@@ -139,7 +144,7 @@ class Reader:
         self._destination = destination
         self._expects_field_ttls = expects_field_ttls
         self._now_ms = now_ms
-        self._has_field_ttls = True
+        self._supports_hpttl = True
 
     def __iter__(self) -> Iterator[ReadResult]:
         """Yield a result for each page, skipped item or vanished key. Raises ``CommandError``."""
@@ -174,16 +179,16 @@ class Reader:
             for source, reply in zip(group, self._read_pages(group, b"0"), strict=True):
                 if not reply.exists:
                     yield VanishedKey(source.name)
-                elif reply.content is Rejected.KEY_FORBIDDEN:
+                elif reply.rejection is Rejected.KEY_FORBIDDEN:
                     yield Skipped(_FORBIDDEN, source.name)
                 elif _has_changed(source, reply):
                     changed.append(source.name)
                 elif kind_of(source.key) is not Kind.KV:
                     yield from self._read_collection(source, reply)
-                elif len(reply.content) > VALUE_BYTES_MAX:
+                elif len(reply.string) > VALUE_BYTES_MAX:
                     yield Skipped(_TOO_LARGE, source.name)
                 else:
-                    yield KeyPage(source.key, [(source.key, Value(reply.content, "", reply.expires_ms))])
+                    yield KeyPage(source.key, [(source.key, Value(reply.string, "", reply.expires_ms))])
         return changed
 
     def _identify(self, name: bytes, type_name: bytes | Rejected) -> _SourceKey | Skipped | VanishedKey:
@@ -220,24 +225,18 @@ class Reader:
         now_ms = self._now_ms()
         raw = self._connection.run(commands)
         replies = [
-            # Content whose TTL was refused counts as refused too, because its copy would never expire.
-            _Reply(
-                ttl_ms if isinstance(ttl_ms, Rejected) else content,
-                ttl_ms != _MISSING,
-                _expiry(now_ms, ttl_ms),
-            )
-            for content, ttl_ms in zip(raw[::2], raw[1::2], strict=True)
+            _parse_reply(content, ttl_ms, now_ms) for content, ttl_ms in zip(raw[::2], raw[1::2], strict=True)
         ]
-        if self._has_field_ttls:
+        if self._supports_hpttl:
             self._read_field_ttls(zip(sources, replies, strict=True))
         return replies
 
     def _read_field_ttls(self, pages: Iterable[tuple[_SourceKey, _Reply]]) -> None:
         """Fill in the expiry times of hash fields, which have TTLs since Redis 7.4 and Valkey 9."""
         hashes = [
-            (source.name, reply.content[1][::2], reply)
+            (source.name, reply.field_names, reply)
             for source, reply in pages
-            if kind_of(source.key) is Kind.MAP and isinstance(reply.content, list) and reply.content[1]
+            if kind_of(source.key) is Kind.MAP and reply.items
         ]
         now_ms = self._now_ms()
         commands: list[Command] = [
@@ -247,7 +246,7 @@ class Reader:
             # A server that does not know HPTTL has no field TTLs, unless the command was only renamed. One
             # that refuses it may have some, which are then lost.
             if ttls is Rejected.UNAVAILABLE and not self._expects_field_ttls:
-                self._has_field_ttls = False
+                self._supports_hpttl = False
             elif isinstance(ttls, Rejected) and ttls is not Rejected.WRONG_TYPE:
                 reply.are_field_ttls_refused = True
             elif isinstance(ttls, list):
@@ -260,7 +259,7 @@ class Reader:
             if reply.are_field_ttls_refused and not has_reported_ttls:
                 has_reported_ttls = True
                 yield Skipped(_FIELD_TTLS_REFUSED, source.name, noun="field TTL lookup")
-            cursor, items = reply.content
+            cursor, items = reply.next_cursor, reply.items
             rows = yield from _rows_of(source, items, reply.field_expires_ms)
             yield KeyPage(source.key, rows, reply.expires_ms, is_first)
             if cursor == b"0":
@@ -272,10 +271,24 @@ class Reader:
             (reply,) = self._read_pages([source], cursor)
             if not reply.exists and 0 < expires_ms <= self._now_ms():
                 return  # the pages that were copied have expired too
-            if not reply.exists or isinstance(reply.content, Rejected):
+            if not reply.exists or reply.rejection is not None:
                 reason = "it was deleted or replaced while it was read, so the node may have a part of it"
                 yield Skipped(reason, source.name, noun="incomplete key")
                 return
+
+
+def _parse_reply(content: Any, ttl_ms: int | Rejected, now_ms: int) -> _Reply:
+    """Combine the replies to a key's ``read_command`` and PTTL."""
+    reply = _Reply(exists=ttl_ms != _MISSING, expires_ms=_expiry(now_ms, ttl_ms))
+    if isinstance(ttl_ms, Rejected):  # without its TTL, the copy would never expire
+        reply.rejection = ttl_ms
+    elif isinstance(content, Rejected):
+        reply.rejection = content
+    elif isinstance(content, list):
+        reply.next_cursor, reply.items = content
+    else:
+        reply.string = content
+    return reply
 
 
 def _rows_of(
@@ -306,11 +319,11 @@ def _has_changed(source: _SourceKey, reply: _Reply) -> bool:
     Redis answers a read of a missing key with an empty string or an empty scan. That reveals the gap if the
     string was measured as nonempty, and always for a collection, since Redis has no empty collections.
     """
-    if isinstance(reply.content, Rejected):
+    if reply.rejection is not None:
         return True
     if kind_of(source.key) is Kind.KV:
-        return not reply.content and source.element_bytes > 0
-    return bool(reply.content == [b"0", []])
+        return not reply.string and source.element_bytes > 0
+    return not reply.items and reply.next_cursor == b"0"
 
 
 def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:

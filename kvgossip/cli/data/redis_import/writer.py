@@ -56,10 +56,10 @@ class Writer:
             self.flush()
 
     def flush(self) -> None:
-        pages, self._pages, self._row_count, self._bytes = self._without_hidden(self._pages), [], 0, 0
-        current = read_current_values(self._nodes, [key for page in pages for key, _ in page.rows])
-        differing = [page._replace(rows=_differing_rows(page, current)) for page in pages]
-        next(current, None)  # reading to the end closes the connection
+        pages = self._without_hidden(self._pages)
+        self._pages = []
+        self._row_count = self._bytes = 0
+        differing = self._without_stored_rows(pages)
         failed = self._write([page for page in differing if page.rows]) if self._preview is None else {}
         for key, reason in failed.items():
             print(f"kvgossip: {display_name(key)} {reason}", file=sys.stderr)
@@ -68,7 +68,11 @@ class Writer:
             self._count(page, changed if written.rows else KeyOutcome.UNCHANGED)
 
     def _without_hidden(self, pages: Sequence[KeyPage]) -> list[KeyPage]:
-        """Report and leave out the hashes and sets that a key of another type would hide on the node."""
+        """Report and leave out the hashes and sets that Redis clients could not read from the node.
+
+        The node can store several types under one name, but shows Redis clients only one: a string hides a
+        hash, and both hide a set.
+        """
         hidden = find_hidden(self._nodes, {page.key for page in pages if is_collection_key(page.key)})
         for page in pages:
             if page.key in hidden and page.key != self._last_hidden:
@@ -76,6 +80,20 @@ class Writer:
                 reason = f"the node has a {hidden[page.key]} of the same name; delete that, and import again"
                 self._report.skip(Skipped(reason, name_of(page.key)))
         return [page for page in pages if page.key not in hidden]
+
+    def _without_stored_rows(self, pages: Sequence[KeyPage]) -> list[KeyPage]:
+        """Return each page with only the rows that the node lacks."""
+        # One request reads all pages. It streams one result per row, in the same order.
+        results = read_current_values(self._nodes, [key for page in pages for key, _ in page.rows])
+        differing = []
+        for page in pages:
+            rows = []
+            for key, value in page.rows:
+                if not _is_stored(value, page.collection_expires_ms, current=next(results)):
+                    rows.append((key, value))
+            differing.append(page._replace(rows=rows))
+        next(results, None)  # reading to the end closes the connection
+        return differing
 
     def _write(self, pages: Sequence[KeyPage]) -> dict[Key, str]:
         """Write the pages, and return an explanation for each key that the node rejected."""
@@ -116,11 +134,6 @@ class Writer:
         if self._preview is not None and outcome is KeyOutcome.COPIED:
             fields = key_fields(page.key)
             self._preview.add(f"put\t{fields['kind']}\t{display_name(page.key)}", {"op": "put", **fields})
-
-
-def _differing_rows(page: KeyPage, current: Iterator[CurrentValues]) -> list[tuple[Key, Value]]:
-    """Return the rows that the node lacks, consuming one item of ``current`` per row of the page."""
-    return [row for row in page.rows if not _is_stored(row[1], page.collection_expires_ms, next(current))]
 
 
 def _is_stored(value: Value, collection_expires_ms: int, current: CurrentValues) -> bool:
