@@ -1,9 +1,9 @@
 """A cache of the responses to frequent reads, shared by all front ends.
 
 A response is stored under the bytes that identify its request, along with the keys that it depends on
-(``service/read_recorder.py``). The common prefix of the elements of a set or map stands for all of them. The
-engine invalidates a response in the same step that makes a change of such a key visible, before any client
-learns of that change. It clears the cache when anything else that responses depend on changes.
+(``service/read_recorder.py``). The engine invalidates a response in the same step that makes a change of such
+a key visible, before any client learns of that change. It clears the cache when anything else that responses
+depend on changes.
 
 A request is admitted on its second miss within the last ``RECENT_MAX`` misses, so a scan of cold keys stores
 nothing. Eviction is CLOCK: a response that was used since the last pass gets a second chance.
@@ -31,18 +31,30 @@ DOT_BYTES = 130
 RESPONSES_PER_KEY_MAX = 4_096
 """Limits the time that it takes to invalidate one key, such as a set with many cached membership tests."""
 RECENT_MAX = 32_768
-"""Remembering this many keys takes 2 MB."""
+"""Remembering this many requests takes 2 MB."""
 EVICTION_STEPS_MAX = 16
 """If this many responses in a row are still in use, the new one is not stored."""
 _KV = int(Kind.KV)
 
 
 class Dependencies:
-    """The keys that a read in progress has seen so far."""
+    """The keys that a read in progress has seen so far.
+
+    A scan of a set or map depends on all of its elements, including future ones. That is recorded as a single
+    key: the prefix that the keys of those elements share.
+    """
 
     def __init__(self) -> None:
         self.keys: set[Key] = set()
         self.is_cacheable = True
+
+    def add_all_elements(self, collection: Key) -> None:
+        elements_prefix, _ = element_bounds(collection)
+        self.keys.add(elements_prefix)
+
+    def has_all_elements(self, collection: Key) -> bool:
+        elements_prefix, _ = element_bounds(collection)
+        return elements_prefix in self.keys
 
 
 class CachedResponse(Struct, gc=False):
@@ -59,12 +71,13 @@ class CachedResponse(Struct, gc=False):
     command_name: str = ""
     """The command under which a Redis hit is counted."""
     result: object = None
+    """Decoded rows, which ``service/cached_reads.py`` caches instead of an encoded response."""
     keys: tuple[Key, ...] = ()
     """A change to any of these invalidates the response."""
     dots: tuple[Dot, ...] = ()
     """The IDs of the writes that the response shows. A hit adds them to the client's session token."""
     dot_spans: DotSpans | None = None
-    """Further such writes, which an element index has summarized."""
+    """More write IDs, as a range per writer, if a large set or map was read from its index."""
     valid_period_ms: range | None = None
     """The wall times at which the response is valid, or None if it depends on no TTL."""
     size: int = 0
@@ -87,12 +100,14 @@ class ReadCache:
         self._requests_by_key: dict[Key, dict[bytes, None]] = {}
         self._reads_in_progress: WeakSet[Dependencies] = WeakSet()
         self._recent_misses: set[int] = set()
-        """The hashes of recently missed keys. A collision merely admits a key early."""
+        """The hashes of recently missed requests. A collision merely admits a request early."""
 
-    def record_misses(self, keys: Sequence[bytes]) -> Collection[bytes]:
-        """Record a miss for each key, and return the keys that are hot enough to cache."""
-        hashes, recent = [*map(hash, keys)], self._recent_misses
-        hot = () if recent.isdisjoint(hashes) else {key for key in keys if hash(key) in recent}
+    def record_misses(self, requests: Sequence[bytes]) -> Collection[bytes]:
+        """Record a miss for each request, and return the requests that are hot enough to cache."""
+        hashes, recent = [*map(hash, requests)], self._recent_misses
+        hot = (
+            () if recent.isdisjoint(hashes) else {request for request in requests if hash(request) in recent}
+        )
         if len(recent) >= RECENT_MAX:
             recent.clear()
         recent.update(hashes)
@@ -134,13 +149,14 @@ class ReadCache:
             self.size_bytes += cached.size
 
     def invalidate(self, changes: Iterable[RowChange]) -> None:
+        """Drop the responses that depend on these rows, and keep running reads of them from being cached."""
         has_reads_in_progress = bool(self._reads_in_progress)
         if not self._requests_by_key and not has_reads_in_progress:
             return
         changed = {change.key for change in changes}
         for collection in {collection_of(key) for key in changed if key[0] != _KV and is_element(key)}:
-            elements_start, _ = element_bounds(collection)
-            changed.add(elements_start)
+            elements_prefix, _ = element_bounds(collection)
+            changed.add(elements_prefix)
         if has_reads_in_progress:
             for read in self._reads_in_progress:
                 if not read.keys.isdisjoint(changed):

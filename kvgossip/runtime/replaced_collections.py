@@ -56,20 +56,21 @@ class ReplacedCollections:
     def remove(self, element: Key, transaction: Transaction) -> None:
         """Remove an element from ``find_replaced``, unless it has been rewritten since.
 
-        Once the string is deleted, the name is free for a new hash or set. Only timestamps can tell its
-        elements from the replaced ones, so they are all kept if a clock is wrong.
+        Suppose that this node runs ``SET k`` and ``DEL k``, and a peer whose clock is an hour slow then runs
+        ``HSET k``. The new field looks older than the SET, and removing it would lose an acknowledged write.
+        Once the string is deleted, all elements are therefore kept if some member's clock is that far behind.
         """
         key = _string_key(element)
         set_at, string = self.log.find(key), transaction.rows.get(key)
         if set_at is None or string is None:
             return
-        if string.is_tombstone and self._may_be_ahead(set_at):
+        if string.is_tombstone and self._is_any_clock_far_behind(set_at):
             return
         is_set_stored = string.last_stamp >= set_at  # its commit may have failed
         if is_set_stored and _is_older_value(transaction.rows.get(element), set_at):
             transaction.write([Write(element, None)])
 
-    def _may_be_ahead(self, stamp: Stamp) -> bool:
+    def _is_any_clock_far_behind(self, stamp: Stamp) -> bool:
         """Return True if a member may ignore ``stamp`` as too far ahead, and date later writes before it.
 
         A node's hybrid logical clock follows a peer's timestamp only if that is at most ``drift_ms_max``
@@ -79,7 +80,9 @@ class ReplacedCollections:
         replicas = [status.member.replica for status in self._replica.members(now)]
         lowest_offset_ms = min(self._replica.clock_offset_ms(replica) or 0 for replica in replicas)
         slowest_clock_ms = now.wall_ms + lowest_offset_ms
-        return max(stamp_ms(stamp), now.wall_ms) > slowest_clock_ms + self._drift_ms_max
+        # The timestamp can be ahead of this node's wall clock, so compare with the later of the two.
+        local_ms = max(stamp_ms(stamp), now.wall_ms)
+        return local_ms > slowest_clock_ms + self._drift_ms_max
 
 
 def _is_older_value(entry: Entry | None, stamp: Stamp) -> bool:

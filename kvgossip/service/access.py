@@ -6,7 +6,7 @@ lost one of them are notified. On a node without accounts, every request gets ``
 
 from collections.abc import Callable, Collection, Sequence
 
-from kvgossip.model.ids import Key, Kind, collection_of, is_element
+from kvgossip.model.ids import COLLECTIONS, Key, collection_of, is_element
 from kvgossip.model.permissions import ALL_PERMISSIONS, Action, Permission
 from kvgossip.node.write_path.operations import Change, Purge, SetPolicy, Write
 from kvgossip.runtime.node import Node
@@ -55,8 +55,11 @@ class Permit:
         if not self.is_restricted:
             return
         if Action.WRITE in actions:
-            if prefix or not self.permissions.writable:  # otherwise the handler reports the missing prefix
-                self.require(actions, prefix)
+            if not prefix and self.permissions.writable:
+                # The account may write some keys, but has named no prefix. The handler reports that, which is
+                # more helpful than asking for the permission to write all keys.
+                return
+            self.require(actions, prefix)
             return
         self._in_use = [
             Permission(Action.READ, granted.decode()) for granted in self.readable_prefixes(prefix)
@@ -72,10 +75,11 @@ class Permit:
     def require_key(self, action: Action, key: Key) -> None:
         """Check the permission for one key or element, without tracking it for revocation."""
         # Permissions apply to names without the leading kind byte. An element has those of its set or map.
-        name = (collection_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
-        if not (
-            self.permissions.may_write(name) if action is Action.WRITE else self.permissions.may_read(name)
-        ):
+        may_be_element = key[0] in COLLECTIONS  # saves a call for plain keys
+        owner = collection_of(key) if may_be_element and is_element(key) else key
+        name = owner[1:]
+        is_allowed = self.permissions.may_write if action is Action.WRITE else self.permissions.may_read
+        if not is_allowed(name):
             raise _permission_error(Permission(action, name.decode()))
 
     def authorize(self, changes: Sequence[Change]) -> Sequence[Change]:
@@ -87,8 +91,13 @@ class Permit:
                 self.require((Action.OPERATE,))
             else:
                 self.require_key(Action.WRITE, change.key)
-        name = self.account_name
-        return [Write(*change[:4], name) if isinstance(change, Write) else change for change in changes]
+        account = self.account_name
+        return [
+            Write(change.key, change.value, change.context, change.condition, account)
+            if isinstance(change, Write)
+            else change
+            for change in changes
+        ]
 
     def readable_prefixes(self, prefix: bytes) -> list[bytes]:
         """Return the sorted, disjoint prefixes under ``prefix`` that the account may read.

@@ -1,7 +1,12 @@
-"""Validates hits in the read cache (``runtime/read_cache.py``), and caches the results of the service layer.
+"""Reads through the read cache (``runtime/read_cache.py``), and checks that a hit is valid for its caller.
 
-The front ends cache whole responses. The results that are cached here serve the reads that have no such
-response: those of an embedded node, and HTTP requests with uncommon headers.
+A request is cached once it is *hot*, that is, when it misses for the second time within a short while. That
+read goes through a ``ReadRecorder``, which notes the rows and TTLs that the result depends on, so that the
+cache can invalidate it later.
+
+The HTTP and Redis front ends cache whole encoded responses, and set ``caller.recorder`` while they compute
+one. This module caches decoded results for the other reads: those of an embedded node, and HTTP requests with
+uncommon headers.
 """
 
 from kvgossip.model.ids import Key, collection_of, is_element, name_of
@@ -46,7 +51,7 @@ def find(caller: Caller, request: bytes) -> CachedResponse | None:
 
 
 def recorder_if_hot(caller: Caller, request: bytes) -> ReadRecorder | None:
-    """Record a miss. Return a new recorder if the result should be cached by itself."""
+    """Count a miss, and return a recorder if the request is hot and no front end is already recording it."""
     if caller.recorder is None and caller.node.read_cache.record_miss(request):
         return ReadRecorder(caller.node, caller.wall_ms())
     return None
@@ -54,14 +59,14 @@ def recorder_if_hot(caller: Caller, request: bytes) -> ReadRecorder | None:
 
 def read(caller: Caller, key: Key) -> View:
     """Read a key or element through the cache. The caller must check whether it may report an absence."""
-    cached = find(caller, key)
+    cached = find(caller, key)  # the key itself identifies the request
     if cached is not None:
         assert isinstance(cached.result, View)
         return cached.result
     recorder = recorder_if_hot(caller, key)
     view = read_view(recorder or caller.rows, key, caller.wall_ms)
     if recorder is not None:
-        store_result(recorder, key, key, view, [view])
+        store_result(recorder, request=key, key=key, result=view, views=[view])
     return view
 
 

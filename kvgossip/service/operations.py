@@ -41,6 +41,8 @@ REPLACED_BYTES_MAX = 16 << 20
 
 WriteOutcome = Written | NoChange | KvGossipError
 """``NoChange`` means that there was nothing to delete or to touch (change the TTL of)."""
+OutcomesCallback = Callable[[list[WriteOutcome]], None]
+"""Receives one outcome per change, in order."""
 
 
 def read(caller: Caller, key: Key) -> View:
@@ -93,9 +95,7 @@ def begin_put(
     )
 
 
-def begin_writes(
-    caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]
-) -> None:
+def begin_writes(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
     """Submit changes in one commit. Each succeeds or fails independently.
 
     ``reply`` is called once all are durable or rejected. Raises ``OperationError`` without writing anything
@@ -104,50 +104,8 @@ def begin_writes(
     changes = caller.permit.authorize(changes)
     if can_report_absence(caller):
         _submit(caller, changes, reply)
-        return
-
-    def finish(outcomes: list[WriteOutcome]) -> None:
-        # On an incomplete node, "nothing to change" may only mean that the key has not been copied yet.
-        reply([incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes])
-
-    submit = _submit_checked if any(map(depends_on_value, changes)) else _submit
-    submit(caller, changes, finish)
-
-
-def _submit_checked(
-    caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]
-) -> None:
-    """Check each change as it is staged, because its value may expire or be deleted while it is queued."""
-    staged: list[Result | KvGossipError] = []
-
-    def stage(transaction: Transaction) -> None:
-        for change in changes:
-            if error := find_write_error(caller, change, transaction):
-                staged.append(error)
-            else:
-                staged.extend(transaction.write((change,)))
-
-    def finish(commit: Result | KvGossipError) -> None:
-        # A transaction reports a successful commit as ``NoChange``. Any other result fails all its changes.
-        results = staged if isinstance(commit, NoChange) else [commit] * len(changes)
-        reply(
-            [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
-        )
-
-    caller.node.begin_transaction(stage, finish)
-
-
-def _submit(caller: Caller, changes: Sequence[Change], reply: Callable[[list[WriteOutcome]], None]) -> None:
-    def finish(result: Result | KvGossipError) -> None:
-        results = result.per_change if isinstance(result, WriteOutcomes) else (result,) * len(changes)
-        reply(
-            [
-                _to_outcome(caller, change.key, outcome)
-                for change, outcome in zip(changes, results, strict=True)
-            ]
-        )
-
-    caller.node.begin_writes(changes, finish)
+    else:
+        _submit_while_incomplete(caller, changes, reply)
 
 
 async def write_each(caller: Caller, changes: Sequence[Change]) -> list[WriteOutcome]:
@@ -196,6 +154,53 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
 def rejection_error(caller: Caller, key: Key, rejection: Rejected) -> OperationError:
     context = "" if rejection.context is None else encode_context(caller.node.secret, key, rejection.context)
     return OperationError(Reason(rejection.reason.value), rejection.detail, context=context)
+
+
+def _submit(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+    def on_result(result: Result | KvGossipError) -> None:
+        results = result.per_change if isinstance(result, WriteOutcomes) else (result,) * len(changes)
+        reply(
+            [
+                _to_outcome(caller, change.key, outcome)
+                for change, outcome in zip(changes, results, strict=True)
+            ]
+        )
+
+    caller.node.begin_writes(changes, on_result)
+
+
+def _submit_while_incomplete(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+    """Submit changes, but fail each one whose outcome depends on a key that this node may not have copied."""
+
+    def on_outcomes(outcomes: list[WriteOutcome]) -> None:
+        # On an incomplete node, "nothing to change" may only mean that the key has not been copied yet.
+        reply([incomplete_error() if isinstance(outcome, NoChange) else outcome for outcome in outcomes])
+
+    if any(map(depends_on_value, changes)):
+        _submit_checked(caller, changes, on_outcomes)
+    else:
+        _submit(caller, changes, on_outcomes)
+
+
+def _submit_checked(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
+    """Check each change as it is staged, because its value may expire or be deleted while it is queued."""
+    staged: list[Result | KvGossipError] = []
+
+    def stage(transaction: Transaction) -> None:
+        for change in changes:
+            if error := find_write_error(caller, change, transaction):
+                staged.append(error)
+            else:
+                staged.extend(transaction.write((change,)))
+
+    def on_commit(commit: Result | KvGossipError) -> None:
+        is_committed = isinstance(commit, NoChange)  # a transaction has no result of its own, unless it fails
+        results = staged if is_committed else [commit] * len(changes)
+        reply(
+            [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
+        )
+
+    caller.node.begin_transaction(stage, on_commit)
 
 
 def _to_outcome(caller: Caller, key: Key, result: Result | KvGossipError) -> WriteOutcome:

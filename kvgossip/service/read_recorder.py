@@ -8,6 +8,9 @@ The read runs as usual, but with the recorder as its source of rows::
 
 A result stays valid until one of those rows changes, or the clock crosses one of their expiry times. That
 includes past expiry times, because an expired value reappears if the clock is set back.
+
+The recorder also collects the *dots* (write IDs) that the read has seen. A hit adds them to its client's
+session token, just as the read would have done.
 """
 
 from collections.abc import Iterable, Sequence
@@ -40,16 +43,18 @@ class ReadRecorder:
         self._valid_period_ms = _ALL_TIME
         self._dots: list[Dot] = []
         self._dot_spans: DotSpans = {}
+        """Further dots, as a range per writer, for elements that were seen only through an index."""
 
     def track_commits(self) -> None:
         """Detect changes to the recorded rows from now on. Call it before the read yields to the loop."""
         self._node.read_cache.track(self._dependencies)
 
     def record_row(self, key: Key, entry: Entry | None) -> None:
-        keys = self._dependencies.keys
-        is_in_recorded_range = is_element(key) and element_bounds(collection_of(key))[0] in keys
-        if not is_in_recorded_range:
-            keys.add(key)
+        """Record that the result depends on one row, or on its absence."""
+        dependencies = self._dependencies
+        is_covered = is_element(key) and dependencies.has_all_elements(collection_of(key))
+        if not is_covered:
+            dependencies.keys.add(key)
         if entry is not None:
             self._record_expiries(entry)
 
@@ -107,12 +112,14 @@ class ReadRecorder:
         self._record_range(start, end)
         if self._dependencies.is_cacheable:
             for key, data in rows:
+                # Avoid decoding most rows: the cheap peek succeeds only for a single value without a TTL.
                 may_have_ttl = peek_sibling(data) is None
                 if may_have_ttl:
                     self._record_expiries(decode_entry(key, data))
         return rows
 
     def element_index(self, position: Key, wall_ms: int, *, create: bool) -> LiveElements | None:
+        """Return the cached list of a collection's live elements, and record the rows that it summarizes."""
         index = self._rows.element_index(position, wall_ms, create=create)
         if index is not None:
             self.get(collection_of(position))  # the index depends on the TTL of the whole collection
@@ -128,9 +135,10 @@ class ReadRecorder:
     def _record_range(self, start: Key, end: Key) -> None:
         """Record a scan. The cache can invalidate only ranges within one set or map."""
         if is_element(start):
-            elements_start, elements_end = element_bounds(collection_of(start))
+            collection = collection_of(start)
+            _, elements_end = element_bounds(collection)
             if end <= elements_end:
-                self._dependencies.keys.add(elements_start)
+                self._dependencies.add_all_elements(collection)
                 return
         self._dependencies.is_cacheable = False
 

@@ -1,15 +1,14 @@
-"""Reads and writes of hashes and sets. ``collection`` is a key from ``open_collection``.
+"""Reads and writes of *collections*: Redis hashes (``Kind.MAP``) and sets.
 
-Each *element* (a hash field or set member) is a row of its own. A function that returns ``Steps`` is a
-generator: each bare ``yield`` is a point at which other clients may run, and ``keyspace.cost`` counts the
-work done, in row reads (``service/keyspace/keyspace.py``).
+Each *element* (a hash field or set member) is a row of its own. A command first calls ``open_collection``,
+which checks the permission and the type, and passes the resulting key to the other functions.
 
 A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
 one that it has not received, so ``check_complete`` rejects whatever depends on that
 (``service/completeness.py``).
 
-The terms are those of Redis: a *hash* is stored as ``Kind.MAP``, and a *string* is a plain key.
-``keyspace.result.charge`` adds to the size of the response, and raises an error once that is too large.
+Each bare ``yield`` lets other clients run, and ``keyspace.cost`` counts the rows that were read.
+``keyspace.result.charge`` raises an error once the response is too large.
 """
 
 from collections.abc import Iterator, Sequence
@@ -62,8 +61,8 @@ def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, action: Action 
     collection = validated_key(keyspace, kind, name)
     # If the name exists with the other type, only a hash that also exists may be opened.
     if (yield from collection_exists(keyspace, Kind.MAP if kind is Kind.SET else Kind.SET, name)):
-        shadows_set = kind is Kind.MAP and (yield from collection_exists(keyspace, kind, name))
-        if not shadows_set:
+        hides_set = kind is Kind.MAP and (yield from collection_exists(keyspace, kind, name))
+        if not hides_set:
             raise WrongTypeError
     return collection
 

@@ -1,10 +1,16 @@
 """Scans and flushes the selected Redis database.
 
-Databases 1 to 15 are one range of stored names each. Database 0 has three: the names before the reserved
-prefix, its own part of that prefix, and the names after it (``model/database_names.py``).
+All databases share one sorted namespace, in which a reserved prefix tells them apart (``naming.py``)::
 
-A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
-run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+    42                       database 0, sorted before the reserved prefix
+    @kvgossip-db/0/ESCAPED   database 0, a binary name that had to be escaped
+    @kvgossip-db/1/user:1    database 1
+    user:1                   database 0, sorted after the reserved prefix
+
+Databases 1 to 15 are thus one range each, and database 0 is three. If keys from an older release already use
+the reserved prefix, the cluster does not support databases, and all names belong to database 0.
+
+Each bare ``yield`` lets other clients run, and ``keyspace.cost`` counts the rows that were read.
 """
 
 from collections.abc import Sequence
@@ -20,34 +26,41 @@ from kvgossip.node.read_path.view import view_of
 from kvgossip.node.write_path.operations import Write
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace import collections, staging
-from kvgossip.service.keyspace.key_types import COLLECTION_TYPES, TYPES
+from kvgossip.service.keyspace.key_types import TYPES
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
 from kvgossip.service.keyspace.naming import require_databases, supports_databases
+
+_ELEMENT_SEPARATOR = b"\0"
+"""In the key of an element, this byte follows the name of its hash or set."""
 
 
 def scan_database(keyspace: Keyspace, kind: Kind, action: Action, prefix: bytes = b"") -> list[Scan]:
     """Return scans, in key order, over the keys with a text ``prefix`` for which the client has a permission.
 
-    ``Scan.step`` returns the first live element of each hash or set.
+    A hash or set has one row per element, but ``Scan.step`` returns only its first live one.
     """
-    kind_byte = bytes([kind])
+    kind_byte = bytes([kind])  # the first byte of every key
+    is_collection = kind is not Kind.KV
     granted = keyspace.caller.permit.permissions.stored_prefixes(action)
-    scan = partial(
+    make_scan = partial(
         Scan,
         allowed=[kind_byte + granted_prefix for granted_prefix in granted],
-        separator=b"" if kind is Kind.KV else b"\0",
+        separator=_ELEMENT_SEPARATOR if is_collection else b"",
     )
-    prefixed_names = scan(Key(kind_byte + prefixed_name(keyspace.database, prefix)))
-    if keyspace.database:
+    within_reserved = make_scan(Key(kind_byte + prefixed_name(keyspace.database, prefix)))
+    if keyspace.database != 0:
         require_databases(keyspace)
-        return [prefixed_names]
-    if kind is not Kind.KV and b"\0" in prefix:
-        return [prefixed_names] if supports_databases(keyspace) else []
-    plain = Key(kind_byte + prefix)
-    if not supports_databases(keyspace):
-        return [scan(plain)]
+        return [within_reserved]
+    if is_collection and _ELEMENT_SEPARATOR in prefix:
+        # A collection's name can contain the separator only in escaped form, so no plain name matches.
+        return [within_reserved] if supports_databases(keyspace) else []
+    plain_prefix = Key(kind_byte + prefix)
+    if not supports_databases(keyspace):  # there are no other databases to skip
+        return [make_scan(plain_prefix)]
     reserved = kind_byte + RESERVED_PREFIX
-    return [scan(plain, end=reserved), prefixed_names, scan(plain, start=upper_bound(reserved))]
+    before_reserved = make_scan(plain_prefix, end=reserved)
+    after_reserved = make_scan(plain_prefix, start=upper_bound(reserved))
+    return [before_reserved, within_reserved, after_reserved]
 
 
 def count_rows(keyspace: Keyspace, count_max: int) -> Steps[int]:
@@ -63,40 +76,49 @@ def count_rows(keyspace: Keyspace, count_max: int) -> Steps[int]:
     return count
 
 
-def _require_any_write(keyspace: Keyspace, databases: Sequence[int]) -> None:
-    """Reject a flush by a client that may write nothing in these databases, which would seem to succeed."""
-    permit = keyspace.caller.permit
-    for database in databases:
-        with keyspace.using(database):
-            if not all(scan.is_done for scan in scan_database(keyspace, Kind.KV, Action.WRITE)):
-                return
-    missing_prefix = DATABASE_PREFIXES[databases[0]] if databases[0] else b""
-    permit.require_key(Action.WRITE, Key(bytes([Kind.KV]) + missing_prefix))
-
-
 def flush(keyspace: Keyspace, databases: Sequence[int]) -> Steps[None]:
-    """Delete every string, hash and set of these databases that the client may write, and log that."""
+    """Delete every string, hash and set of these databases that the client may write, and log that.
+
+    If a name exists with several types, a string hides a hash, and both hide a set. Deleting in the opposite
+    order keeps other clients from seeing a hidden one appear.
+    """
     _require_any_write(keyspace, databases)
-    check_complete(keyspace.caller)
+    check_complete(keyspace.caller)  # a node that is still copying data would miss keys
     deleted = 0
-    is_complete = False
+    has_finished = False
     try:
         for database in databases:
             with keyspace.using(database):
-                for kind in reversed(COLLECTION_TYPES):  # hidden types first
+                for kind in (Kind.SET, Kind.MAP):
                     for scan in scan_database(keyspace, kind, Action.WRITE):
                         while not scan.is_done:
                             deleted += yield from _delete_next_collection(keyspace, scan)
                 deleted += yield from _delete_strings(keyspace)
-        is_complete = True
+        has_finished = True
     finally:
         keyspace.caller.node.note_bulk_change(
             "keys-flushed",
             keyspace.caller.permit.account_name,
             count=deleted,
-            is_complete=is_complete,
+            is_complete=has_finished,
             database=databases[0] if len(databases) == 1 else "all",
         )
+
+
+def _require_any_write(keyspace: Keyspace, databases: Sequence[int]) -> None:
+    """Reject a flush by a client that may write nothing in these databases, which would seem to succeed."""
+    if any(_may_write_some_key(keyspace, database) for database in databases):
+        return
+    # Raise the usual permission error, for the prefix of the first database.
+    missing_prefix = DATABASE_PREFIXES[databases[0]] if databases[0] else b""
+    keyspace.caller.permit.require_key(Action.WRITE, Key(bytes([Kind.KV]) + missing_prefix))
+
+
+def _may_write_some_key(keyspace: Keyspace, database: int) -> bool:
+    with keyspace.using(database):
+        scans = scan_database(keyspace, Kind.KV, Action.WRITE)
+    # A scan covers only permitted prefixes. If its range contains none, it is done before it starts.
+    return any(not scan.is_done for scan in scans)
 
 
 def _delete_next_collection(keyspace: Keyspace, scan: Scan) -> Steps[bool]:

@@ -8,6 +8,7 @@ its own, and so is the TTL of a whole hash or set (``CollectionExpiry``). The wa
 this module translates them into events on the Redis key.
 """
 
+from collections.abc import Iterable
 from functools import cache
 
 from kvgossip.model.crdt.expiry import CollectionExpiry
@@ -32,6 +33,8 @@ from kvgossip.service.watch import HEARTBEAT_S, Watcher, WatchEvent
 EMPTY_CHECK_COST_MAX = 1_000
 """A hash or set with more tombstones than this is not reported as deleted when it loses its last element."""
 _ELEMENT_EVENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
+_Notifications = dict[tuple[DatabaseKey, str], None]
+"""An ordered set of (key, Redis event name) pairs."""
 
 
 class KeyEvents:
@@ -63,33 +66,38 @@ class KeyEvents:
             check_ready(keyspace.caller.node)
             raise OperationError(Reason.NOT_READY, "the node has ended the subscription; subscribe again")
         keyspace.begin()  # the reads below use the committed rows and the current time
-        notifications: dict[tuple[DatabaseKey, str], None] = {}  # an ordered set
-        possibly_empty: dict[Key, DatabaseKey] = {}
+        notifications, shrunk = self._translate(events or ())
+        for collection, redis_key in shrunk.items():
+            if self._has_elements(collection) is False:
+                _report_emptied(notifications, redis_key)
+        return list(notifications)
+
+    def _translate(self, events: Iterable[WatchEvent]) -> tuple[_Notifications, dict[Key, DatabaseKey]]:
+        """Return the notifications for changed rows, and the hashes and sets that have lost an element."""
+        notifications: _Notifications = {}
+        shrunk: dict[Key, DatabaseKey] = {}
         has_other_type = cache(self._has_other_type)
-        for event in events or ():
+        for event in events:
             if event.name == "reset":  # the watch cannot continue without a gap
                 raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
-            if event.view is not None and (name := redis_key_of(keyspace, event.view.key)):
-                key = collection_of(event.view.key) if is_element(event.view.key) else event.view.key
-                event_names = _redis_event_names(event)
-                if event.view.value is None and has_other_type(name, kind_of(key)):
-                    continue  # the name was not removed: it has changed its type
-                for event_name in event_names:
-                    notifications[name, event_name] = None
-                if event_names in (["hdel"], ["srem"]):
-                    possibly_empty[key] = name
-        for collection, name in possibly_empty.items():
-            if self._has_elements(collection) is False:
-                # The TTL is removed with the last element.
-                notifications.pop((name, "persist"), None)
-                notifications.pop((name, "del"), None)  # it must be the last event
-                notifications[name, "del"] = None
-        return list(notifications)
+            row = event.view
+            if row is None:
+                continue
+            redis_key = redis_key_of(self._keyspace, row.key)
+            if redis_key is None:
+                continue  # only HTTP clients can address this row
+            if row.value is None and has_other_type(redis_key, kind_of(row.key)):
+                continue  # the key was not removed: it has changed its type
+            for event_name in _redis_event_names(event):
+                notifications[redis_key, event_name] = None
+            if row.value is None and is_element(row.key):
+                shrunk[collection_of(row.key)] = redis_key
+        return notifications, shrunk
 
     def _has_other_type(self, key: DatabaseKey, changed_kind: Kind) -> bool:
         """Return True if Redis clients now see ``key`` with a different type.
 
-        One name can exist with several types. A string then shadows a hash, and a hash shadows a set.
+        One name can exist with several types. A string then hides a hash, and a hash hides a set.
         """
         keyspace = self._keyspace
         with keyspace.using(key.database):
@@ -113,6 +121,14 @@ class KeyEvents:
         except StopIteration as stop:
             return bool(stop.value)
         return None
+
+
+def _report_emptied(notifications: _Notifications, redis_key: DatabaseKey) -> None:
+    """Make ``del`` the last event of a hash or set that has lost its last element, as Redis does."""
+    # The TTL is removed with the last element, which must not be reported as a PERSIST.
+    notifications.pop((redis_key, "persist"), None)
+    notifications.pop((redis_key, "del"), None)
+    notifications[redis_key, "del"] = None
 
 
 def _redis_event_names(event: WatchEvent) -> list[str]:

@@ -1,16 +1,14 @@
-"""Redis operations on keys of any type: deletion, expiry, copying and change detection.
+"""Redis operations on keys of any type: deletion, expiry and copying.
 
-A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
-run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
-A ``Touch`` changes a TTL without rewriting the value.
+A string, a hash and a set with the same name are stored separately, and can coexist after concurrent writes.
+A string then *hides* a hash, and both hide a set. DEL and EXPIRE also apply to the hidden types, which would
+otherwise appear in place of the key. A hash or set (a *collection*) has one row per field or member.
 
 A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
 one that it has not received, so ``check_complete`` rejects whatever depends on that
 (``service/completeness.py``).
 
-A string, a hash and a set with the same name are stored separately, and can coexist after concurrent writes.
-Redis clients see only the first in the order of ``TYPES``, which *hides* the others. A hash or set (a
-*collection*) has one row per *element* (field or member).
+Each bare ``yield`` lets other clients run.
 """
 
 from typing import NamedTuple
@@ -75,7 +73,7 @@ def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     It comes last, so that other clients never see a hash or set that the string was hiding.
     """
     key = string_key(keyspace, name, Action.WRITE)
-    if keyspace.is_incomplete:
+    if keyspace.is_incomplete:  # it could delete only the elements that it has copied, so it must refuse
         yield from require_no_collection(keyspace, name)
     had_string = keyspace.get(key) is not None
     had_collection = yield from collections.delete_collections(keyspace, name)
@@ -88,17 +86,18 @@ def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:
     if at_ms <= keyspace.wall_ms:
         yield from delete(keyspace, redis_name_of(keyspace, key))
     else:
-        _touch(keyspace, key, min(at_ms, STAMP_MS_MAX))
+        _set_expiry(keyspace, key, min(at_ms, STAMP_MS_MAX))
 
 
 def persist(keyspace: Keyspace, key: Key) -> None:
-    _touch(keyspace, key, 0)
+    _set_expiry(keyspace, key, 0)
 
 
-def _touch(keyspace: Keyspace, key: Key, expires_ms: int) -> None:
+def _set_expiry(keyspace: Keyspace, key: Key, expires_ms: int) -> None:
     """Change the TTL of a key and of the types that it hides, which would otherwise appear when it expires.
 
-    Touching a hash or set that has only tombstones writes nothing.
+    A ``Touch`` changes a TTL without rewriting the value. It writes nothing for a collection that has only
+    tombstones.
     """
     name = redis_name_of(keyspace, key)
     staging.write(keyspace, [Touch(key, expires_ms)])
@@ -113,13 +112,21 @@ def copy(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
     """Replace ``name`` by a copy of ``source`` with the same TTLs. A counter is copied as its value."""
     staging.check_accepts_values(keyspace)
     if kind_of(source.key) is Kind.KV:
-        value = keyspace.read(source.key).value
-        if value is not None:
-            # That content type marks a set-if-absent write for conflict detection, and a copy is not one.
-            content_type = "" if value.content_type == NX_CONTENT_TYPE else value.content_type
-            write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
-            yield from strings.put(keyspace, [write])
-        return
+        yield from _copy_string(keyspace, source, name)
+    else:
+        yield from _copy_collection(keyspace, source, name)
+
+
+def _copy_string(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
+    value = keyspace.read(source.key).value
+    if value is not None:
+        # That content type marks a set-if-absent write for conflict detection, and a copy is not one.
+        content_type = "" if value.content_type == NX_CONTENT_TYPE else value.content_type
+        write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
+        yield from strings.put(keyspace, [write])
+
+
+def _copy_collection(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
     if (yield from collections.count(keyspace, source.key, COPY_ELEMENTS_MAX + 1)) > COPY_ELEMENTS_MAX:
         detail = (
             f"at most {COPY_ELEMENTS_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
@@ -135,7 +142,8 @@ def copy(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
 def replace_with_elements(keyspace: Keyspace, name: bytes, writes: list[Write]) -> Steps[None]:
     """Delete ``name`` in every type, and write the elements of its new hash or set."""
     yield from delete(keyspace, name)
-    # Remember the delete, so that older elements of the target are also removed if they arrive later.
+    # Older elements of the target may still arrive from peers. Log the time of the delete, which is that of
+    # the string's tombstone, so that the node then removes them too.
     tombstone = keyspace.read(string_key(keyspace, name, Action.WRITE))
     staging.record_replacement(keyspace, tombstone.key, tombstone.stamp)
     yield from collections.write_all(keyspace, writes)

@@ -4,8 +4,8 @@ Listings are in key order, so a prefix scan reads only matching rows. A cursor i
 key, which the Merkle tree maps back to that row. It is therefore stateless and valid on every node. If the
 row no longer exists, the listing restarts: it may repeat names, but never skips any.
 
-A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
-run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+A hash or set (a *collection*) has one row per element. A listing of names sees only its first live row.
+Each bare ``yield`` lets other clients run, and ``keyspace.cost`` counts the rows that were read.
 """
 
 from collections import Counter
@@ -41,7 +41,9 @@ def list_names(
     prefix = _valid_utf8_prefix(prefix)
     start = _find_position(keyspace, cursor, b"")
     remaining = count
-    if start and is_element(start):  # recheck the whole collection, as only earlier elements may be left
+    if start and is_element(start):
+        # Resume at the start of the collection. If the cursor's element and all later ones have been removed
+        # since, its name would otherwise be skipped although earlier elements exist.
         start = collection_of(start)
     kinds = sorted(TYPES) if may_be_collection(keyspace, prefix) else [Kind.KV]
     scans = [scan for kind in kinds for scan in scan_database(keyspace, kind, Action.READ, prefix)]
@@ -53,11 +55,13 @@ def list_names(
             for view in keyspace.step(scan):
                 if remaining == 0:
                     return _cursor_at(keyspace, view.key)
-                located = redis_key_of(keyspace, view.key)
-                if located and (is_string or not (yield from _is_shadowed(keyspace, kind, located.name))):
-                    visit(view, located.name)
+                redis_key = redis_key_of(keyspace, view.key)
+                if redis_key and (is_string or not (yield from _is_hidden(keyspace, kind, redis_key.name))):
+                    visit(view, redis_key.name)
                 if remaining is not None:
                     remaining -= 1
+            # Only a scan of strings may end the page early. A cursor inside a collection resumes at its
+            # start, so the listing would never get past one with more tombstones than the budget.
             if is_string and count is not None:
                 next_cursor = _cursor_if_over_budget(keyspace, scan, count)
                 if next_cursor is not None:
@@ -114,7 +118,7 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
     return choice(names) if names else None
 
 
-def _is_shadowed(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
+def _is_hidden(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
     """Return True if another type hides this name: a string hides a hash, and both hide a set."""
     if keyspace.read(stored_key(keyspace, Kind.KV, name)).value is not None:
         return True

@@ -4,8 +4,7 @@ Some clients send INFO on every connect, so only a small database is counted exa
 estimated from the rows with the lowest key hashes, which are a uniform sample of all rows. If a quarter of
 the sample are keys of database 1, then that database has a quarter as many keys as the node has rows.
 
-A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
-run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+Each bare ``yield`` lets other clients run, and ``keyspace.cost`` counts the rows that were read.
 """
 
 from collections import defaultdict
@@ -31,13 +30,15 @@ def measure_databases(keyspace: Keyspace) -> Steps[dict[int, DatabaseSize]]:
     """Return the size of each database that has keys which the client may read."""
     sizes = {}
     estimates = None
-    for database in available_databases(keyspace) if has_used_databases(keyspace) else [0]:
+    databases = available_databases(keyspace) if has_used_databases(keyspace) else [0]
+    for database in databases:
         with keyspace.using(database):
             size, is_exact = _count(keyspace)
         yield
         if not is_exact:
             if estimates is None:
                 estimates = yield from _estimate(keyspace)
+            # The partial count is a lower bound for the estimate. Sizes are ordered by ``key_count`` first.
             size = max(size, estimates.get(database, size))
         if size.key_count:
             sizes[database] = size
@@ -49,7 +50,11 @@ def _count(keyspace: Keyspace) -> tuple[DatabaseSize, bool]:
     expiry_times: list[int] = []
     cost_max = keyspace.cost + EXACT_COST_MAX
     steps = list_names(keyspace, lambda view, _: expiry_times.append(_expiry_of(keyspace, view)))
-    is_exact = all(keyspace.cost <= cost_max for _ in steps)
+    is_exact = True
+    for _ in steps:
+        if keyspace.cost > cost_max:
+            is_exact = False
+            break
     return _summarize(expiry_times, keyspace.wall_ms, scale=1), is_exact
 
 
@@ -63,10 +68,10 @@ def _estimate(keyspace: Keyspace) -> Steps[dict[int, DatabaseSize]]:
         if not _represents_key(keyspace, key):
             continue
         owner = collection_of(key) if is_element(key) else key
-        located = redis_key_of(keyspace, owner)
+        redis_key = redis_key_of(keyspace, owner)
         view = keyspace.read(key)
-        if located is not None and view.value is not None and permissions.may_read(name_of(owner)):
-            expiry_times[located.database].append(_expiry_of(keyspace, view))
+        if redis_key is not None and view.value is not None and permissions.may_read(name_of(owner)):
+            expiry_times[redis_key.database].append(_expiry_of(keyspace, view))
     return {number: _summarize(times, keyspace.wall_ms, scale) for number, times in expiry_times.items()}
 
 

@@ -1,11 +1,16 @@
 """Reads and writes of Redis strings and counters.
 
-A function that returns ``Steps`` is a generator: each bare ``yield`` is a point at which other clients may
-run, and ``keyspace.cost`` counts the work done, in row reads (``service/keyspace/keyspace.py``).
+In Redis, SET replaces a key of any type. Here a string, a hash and a set with the same name are separate
+rows, and the string merely hides the others. SET therefore writes the string, and then deletes any
+*collection* (hash or set) of that name, which would otherwise reappear when the string expires.
 
-An *incomplete* node has not copied all of its cluster's data (``service/completeness.py``).
+A node is *incomplete* while it has not copied all of its cluster's data. It must not delete a collection,
+because it may have only some of the elements.
+
 ``NX_CONTENT_TYPE`` marks the value of a set-if-absent write, so that two nodes that both accepted one can
 detect the conflict.
+
+Each bare ``yield`` lets other clients run, and ``keyspace.cost`` counts the rows that were read.
 """
 
 from collections.abc import Sequence
@@ -50,12 +55,25 @@ def prepare(
     return validation.put(string_key(keyspace, name, Action.WRITE), body, content_type, expires_ms)
 
 
-def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
-    """Store a string, replacing a key of any type.
+def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
+    """Store strings, replacing keys of any type."""
+    if keyspace.is_incomplete:
+        # Fail before the first write if a string would replace a visible collection.
+        for write in writes:
+            if keyspace.read(write.key).value is None:
+                yield from require_no_collection(keyspace, redis_name_of(keyspace, write.key))
+            yield
+    for write in writes:
+        remaining_steps = put_one(keyspace, write)
+        if remaining_steps is not None:
+            yield from remaining_steps
+        yield
 
-    Return the steps that delete a hash or set of the same name, or None if that is unnecessary. This is not a
-    generator itself, which keeps a plain SET cheap. On an incomplete node, use ``put``, which first checks
-    what the string replaces.
+
+def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
+    """Store a string, and return the steps that delete a collection of the same name, if there is one.
+
+    A plain SET on a complete node calls this instead of ``put``, which saves it the cost of a generator.
     """
     (written,) = staging.write(keyspace, (write,))
     value = write.value
@@ -65,28 +83,16 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
     if value.content_type == NX_CONTENT_TYPE:
         staging.record_nx_write(keyspace, write.key, written, value.expires_ms)
     else:
+        # Remember the SET, so that older elements are also deleted if they arrive from a peer later.
         staging.record_replacement(keyspace, write.key, written.stamp)
-    # An incomplete node may overwrite a string, but cannot delete a hash or set that the string hides.
-    if may_be_collection(keyspace, write.key) and (written.created or not keyspace.is_incomplete):
-        name = redis_name_of(keyspace, write.key)
-        if _has_collection_rows(keyspace, name):
-            return delete_collections(keyspace, name)
-    return None
-
-
-def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
-    """Store strings, replacing keys of any type.
-
-    An incomplete node first checks that no string replaces a hash or set, of which it could delete only the
-    elements that it has copied.
-    """
-    for write in writes if keyspace.is_incomplete else ():
-        if keyspace.read(write.key).value is None:
-            yield from require_no_collection(keyspace, redis_name_of(keyspace, write.key))
-        yield
-    for write in writes:
-        yield from put_one(keyspace, write) or ()
-        yield
+    if not keyspace.caller.node.replica.may_have_collections:
+        return None
+    if keyspace.is_incomplete and not written.created:
+        # The old string may have hidden a collection, which stays hidden. For a new string, ``put`` has
+        # already rejected any collection that this node must not delete.
+        return None
+    name = redis_name_of(keyspace, write.key)
+    return delete_collections(keyspace, name) if _has_collection_rows(keyspace, name) else None
 
 
 def replace(keyspace: Keyspace, name: bytes, old: Value | None, body: bytes) -> None:
