@@ -84,6 +84,13 @@ class _TransactionGroup:
     remaining_slices: Slices | None = None
     """The rest of the last body, if that has not finished."""
 
+    def run_next_slice(self) -> None:
+        assert self.remaining_slices is not None
+        try:
+            next(self.remaining_slices)
+        except StopIteration:  # that was the last slice
+            self.remaining_slices = None
+
 
 class WriteBatcher:
     """The queue of client writes that the replica has not seen yet."""
@@ -239,8 +246,7 @@ class WriteBatcher:
         """Run the next slice of the suspended transaction, or end it if it has failed in the meantime."""
         self._suspended = None
         if group.transaction.failure is None:
-            assert group.remaining_slices is not None
-            self._run_slice(group, partial(next, group.remaining_slices))
+            self._run_slice(group, group.run_next_slice)
         else:
             group.remaining_slices = None
             self._end_transactions(group)
@@ -249,8 +255,6 @@ class WriteBatcher:
         """Call ``work``. Then suspend the transaction if slices remain, and otherwise end it."""
         try:
             work()
-        except StopIteration:  # that was the last slice
-            group.remaining_slices = None
         except Exception as error:
             self._fail_unexpectedly(group, error)
         if group.remaining_slices is None:

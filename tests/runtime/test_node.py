@@ -139,6 +139,24 @@ def test_stop_returns_even_if_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) ->
         released.set()
 
 
+@pytest.mark.parametrize("error", [StopIteration, ValueError])
+def test_a_transaction_that_raises_is_not_reported_as_successful(error: type[Exception]) -> None:
+    def body(transaction):
+        raise error
+
+    async def main() -> None:
+        node = LoopbackNode("n1")
+        await node.start()
+        reply = asyncio.get_running_loop().create_future()
+        node.begin_transaction(body, reply.set_result)
+        result = await reply
+        await node.stop()
+        assert isinstance(result, Rejected)
+        assert result.reason is RejectReason.OUTCOME_UNKNOWN
+
+    run(main())
+
+
 def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> None:
     async def main() -> None:
         node = LoopbackNode("n1", data_dir=tmp_path / "data")
