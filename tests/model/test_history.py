@@ -13,7 +13,7 @@ from kvgossip.model.history.point_in_time import versions_at
 from kvgossip.model.history.policy import encode_policy, policy_key, purge_key
 from kvgossip.model.history.record import Parent, Record, Retention, Source, VersionId, record_key
 from kvgossip.model.history.record_encoding import decode_record, encode_record
-from kvgossip.model.history.timeline import UnknownReason
+from kvgossip.model.history.unknown_reason import UnknownReason
 from kvgossip.model.ids import check_key
 
 RETENTION = Retention(1_000, 100, Dot(9, 1))

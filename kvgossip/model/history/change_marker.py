@@ -1,9 +1,11 @@
-"""Change markers: when a set or map last changed, after GC has removed the rows that showed it.
+"""Encodes change markers, which let a revert warn about deleted data that it cannot restore.
 
-Sets and maps have no history, but a revert must name those that have changed. If the set ``config/admins`` is
-deleted, its tombstones are gone within minutes. Its marker stays for the retention period of ``config/``.
-So does the marker of a deleted multi-value (``mv``) key, if history is on only for plain (``kv``) keys.
-``node/history/change_markers.py`` writes the marker when GC removes such a row.
+Version history is enabled per key prefix, and a *revert* restores a prefix to an earlier time. Sets and maps
+have no history, so the revert can only warn the user about those that have changed since then. The same goes
+for multi-value (``mv``) keys, if history is enabled only for plain keys.
+
+If the set ``config/admins`` is deleted, GC removes its tombstones within minutes. To keep the warning
+possible, GC leaves a *change marker*: a row that lasts as long as old versions under ``config/`` are kept.
 
     row key = RECEIPT  kind  name        value = the time of the change in milliseconds
 

@@ -1,17 +1,18 @@
-"""Point-in-time reads: reconstructs the value of a key from its history records.
+"""Reconstructs the value that a key had at an earlier time, so that a revert can restore it.
 
-The result is the merge of all writes with an HLC timestamp up to the given time, on whichever node they were
-made. If the records are inconclusive, the result is "unknown", so that a revert leaves the key alone.
+The result is the merge of all writes with an HLC timestamp up to that time, on whichever node they were made.
+If the history is inconclusive, the result is "unknown", so that a revert never changes data on a guess.
 
-A record holds either a PUT or DELETE, or a *snapshot*: the value that increments or TTL changes have
-produced. It names the versions that it replaced as its *parents*. Suppose that A was PUT at 10:00, and that
-we read at 11:00. The records after 11:00 decide whether A is the answer. The first case that applies wins:
+A history *record* holds a PUT, a DELETE or a *snapshot*: the value that increments or TTL changes produced.
+It names the versions that it replaced as its *parents*.
 
-    1. The next one is a snapshot with an increment at 11:30.            unknown
-    2. One of them replaced a PUT from 10:30, whose record is gone.      unknown
-    3. The next one is a snapshot that sums up unrecorded operations.    normally that snapshot
-    4. One of them reveals an increment at 10:30.                        unknown
-    5. One of them replaced A, or the history is complete at 11:00.      A
+The comments below follow a read as of 11:00 (``until``), of a key that was PUT at 10:00. That PUT is normally
+the answer, but a record after 11:00 may reveal a change in between. The records are first sorted into a
+``Timeline``:
+
+    current     the records of the versions in effect at 11:00: here, the PUT
+    missing     versions in effect at 11:00 that have no record, and are known only as parents
+    later       the records after 11:00, oldest first
 """
 
 from collections.abc import Mapping
@@ -19,7 +20,8 @@ from collections.abc import Mapping
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
 from kvgossip.model.history.cumulative_snapshot import read_before_snapshot
 from kvgossip.model.history.record import Record, Source, VersionId
-from kvgossip.model.history.timeline import Timeline, UnknownReason, lww_timeline, multi_value_timeline
+from kvgossip.model.history.timeline import Timeline, lww_timeline, multi_value_timeline
+from kvgossip.model.history.unknown_reason import UnknownReason
 
 
 def versions_at(
@@ -38,32 +40,37 @@ def versions_at(
     divide = multi_value_timeline if is_multi_value else lww_timeline
     timeline = divide(_without_losing_snapshots(records), until, is_trimmed=is_trimmed)
     if timeline is None:  # too many records are gone
-        return UnknownReason.NOT_REACHED
+        return UnknownReason.RECORD_MISSING
     return _check_against_later_records(timeline, until, complete_since)
 
 
 def _check_against_later_records(
     timeline: Timeline, until: Stamp, complete_since: Stamp
 ) -> list[Record] | UnknownReason:
-    """Apply the five cases. ``timeline.current`` holds A, and ``timeline.later`` the records after 11:00."""
     snapshot = _next_snapshot(timeline)
-    # Case 1. Increments are not recorded one by one, so the count before the last one is unknown.
     if snapshot is not None and snapshot.last_increment_stamp > until:
+        # The snapshot has the total as of, say, 11:30, but not how much of that was added by 11:00.
         return UnknownReason.INCREMENTED
-    # Case 2. The missing record of a delete is harmless, because there was no value to return.
     if any(version.had_value for version in timeline.missing):
-        return UnknownReason.NOT_REACHED
-    # Case 3. Only the snapshot of a single operation has an author.
-    if snapshot is not None and not snapshot.has_author:
+        # Another PUT took over at 10:30, and its value is lost. A missing DELETE is no obstacle: for a
+        # last-write-wins key, ``current`` is then empty, which correctly means "absent".
+        return UnknownReason.RECORD_MISSING
+    if snapshot is not None and snapshot.sums_up_unrecorded_changes:
+        # If heartbeats renewed the TTL until 12:00, only their snapshot shows a live value at 11:00.
         return read_before_snapshot(timeline.current, snapshot, complete_since)
-    # Case 4.
     if _has_hidden_increment(timeline, until):
         return UnknownReason.INCREMENTED
-    # Case 5. If there is no A, the key was absent only if the next record created it.
-    has_answer = bool(timeline.current) or _is_created_next(timeline)
-    if timeline.is_confirmed_by_later_record or (has_answer and until >= complete_since):
+    if _is_proven(timeline, is_history_complete=until >= complete_since):
         return timeline.current
-    return UnknownReason.NOT_REACHED
+    return UnknownReason.RECORD_MISSING
+
+
+def _is_proven(timeline: Timeline, *, is_history_complete: bool) -> bool:
+    """True if there is evidence that ``timeline.current`` overlooks no write."""
+    if timeline.has_parent_link_across:
+        return True  # a write after 11:00 directly replaced one from before, so nothing came between them
+    # Without a current version, the key is known to have been absent only if the next record created it.
+    return is_history_complete and (bool(timeline.current) or _is_created_next(timeline))
 
 
 def _next_snapshot(timeline: Timeline) -> Record | None:
@@ -89,13 +96,16 @@ def _is_created_next(timeline: Timeline) -> bool:
         return False
     successor = timeline.later[0]
     # An empty ``parents`` proves a creation only in a record that was committed with its write. One that was
-    # backfilled afterward has no parents because they are unknown.
+    # reconstructed afterward has no parents because they are unknown.
     replaced_nothing = successor.source is Source.WRITE and not successor.parents
     return replaced_nothing or _is_new_counter(successor, timeline.current)
 
 
 def _is_new_counter(successor: Record, current: list[Record]) -> bool:
-    """True if ``successor`` created a counter, and the key had no value on another node either."""
+    """True if ``successor`` created a counter from nothing.
+
+    ``creates_counter`` says only that its own node saw no value. ``current`` has the writes of all nodes.
+    """
     created_ms = stamp_ms(successor.id.stamp)
     return successor.creates_counter and not any(record.is_live(created_ms) for record in current)
 

@@ -124,6 +124,11 @@ class Record(NamedTuple):
         return bool(self.node)
 
     @property
+    def sums_up_unrecorded_changes(self) -> bool:
+        """True for a snapshot that was made afterwards, from any number of increments and TTL changes."""
+        return self.is_snapshot and not self.has_author
+
+    @property
     def has_increments(self) -> bool:
         return self.last_increment_stamp != STAMP_ZERO
 

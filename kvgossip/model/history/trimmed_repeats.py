@@ -1,16 +1,16 @@
-"""Lets a point-in-time read see across the gaps in a series of identical writes.
+"""Lets a read of a key's earlier value see across the gaps in a series of identical writes.
 
-A *repeat* is a write of the value that the key already had. Its history record names the first write of that
-series (``repeat_of``), and the directly replaced write (the *parent*). To save space, the middle of a series
-is *trimmed* (``version_limit.py``). Take five writes of the value B, and a read as of timestamp ``until``:
+The history has a *record* of each write, which names the write that it replaced (its *parent*). A *repeat*
+writes the value that the key already had, and its record also names the first write of that series
+(``repeat_of``). To save space, the middle of a series is deleted, or *trimmed*. For five writes of B:
 
-    written:                          B1 <- B2 <- B3 <- B4 <- B5      each arrow points to the parent
-    stored:                           B1           ? <- B4 <- B5
-    bridged:                          B1 <------------- B4 <- B5
-    bridged, if B1 <= until < B4:   (B4) <------------- B4 <- B5      (B4) is B4's record under B1's ID
+    written:    B1 <- B2 <- B3 <- B4 <- B5      each arrow points to the parent
+    stored:     B1           ? <- B4 <- B5
+    bridged:    B1 <------------- B4 <- B5
 
-A missing parent normally makes the value in the gap unknown, but here the value must have been B. A read in
-the gap looks up B1, whose own record may have expired, so a copy of B4's record supplies the value.
+A read as of the timestamp ``until`` takes a dictionary of records, and picks the one at the newest dictionary
+key up to ``until``. It would answer "unknown" because of B4's missing parent, although the value in the gap
+must have been B. Bridging prevents that.
 """
 
 from collections.abc import Iterator, Mapping
@@ -28,16 +28,14 @@ class _Gap(NamedTuple):
 
 
 def bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> dict[VersionId, Record]:
-    """Return a copy of ``records`` that is bridged as in the diagram above.
-
-    If ``until`` is in a gap, a copy of B4's record takes B1's place, even if B1 is stored: the repeats may
-    have renewed the TTL, so B1's value could look expired when it was not. The copy keeps B4's ``id``, by
-    which the caller loads the full value. It takes over B1's parents, or has none if B1's record is gone.
-    """
+    """Return a copy of ``records`` in which a read as of ``until`` finds no gap among repeats."""
     bridged = dict(records)
     for previous, repeat in _find_gaps(records):
         bridged[repeat.id] = repeat._replace(parents=(Parent(previous, had_value=repeat.value is not None),))
         if previous.stamp <= until < repeat.id.stamp:
+            # The read falls into the gap, so it will pick the dictionary key B1. B1's record may be gone, or
+            # show a TTL that the repeats have since renewed. Put B4's record there, with B1's parents. Its
+            # ``id`` field remains B4, which tells the caller from which row to load the value.
             parents = bridged[previous].parents if previous in bridged else ()
             bridged[previous] = repeat._replace(parents=parents)
     return bridged

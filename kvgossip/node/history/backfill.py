@@ -8,7 +8,7 @@ when the version was overwritten or expired. Two things in a key's entry may hav
   value is saved when it is about to disappear.
 
 A local write saves what it replaces (``write_recorder.py``). This module covers the other ways to lose a
-value:
+value, so that a user can still restore it:
 
     old entry                            what happens at 13:00     records kept, counting from 13:00
     PUT 10                               a peer's PUT wins         the 10

@@ -96,7 +96,8 @@ class KeyCleaner:
                     return
             elif self._should_trim(row_key, cursor, state, page):
                 self._trim(self._rows.find(row_key, page), now)
-            elif state.was_purged or not has_updated_ttl(data):  # otherwise there is no need to decode it
+            elif state.was_purged or not has_updated_ttl(data):
+                # Once a record's TTL is set, only a purge changes it, so most records need no decoding.
                 row = self._rows.find(row_key, page)
                 self._record_cleaner.expire_or_purge(
                     row, state, now, is_history_disabled=cursor.is_history_disabled
@@ -118,8 +119,7 @@ class KeyCleaner:
         version, _ = version_of(row_key)
         # A version has two records if a node that lacked the original has reconstructed it. They count once.
         if not cursor.limit.has_counted(version):
-            # A write that repeats the key's value does not use up the limit. Only the original record says
-            # so.
+            # Rewriting the same value does not use up the limit. Only the original record shows that.
             original = self._records.find(cursor.key, version, Source.WRITE, page)
             cursor.limit.count(version, repeat_of=None if original is None else original.repeat_of)
         # A version that is still current, such as an old sibling of a multi-value key, is never trimmed.

@@ -1,12 +1,16 @@
-"""Tells how far a stored history record, one version of a key, is on its way to removal.
+"""Tells the background cleaner of the version history what a stored record still needs.
 
-1. The record's row is written with an *initial expiry*. That is "never" for an ordinary value, and otherwise
-   one retention period after the version deletes the key or expires.
-2. When the version is replaced, its retention period begins. A *touch* then sets the row's TTL without
-   rewriting the row.
-3. The row becomes a tombstone when that TTL runs out, or when the key has too many versions.
+A *record* is one version of a key, in a row of its own. It is kept for a *retention period* after the version
+ends, by means of the row's TTL. With a period of a day, the row's *initial expiry* is:
 
-At any stage, an operator can *purge* the key, which erases the values in its records.
+    a PUT without a TTL     never
+    a PUT with a TTL        a day after the value expires
+    a DELETE                a day after the delete
+
+When the version is replaced, the row gets its *final expiry*, normally a day from then. The row becomes a
+tombstone at its expiry, or earlier if the key has too many versions.
+
+At any stage, an operator can *purge* the key, which rewrites its records without their values.
 """
 
 from kvgossip.config import STAMP_MS_MAX
@@ -23,20 +27,23 @@ _FLAGS_OFFSET = 1
 
 def needs_purge(record: Record, purged_before: Stamp) -> bool:
     """Return True if ``record`` still holds a value that was written before the purge."""
+    # ``purged()`` changes nothing in a delete, or in a record that is already purged.
     return record.is_covered_by_purge(purged_before) and record.purged() != record
 
 
 def has_retention_begun(row: HistoryRow, record: Record) -> bool:
-    """Return True if the row's initial expiry was replaced: by a touch, or in a purge or backfill.
+    """Return True if the row has its final expiry.
 
-    A purge or backfill writes the whole row with its final expiry, so it sets no touch flag. ``STAMP_MS_MAX``
-    is the latest expiry time that a row can store.
+    That is normally set by a TTL update, which leaves a flag in the row. The flag is absent if the whole row
+    was written after the version had been replaced: because it had no record until then, or by a purge. Such
+    a row is recognized by its expiry, which is capped at ``STAMP_MS_MAX``.
     """
     assert row.value is not None
     return has_updated_ttl(row.data) or row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)
 
 
 def has_updated_ttl(encoded_row: bytes) -> bool:
+    """Return True if the row was *touched*: its TTL was changed without rewriting its value."""
     return bool(encoded_row[_FLAGS_OFFSET] & TOUCH_FLAG)
 
 

@@ -1,11 +1,10 @@
-"""Classifies the versions of a key as current, replaced or lost.
+"""Labels each version in the listing of a key's history as current, replaced or lost.
 
 A history record names its parents: the versions that its write replaced (``model/history/record.py``).
 Suppose that B and C both overwrite A on different nodes, and C has the later timestamp. Then C is current,
 A was replaced, and B lost to C.
 
-A record's ``source`` says how it was made. A ``WRITE`` was recorded together with its PUT or DELETE. A
-``SNAPSHOT`` holds the result of later increments or TTL changes, and its ``value_stamp`` is that of the PUT.
+A record holds a PUT, a DELETE or a *snapshot*: the result of increments or TTL changes since a PUT.
 """
 
 from collections.abc import Mapping
@@ -28,7 +27,7 @@ class VersionState(Enum):
     LOST = "lost"
     """The version lost a last-write-wins conflict with a concurrent write."""
     UNKNOWN = "unknown"
-    """The version was replaced or lost, but the record that would show which is missing."""
+    """Replaced or lost. The record that would show which is missing, or an operator has erased its value."""
 
 
 class VersionClassifier:
@@ -53,9 +52,7 @@ class VersionClassifier:
         newest = max(records, default=None)
         if newest is not None and _is_newer_than_entry(records[newest], entry):
             self._current.add(newest)
-        self._replaced = {parent.id for record in records.values() for parent in record.parents}
-        # Rewriting a value proves that its first write was replaced, even if the writes between are gone.
-        self._replaced |= {record.repeat_of for record in records.values() if record.repeat_of is not None}
+        self._replaced = _replaced_ids(records)
 
     def classify(self, record: Record) -> tuple[VersionState, Dot | None]:
         """Return the version's state and, if that is ``LOST``, the write that won."""
@@ -70,12 +67,27 @@ class VersionClassifier:
         return VersionState.REPLACED, None
 
     def _is_successor_missing(self, record: Record) -> bool:
-        """Return True for an LWW write that was recorded when it was made, but is no record's parent."""
+        """Return True if the version may have lost a conflict, and no record shows that it was replaced.
+
+        A multi-value key keeps concurrent writes, so none can lose. Only a record that was committed with its
+        PUT or DELETE (``Source.WRITE``) is checked for conflicts, so all others count as replaced.
+        """
         return self._is_lww and record.source is Source.WRITE and record.id not in self._replaced
 
 
+def _replaced_ids(records: Mapping[VersionId, Record]) -> set[VersionId]:
+    """Return the versions that some later write is known to have replaced."""
+    parents = {parent.id for record in records.values() for parent in record.parents}
+    # If V1, V2 and V3 write the same value in turn, V3's ``repeat_of`` is V1. That shows that V1 was
+    # replaced, even if V2's record is gone.
+    return parents | {record.repeat_of for record in records.values() if record.repeat_of is not None}
+
+
 def _current_ids(in_entry: list[Record]) -> set[VersionId]:
-    """All versions in an entry are current, except that a snapshot supersedes the PUT that it is based on."""
+    """Return the entry's snapshot if it has one, and otherwise all its versions.
+
+    An entry with a snapshot has no siblings. It holds at most one other version, which the snapshot updates.
+    """
     for record in in_entry:
         if record.source is Source.SNAPSHOT:
             return {record.id}
@@ -86,6 +98,7 @@ def _is_newer_than_entry(newest: Record, entry: Entry | None) -> bool:
     """Return True if the newest record, rather than the key's own entry, shows the latest version.
 
     Either the record has replicated here ahead of its write, or GC has removed the key's tombstone.
+    ``value_stamp`` is the record's timestamp or, for a snapshot, that of its PUT.
     """
     return entry is None or newest.value_stamp > entry.last_stamp
 

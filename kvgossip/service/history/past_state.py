@@ -9,14 +9,18 @@ full disk, so this module also checks the answer against the key's present state
     12:00   PUT "new"       recorded, with the note that its parent no longer had a value
 
 For 11:00 the records alone say "revoked", and a revert would revive a deleted value. The answer must instead
-be ``NOT_REACHED``: the history does not reach that time.
+be "unknown".
+
+An *original* record is committed with its operation, and names its author. A *reconstructed* record is made
+afterwards from the key's row, and has no author. Either may be a *snapshot*, which holds the result of
+increments or TTL changes instead of a PUT or DELETE.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.history.point_in_time import versions_at
 from kvgossip.model.history.policy import Policy
-from kvgossip.model.history.record import Record, Source
-from kvgossip.model.history.timeline import UnknownReason
+from kvgossip.model.history.record import Parent, Record, Source
+from kvgossip.model.history.unknown_reason import UnknownReason
 from kvgossip.service.caller import Caller
 from kvgossip.service.history.policies import find_policy
 from kvgossip.service.history.versions import KeyHistory
@@ -32,9 +36,9 @@ def records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] 
     scan, wall_ms, cutoff = history.reader.scan, caller.wall_ms(), last_stamp_of_ms(at_ms)
     policy = find_policy(caller, history.current.key)
     if policy is None or at_ms < policy.since_ms:
-        return UnknownReason.NOT_REACHED  # history is off, or was off then
+        return UnknownReason.RECORD_MISSING  # history is off, or was off then
     if cutoff < scan.trimmed_before:
-        return UnknownReason.NOT_REACHED  # newer versions have used up the key's limit
+        return UnknownReason.RECORD_MISSING  # newer versions have used up the key's limit
     records = versions_at(
         {record.id: record for record in history.records},
         cutoff,
@@ -47,7 +51,7 @@ def records_at(caller: Caller, history: KeyHistory, at_ms: int) -> list[Record] 
     to_restore = [record for record in records if record.is_live(wall_ms)]
     if all(_has_lasted_until(cutoff, record, history, policy) for record in to_restore):
         return records
-    return UnknownReason.NOT_REACHED
+    return UnknownReason.RECORD_MISSING
 
 
 def last_known_change(history: KeyHistory) -> Stamp:
@@ -55,8 +59,8 @@ def last_known_change(history: KeyHistory) -> Stamp:
     entry = history.current.entry
     if entry is None:
         return max((record.id.stamp for record in history.records), default=STAMP_ZERO)
-    # A record that was committed with its write can arrive before that write. The others, which have no
-    # author, were only derived from the key's row afterwards.
+    # An original record can replicate ahead of its write, and so announce a change that the row still lacks.
+    # A reconstructed one only copies a state that some node's row already had.
     return max([entry.last_stamp, *(record.id.stamp for record in history.records if record.has_author)])
 
 
@@ -65,38 +69,52 @@ def has_vanished(history: KeyHistory, wall_ms: int) -> bool:
     if history.current.entry is not None or not history.versions:
         return False
     newest = history.versions[0].record
-    # A snapshot is the record of increments or TTL changes, which mostly just modify an existing value.
+    # A snapshot only modifies an existing value, unless it is of the increment that created a counter.
     writes_value = not newest.is_snapshot or newest.creates_counter
     return writes_value and newest.is_live(wall_ms)
 
 
 def _has_lasted_until(cutoff: Stamp, candidate: Record, history: KeyHistory, policy: Policy) -> bool:
     """True unless an unrecorded write may have replaced ``candidate`` by the target time, ``cutoff``."""
-    if candidate.id.stamp > cutoff:
-        return True  # it is a later record of the same value, such as a renewal of its TTL
-    if candidate.id.dot in history.current.dots():
-        return True  # the key still holds it
-    as_parent = [
-        parent for record in history.records for parent in record.parents if parent.id == candidate.id
-    ]
-    if any(parent.had_value for parent in as_parent):
-        return True  # the write that replaced it could still read it
-
-    # The value is gone, and no record says that it overwrote the value.
+    if _was_seen_after(cutoff, candidate, history):
+        return True
+    # The value is gone, and no record says when it went.
     if candidate.creates_counter:
-        return False  # further increments are recorded only with that overwrite, so the count is unknown
-    successor = _next_backfilled_write(candidate, history)
-    if successor is not None:
-        return successor > cutoff
-    if as_parent:
-        return False  # the next recorded write found it already gone, as in the example
-    # It is taken to have lost to a concurrent write, which never saw it and so does not name it. That can
-    # only happen under last-write-wins. If it is older than the policy, it may have been deleted with history
-    # off.
-    return not history.is_multi_value and candidate.id.stamp >= stamp_at(policy.since_ms)
+        # A counter that was created as 1 may have reached 50. Its total is missing, so 1 would be a guess.
+        return False
+    replaced_at = _next_reconstructed_write(candidate, history)
+    if replaced_at is not None:
+        return replaced_at > cutoff
+    return _has_lost_conflict(candidate, history, policy)
 
 
-def _next_backfilled_write(candidate: Record, history: KeyHistory) -> Stamp | None:
-    """Return the time of the next write whose parents are unknown, and so may include ``candidate``."""
-    backfilled = [record.id for record in history.records if record.source is Source.LATE]
-    return min((version.stamp for version in backfilled if version > candidate.id), default=None)
+def _was_seen_after(cutoff: Stamp, candidate: Record, history: KeyHistory) -> bool:
+    """True if there is direct evidence that the key still had the value after ``cutoff``."""
+    # If a value was renewed from 10:00 to 12:00, ``versions_at`` answers for 11:00 with the record of 12:00.
+    is_recorded_later = candidate.id.stamp > cutoff
+    is_still_stored = candidate.id.dot in history.current.dots()
+    was_live_when_replaced = any(parent.had_value for parent in _mentions_as_parent(candidate, history))
+    return is_recorded_later or is_still_stored or was_live_when_replaced
+
+
+def _next_reconstructed_write(candidate: Record, history: KeyHistory) -> Stamp | None:
+    """Return the time of the next PUT or DELETE that has only a reconstructed record (``Source.LATE``).
+
+    Its parents are unknown, so it is taken to be the write that replaced ``candidate``.
+    """
+    reconstructed = [record.id for record in history.records if record.source is Source.LATE]
+    return min((version.stamp for version in reconstructed if version > candidate.id), default=None)
+
+
+def _has_lost_conflict(candidate: Record, history: KeyHistory, policy: Policy) -> bool:
+    """True if a recorded concurrent write, which never saw ``candidate``, can explain why it is gone."""
+    if history.is_multi_value:
+        return False  # both writes would have been kept
+    if _mentions_as_parent(candidate, history):
+        return False  # the next write knew of it, and found it already gone, as at 12:00 in the example
+    # A value from before history was enabled may have been deleted while it was off.
+    return candidate.id.stamp >= stamp_at(policy.since_ms)
+
+
+def _mentions_as_parent(candidate: Record, history: KeyHistory) -> list[Parent]:
+    return [parent for record in history.records for parent in record.parents if parent.id == candidate.id]

@@ -20,7 +20,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import Record
-from kvgossip.model.history.timeline import UnknownReason
+from kvgossip.model.history.unknown_reason import UnknownReason
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.reader import Version, read_value
 from kvgossip.node.history.version_state import VersionState
@@ -98,7 +98,7 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> RevertStep:
 
 
 def _action_if_unknown(reason: UnknownReason, history: KeyHistory, wall_ms: int) -> RevertAction:
-    if reason is UnknownReason.NOT_REACHED:
+    if reason is UnknownReason.RECORD_MISSING:
         return RevertAction.NOT_REACHED
     # The count at the target time is unknown. That does not matter if every version has expired since.
     has_live_version = any(record.is_live(wall_ms) for record in history.records)

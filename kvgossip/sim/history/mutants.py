@@ -24,8 +24,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "retention-counts-from-the-write",
-        "node/history/write_recorder.py",
-        "stamp_ms(new.id.stamp) if was_live",
+        "node/history/retirement.py",
+        "overwritten_ms if was_live",
         "stamp_ms(version.id.stamp) if was_live",
         "HistoryIsComplete",
     ),
@@ -70,8 +70,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "write-after-a-collected-tombstone-has-no-parent",
         "node/history/write_recorder.py",
-        "list(ancestry.parents)",
-        "[]",
+        "in_history.parents + in_entry.parents",
+        "in_entry.parents",
         "ConflictsAreExact",
         first_seed=1,
     ),
