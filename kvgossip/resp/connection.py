@@ -11,8 +11,8 @@ starts the next run. For example, when ``SET a 1`` arrives:
 No run starts while a step is pending, or while the writer is *blocked* because the client has not read its
 replies. Input piles up in the parser meanwhile, until ``_apply_backpressure`` pauses reading.
 
-``close_gracefully`` waits for a pending commit, sends the last replies, and then lingers so that the client
-can read them. ``abort`` drops the socket at once.
+All connections share one memory budget (``resp/memory_account.py``). A connection that holds a large command
+or reply is *tracked*: it reports its size to the budget, and may have to wait before it grows further.
 """
 
 import asyncio
@@ -56,6 +56,15 @@ class ConnectionOwner(Protocol):
 
 
 class RedisConnection(asyncio.Protocol):
+    """A connection closes in three stages. ``abort`` and a lost socket skip the waiting and stage 3.
+
+    1. It stops accepting commands, and ``client.is_quitting`` stops the pipeline. A pending commit finishes.
+    2. It releases the client's resources, and ``client.is_disconnected`` tells the command handlers.
+    3. It *lingers*: the socket stays open for a moment, so that the client can read the last replies.
+
+    A client that only shuts down its sending side (``is_half_closed``) has its remaining commands run first.
+    """
+
     def __init__(self, owner: ConnectionOwner) -> None:
         self.progress = 0
         """Grows when the client completes a command or reads replies. The server polls it for timeouts."""
@@ -73,7 +82,7 @@ class RedisConnection(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
         """Waits for the pending step. A transaction has no task, because it uses callbacks."""
 
-        self._is_open = True
+        self._accepts_commands = True
         self._closing_error = ""
         self._lingering_close: LingeringClose | None = None
 
@@ -83,14 +92,22 @@ class RedisConnection(asyncio.Protocol):
         self._transport = self.writer.transport = cast(asyncio.Transport, transport)
         addresses = [(transport.get_extra_info(name) or ("", 0))[:2] for name in ("peername", "sockname")]
         self.client = RedisClient(self._owner.server, self, *addresses)
-        self._memory: MemoryAccount[RedisConnection] = MemoryAccount(
-            self._owner.memory, self, self.client, self._owner.record_buffered_bytes
-        )
-        self.client.keyspace.result.try_reserve = self._try_reserve
         self._replies = ReplyBuffer(self.client)
         self._reader = CommandReader(self.client, self._parser, self._replies)
         self._pipeline = CommandPipeline(self.client, self._reader, self._replies)
         self._committer = Committer(self.client, self._pipeline, self._replies, self._after_transaction)
+        self._memory: MemoryAccount[RedisConnection] = MemoryAccount(
+            budget=self._owner.memory,
+            connection=self,
+            report_to_server=self._owner.record_buffered_bytes,
+            client=self.client,
+            parser=self._parser,
+            pipeline=self._pipeline,
+            replies=self._replies,
+            writer=self.writer,
+        )
+        # Command handlers call this while they build a large reply.
+        self.client.keyspace.result.try_reserve = self._memory.try_grow_reply
         if not self._owner.admit(self):
             self.close_gracefully("ERR max number of clients reached")
 
@@ -103,7 +120,7 @@ class RedisConnection(asyncio.Protocol):
                 if self.writer.is_blocked:
                     self._apply_backpressure()  # unsent replies count toward the memory budget
                 return
-        if self._is_open:
+        if self._accepts_commands:
             self.received_bytes += len(data)
             self._parser.feed(data)
             self._advance()
@@ -111,7 +128,7 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Handle a half-close. The client may still be waiting for its replies, as ``nc`` does."""
         self.client.is_half_closed = True
-        if self._lingering_close is not None or not self._transport.can_write_eof():
+        if self.is_lingering or not self._transport.can_write_eof():
             return False
         self._advance()
         return True
@@ -167,7 +184,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _advance(self) -> None:
         """Run the pipeline, unless the connection is busy, closing or blocked on unread replies."""
-        if self._pending_step is not None or self.writer.is_blocked or not self._is_open:
+        if self._pending_step is not None or self.writer.is_blocked or not self._accepts_commands:
             self._can_use_cache = False
             self._apply_backpressure()
             return
@@ -189,10 +206,11 @@ class RedisConnection(asyncio.Protocol):
             if client.server.broker.is_congested and step is not NextStep.CLOSE:
                 step = NextStep.PUBLISH
         needs_input = step is NextStep.INPUT
-        if not self._is_open or step is NextStep.CLOSE or (needs_input and client.is_half_closed):
+        is_client_done = step is NextStep.CLOSE or (needs_input and client.is_half_closed)
+        if is_client_done or not self._accepts_commands:
             self._flush_and_linger()
             return
-        if self._memory.is_tracked and not self._may_receive_more(step):
+        if self._memory.is_tracked and not self._memory.try_grow_input(step):
             self._wait_for(NextStep.MEMORY)
         elif not needs_input:
             self._wait_for(step)
@@ -206,14 +224,14 @@ class RedisConnection(asyncio.Protocol):
         self._can_use_cache = False  # a cached reply must not overtake an earlier command
         if step is NextStep.TRANSACTION:
             client.node.begin_transaction(self._committer.run, self._committer.handle_result)
-        elif step is NextStep.WAIT:
+        elif step is NextStep.WAIT:  # a blocking command, such as AUTH or WAIT
             self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
-        elif step is NextStep.MEMORY:
+        elif step is NextStep.MEMORY:  # the shared memory budget is running low
             self._memory.is_waiting = True
             self._task = asyncio.create_task(self._resume_after(self._memory.wait_until_granted))
-        elif step is NextStep.PUBLISH:
+        elif step is NextStep.PUBLISH:  # the client publishes faster than its messages are delivered
             self._task = asyncio.create_task(self._resume_after(client.server.broker.wait_until_sent))
-        elif step is NextStep.YIELD:
+        elif step is NextStep.YIELD:  # there is more to do, but other clients go first
             self._task = asyncio.create_task(self._resume_after(client.node.streams.time_slices.take))
 
     async def _resume_after(self, wait: Callable[[], Awaitable[None]]) -> None:
@@ -231,7 +249,7 @@ class RedisConnection(asyncio.Protocol):
             step = NextStep.YIELD
         self._start_next_step(step)
 
-    # -- output
+    # -- output and backpressure
 
     def _send_replies(self) -> None:
         self.progress += self._reader.command_count
@@ -245,32 +263,6 @@ class RedisConnection(asyncio.Protocol):
     def _on_unblocked(self) -> None:
         self._apply_backpressure()  # reports the freed memory before the next command asks for more
         self._advance()
-
-    # -- memory and backpressure
-
-    def _held_bytes(self, input_bytes: int) -> int:
-        held_bytes = input_bytes + self.client.buffered_bytes + self._replies.size_bytes
-        if self._pipeline.current is not None:
-            held_bytes += self._parser.last_command_bytes + self.client.keyspace.result.reserved_bytes
-        if self.writer.is_blocked:
-            held_bytes += self.writer.unsent_bytes
-        return held_bytes
-
-    def _try_reserve(self, extra_bytes: int) -> bool:
-        """Return True if the result of the running command may grow by ``extra_bytes``."""
-        held_bytes = self._held_bytes(self._parser.buffered_bytes)
-        return self._memory.try_grow_reply(held_bytes=held_bytes, extra_bytes=extra_bytes)
-
-    def _may_receive_more(self, step: NextStep) -> bool:
-        """Return False if the rest of a large command or MULTI block must wait for memory."""
-        if step not in (NextStep.INPUT, NextStep.YIELD):
-            return True
-        # A MULTI block can grow without ever waiting for input, if each run uses up its time.
-        queue = self.client.queue
-        unfinished_bytes = 0 if queue is None else queue.size
-        if step is NextStep.INPUT:  # otherwise the buffer may hold small commands, which never wait
-            unfinished_bytes += self._parser.buffered_bytes
-        return self._memory.try_grow_input(unfinished_bytes)
 
     def _apply_backpressure(self) -> None:
         """Pause or resume reading, and report how much memory the connection holds."""
@@ -290,17 +282,17 @@ class RedisConnection(asyncio.Protocol):
             else:
                 self._transport.pause_reading()
 
-        held_bytes = self._held_bytes(input_bytes)
+        held_bytes = self._memory.held_bytes(input_bytes)
         if held_bytes > UNTRACKED_BYTES_MAX or self._memory.is_tracked:
-            self._memory.report(held_bytes, is_retrying_command=self._pipeline.is_retrying_command)
+            self._memory.report(held_bytes)
 
     # -- closing
 
     def close_gracefully(self, error: str = "") -> None:
         """Wait for a pending commit, send its replies and ``error`` if there is one, and then close."""
-        if not self._is_open:
+        if not self._accepts_commands:
             return
-        self._is_open = self._can_use_cache = False
+        self._accepts_commands = self._can_use_cache = False
         self._closing_error = error
         self.client.is_quitting = True
         if self._task is not None:
@@ -314,7 +306,7 @@ class RedisConnection(asyncio.Protocol):
         self._transport.abort()
 
     def _flush_and_linger(self) -> None:
-        if self._lingering_close is not None or self._transport.is_closing():
+        if self.is_lingering or self._transport.is_closing():
             return
         self.writer.flush()
         if self._closing_error:
@@ -331,7 +323,7 @@ class RedisConnection(asyncio.Protocol):
         """Stop executing commands, and free the client's resources."""
         client = self.client
         client.is_disconnected = client.is_quitting = True
-        self._is_open = self._can_use_cache = False
+        self._accepts_commands = self._can_use_cache = False
         if self._task is not None:
             self._task.cancel()
         if self._committer.has_suspended_command:

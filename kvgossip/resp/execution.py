@@ -95,6 +95,15 @@ class Execution:
             self.has_committed_writes or len(self.client.keyspace.uncommitted.writes) > self.first_write_index
         )
 
+    @property
+    def is_in_progress(self) -> bool:
+        return self.steps is not None
+
+    def on_committed(self) -> None:
+        """Remember whether the transaction that has just become durable holds a part of this command."""
+        if self.was_interrupted and self.has_written:
+            self.has_committed_writes = True
+
     def release(self) -> None:
         """Stop the handler, and give up what the attempt holds."""
         client = self.client

@@ -1,4 +1,4 @@
-"""Executes the commands of one connection in order, in short *runs* that do not block the event loop.
+"""Executes the commands of a Redis client in order, in short *runs* that do not block the event loop.
 
 ``resp/connection.py`` calls ``run`` and performs the returned ``NextStep``. For example, a client sends
 ``GET a``, ``SET b 1`` and ``GET b`` at once:
@@ -8,11 +8,12 @@
 3. Their replies are *provisional* until the commit is durable. If it fails, ``resp/committer.py`` replaces
    both with errors.
 
-A run is limited in time and in *cost*, which handlers add to ``Keyspace.cost`` in units of one row read. A
-handler that may take long is a generator (``Steps``), so a run can end in the middle of a command. That
-command is then either suspended, which keeps its transaction open, or interrupted, which commits its writes
-so far. ``resp/execution.py`` decides which. A command that has written nothing can also be restarted: if its
-reply must wait for memory, or if it may have read only a part of another client's transaction.
+A run is limited in time and in *cost*: the rows read, which handlers count in the client's ``Keyspace``, its
+handle on the store. A handler that may take long is a generator (``Steps``), so it can be paused at those
+limits. ``resp/execution.py`` chooses between two kinds of pause:
+
+* A *suspended* command keeps its transaction open, and so stays atomic. ``resume`` continues it.
+* An *interrupted* command has its writes so far committed. The next ``run`` continues it.
 """
 
 from collections.abc import Coroutine
@@ -61,7 +62,7 @@ class NextStep(Enum):
     WAIT = auto()
     """Call ``CommandPipeline.wait`` for a blocking command."""
     PUBLISH = auto()
-    """Run again once the published messages have left the broker's queue, which is congested."""
+    """Run again once the pub/sub backlog is sent. Only the connection chooses this step, never a run."""
     CLOSE = auto()
 
 
@@ -87,7 +88,7 @@ class CommandPipeline:
         self._deadline_s = monotonic() + RUN_S
         self._is_in_transaction = transaction is not None
         if transaction is not None:
-            self._keyspace.begin(transaction)
+            self._keyspace.begin_run(transaction)
         return self._run_commands()
 
     def resume(self) -> NextStep:
@@ -117,19 +118,21 @@ class CommandPipeline:
     # -- the commands of a run
 
     def _run_commands(self) -> NextStep:
-        # Outside a transaction, ``Keyspace.begin`` is put off, because many runs only find a write.
+        # ``begin_run`` sets the rows and the time that commands see. ``run`` has called it for a transaction.
+        # A read-only run calls it before its first command, because many such runs only find a write.
         has_begun = self._is_in_transaction
         while not self._client.is_quitting:
-            execution = self.current or self._read_next()
-            if execution is None:
-                return NextStep.INPUT if self._reader.needs_input else NextStep.YIELD
+            if self.current is None and (end_of_run := self._load_next_command()) is not None:
+                return end_of_run
+            execution = self.current
+            assert execution is not None
             mode = execution.command.mode
             if mode is CommandMode.WAIT:
                 return NextStep.WAIT
             if not self._is_in_transaction and (mode is CommandMode.WRITE or execution.needs_write_lock):
                 return NextStep.TRANSACTION
             if not has_begun:
-                self._keyspace.begin()
+                self._keyspace.begin_run()
                 has_begun = True
             execution.first_write_index = len(self._keyspace.uncommitted.writes)
             pause = self._start(execution) if execution.steps is None else self._continue(execution)
@@ -137,27 +140,34 @@ class CommandPipeline:
                 return pause
         return NextStep.CLOSE
 
-    def _read_next(self) -> Execution | None:
-        """Return the next command, or None if the input or the run is at its end."""
+    def _load_next_command(self) -> NextStep | None:
+        """Parse the next command into ``current``. Return None if it may start now, or else how to go on."""
         keyspace, reader = self._keyspace, self._reader
-        reader.needs_input = False
-        while self._replies.size_bytes < CHUNK_BYTES:
-            if keyspace.cost >= UNTIMED_COST and (keyspace.cost >= RUN_COST or self._is_out_of_time()):
-                break
+        while True:
+            has_full_chunk = self._replies.size_bytes >= CHUNK_BYTES
+            if has_full_chunk or (keyspace.cost >= UNTIMED_COST and self._is_run_used_up()):
+                return NextStep.YIELD
             request = reader.read()
             keyspace.cost += 1
             if request is not None:
-                command, arguments = request
-                self.current = Execution(self._client, command, arguments)
-                if len(arguments) < MANY_ARGUMENTS:
-                    return self.current
-                self._client.node.on_large_request()
                 break
-            if reader.needs_input or self._client.is_quitting:
-                break
-            if self._is_out_of_time() and not self._is_in_transaction:  # parsing can be slow too
-                break
+            if reader.needs_input:
+                return NextStep.INPUT
+            # The reader has consumed a blank line or a part of a command, or has answered an invalid one.
+            # That costs little but can be slow. Only a transaction, whose commands should share a commit,
+            # has a reason to go on past the deadline.
+            if self._client.is_quitting or (self._is_out_of_time() and not self._is_in_transaction):
+                return NextStep.YIELD
+
+        command, arguments = request
+        self.current = Execution(self._client, command, arguments)
+        if len(arguments) >= MANY_ARGUMENTS:
+            self._client.node.postpone_python_gc()  # it is slow while so many objects are alive
+            return NextStep.YIELD
         return None
+
+    def _is_run_used_up(self) -> bool:
+        return self._keyspace.cost >= RUN_COST or monotonic() >= self._deadline_s
 
     def _is_out_of_time(self) -> bool:
         return monotonic() >= self._deadline_s
@@ -210,27 +220,28 @@ class CommandPipeline:
             return self._handle_error(execution, error)
         if isinstance(outcome, Pause):
             if self._is_in_transaction and execution.is_large:
-                self._client.node.on_large_request()
+                self._client.node.postpone_python_gc()  # it is slow while so many objects are alive
             return NextStep.SUSPEND if outcome is Pause.SUSPENDED else NextStep.YIELD
         uses_data = execution.command.mode is not CommandMode.NO_DATA
         self._replies.add(outcome, is_provisional=uses_data and self._is_in_transaction)
         execution.release()
         self.current = None
         if self._keyspace.uncommitted.atomic_names:
-            self._report_atomic_writes()
+            self._register_atomic_writes()
         return None
 
     def _handle_error(self, execution: Execution, error: Exception) -> NextStep | None:
         if isinstance(error, NoMemoryError) and not execution.has_written:
+            # Its reply does not fit in the memory that all clients share, and it is safe to repeat.
             self.current = execution.restart()
             return NextStep.MEMORY
         uses_data = execution.command.mode is not CommandMode.NO_DATA
         self.fail_command(execution, error, is_provisional=uses_data and self._is_in_transaction)
         if self._keyspace.uncommitted.atomic_names:
-            self._report_atomic_writes()
+            self._register_atomic_writes()
         return None
 
-    def _report_atomic_writes(self) -> None:
+    def _register_atomic_writes(self) -> None:
         """Make other clients restart their interrupted reads of the keys that EXEC or a script wrote."""
         if self._is_in_transaction:
             self._torn_reads.begin_commit(self._client.id, self._keyspace.uncommitted.atomic_names)
@@ -248,7 +259,7 @@ class CommandPipeline:
             await self._client.node.streams.time_slices.take()
             await self._execute_blocking()
             self._deadline_s = monotonic() + RUN_S
-            self._read_next()
+            self._load_next_command()
         await self._client.node.pubsub.wait_until_announced()
         self.is_subscribing = False
 

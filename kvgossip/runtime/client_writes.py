@@ -32,8 +32,8 @@ class ClientWrites:
     def __init__(self) -> None:
         self._engine: Engine | None = None
         self._is_stopping = False
-        self.on_large_request: Callable[[], None] = lambda: None
-        """Called while a large request is in memory. The process's owner can then postpone other work."""
+        self.postpone_python_gc: Callable[[], None] = lambda: None
+        """Called while a large request would make a full collection slow. A no-op in an embedded node."""
 
     async def put(
         self,

@@ -1,11 +1,15 @@
-"""Translates a changed row into the event that a watch's client sees.
+"""Translates a changed row into the event that a client sees when it watches keys, a set or a map.
 
 For example, a tombstone becomes ``delete``, and a key with several siblings becomes ``conflict``.
+
+A set or map (a *collection*) has one row per element, and one ``CollectionExpiry`` row that records both its
+TTL and its last deletion as a whole. Expiry and deletion have the same effect: they set a *cutoff*, and all
+elements written before that timestamp are gone. Their events carry the cutoff as ``stamp``.
 """
 
 from typing import NamedTuple
 
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.ids import Kind, is_element, kind_of
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
@@ -42,12 +46,13 @@ def event_of(
     key, entry, version, is_caused_by_expiry, is_ttl_only = change
     expiry = read_collection_expiry(caller.node.replica, key) if is_element(key) else None
     view = view_of(key, entry, version, wall_ms, expiry)
-    if is_ttl_only:
+    if is_ttl_only:  # such a change reaches only the watches with ``includes_renewals``
         return WatchEvent("renew", token, view)
     if isinstance(entry, CollectionExpiry):
         return _collection_event(target, change, entry.expiry, token, view, wall_ms)
     if entry is None:
-        # The removal of the row that held a set's or map's TTL changes nothing for readers.
+        # The row is gone from the store, and not even a tombstone is left to give a timestamp. If it was a
+        # ``CollectionExpiry`` row, nothing changes for readers.
         is_collection = kind_of(key) not in (Kind.KV, Kind.MV) and not is_element(key)
         return None if is_collection else WatchEvent("delete", token, view)
     if view.value is not None:
@@ -61,13 +66,14 @@ def _collection_event(
     target: WatchTarget, change: KeyUpdate, expiry: Expiry, token: str, view: View, wall_ms: int
 ) -> WatchEvent | None:
     """Return the event for a whole set or map: it expired, was deleted, or got a new TTL."""
+    cutoff = expiry.read_cutoff(wall_ms)
     if expiry.has_passed(wall_ms):
-        return WatchEvent("expire", token, view, expiry.read_cutoff(wall_ms))
+        return WatchEvent("expire", token, view, cutoff)
     if change.is_caused_by_expiry:
-        # For example, the watch was notified of an expiry at 12:00, but the set got a new TTL before its row
-        # was read. The members from before 12:00 are still gone, unless that TTL has undone the expiry.
-        cutoff = expiry.previously_emptied_at
-        return WatchEvent("expire", token, view, cutoff) if cutoff else None
+        # The collection expired, say at 12:00, but a new TTL arrived before the watch read its row. If that
+        # TTL was set at 12:01, the cutoff is still 12:00. If another node set it at 11:59, it was in time
+        # and cancels the expiry, which may leave no cutoff at all.
+        return None if cutoff == STAMP_ZERO else WatchEvent("expire", token, view, cutoff)
     if expiry.is_delete:
-        return WatchEvent("delete", token, view, expiry.read_cutoff(wall_ms))
+        return WatchEvent("delete", token, view, cutoff)
     return WatchEvent("renew", token, view) if target.includes_renewals else None

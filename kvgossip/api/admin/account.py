@@ -13,7 +13,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
     """Describe the caller. On a node without accounts, ``name`` is null and everything is permitted."""
     permit = permit_of(request)
     keyspace = Keyspace(Caller(node))
-    keyspace.begin()
+    keyspace.begin_run()
     return json_response(
         {
             "name": permit.account_name or None,

@@ -356,7 +356,7 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
             api_bound=ports.http_bound,
             on_commit=pause_gc_for_commit,
         )
-        node.on_large_request = FullCollections().postpone
+        node.postpone_python_gc = FullCollections().postpone
         await node.start()
     except CorruptRowError as error:  # a record that the node needs to start
         log.close()

@@ -32,6 +32,7 @@ def check_needs_no_missing_data(keyspace: Keyspace, queue: TransactionQueue) -> 
     """Raise ``OperationError`` if a queued command may depend on data that this node lacks.
 
     This assumes that each write succeeds. If one fails, the commands that depend on it fail when they run.
+    ``check_complete`` always raises on an incomplete node, so each call below rejects the transaction.
     """
     written_strings = set[Key]()
     written_collections = set[Key]()

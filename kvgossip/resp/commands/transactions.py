@@ -81,7 +81,7 @@ def _enqueue(
     if command.name in PUBLISH_COMMANDS:
         check_publishable(keyspace, *arguments[1:])
     if len(queue.commands) == _LARGE_QUEUE_COMMANDS:
-        keyspace.caller.node.on_large_request()
+        keyspace.caller.node.postpone_python_gc()
     queue.size = size
     queue.commands.append((command, arguments))
 

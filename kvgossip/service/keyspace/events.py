@@ -65,7 +65,7 @@ class KeyEvents:
             keyspace.caller.permit.check()
             check_ready(keyspace.caller.node)
             raise OperationError(Reason.NOT_READY, "the node has ended the subscription; subscribe again")
-        keyspace.begin()  # the reads below use the committed rows and the current time
+        keyspace.begin_run()  # the reads below use the committed rows and the current time
         notifications, shrunk = self._translate(events or ())
         for collection, redis_key in shrunk.items():
             if self._has_elements(collection) is False:

@@ -56,8 +56,8 @@ def look_up(
     if value is None and may_be_collection(keyspace, name):
         for kind in COLLECTION_TYPES:
             has_elements = yield from collection_exists(keyspace, kind, name)
-            was_suspended = first_run != keyspace.run_count
-            if was_suspended:  # another client may have set the string meanwhile
+            is_new_run = first_run != keyspace.run_count
+            if is_new_run:  # another client may have set the string meanwhile
                 value = keyspace.read_string(key)
             if has_elements and value is None:
                 return kind, None

@@ -1,14 +1,16 @@
 """One Redis client's access to the store. Every operation of this package takes a ``Keyspace``.
 
 All clients share one event loop, so a long command must not run in one piece. Such an operation is a
-generator (``Steps``) that yields wherever it can be suspended, and adds its work to ``Keyspace.cost``.
+generator (``Steps``) that yields wherever it can be paused, and adds its work to ``Keyspace.cost``.
 ``resp/pipeline.py`` executes a client's commands in *runs*, roughly like this::
 
-    keyspace.begin(transaction)
+    keyspace.begin_run(transaction)
     while keyspace.cost < RUN_COST:
         next(steps)
     ...                          # the node commits the transaction, and serves other clients
     keyspace.on_committed()
+
+An unfinished operation continues in the next run, so ``rows`` and ``wall_ms`` can change at a ``yield``.
 
 A node is *incomplete* while it has not copied all of its cluster's data. It cannot tell a missing key from
 one that it has not received, so ``check_complete`` rejects whatever depends on that
@@ -53,7 +55,7 @@ class UncommittedWrites:
     nx_writes: list[tuple[Key, Dot, int]] = field(default_factory=list)
     """The key, write ID and expiry time of each set-if-absent write, to detect a conflict with a peer's."""
     atomic_names: set[bytes] = field(default_factory=set)
-    """The names that atomic commands have written. Another client's suspended read of them must restart."""
+    """The names that atomic commands have written. Another client's paused read of them must restart."""
     replacements: list[list[tuple[Key, Stamp]]] = field(default_factory=list)
     """For each open savepoint, the arguments of the postponed ``staging.record_replacement`` calls."""
 
@@ -71,9 +73,9 @@ class Keyspace:
         self.written_ranges: dict[ReplicaId, tuple[int, int]] = {}
         """For WAIT: by writer ID, the counters of the first and the last durable write of this client."""
         self.run_count = 0
-        """Lets an operation detect that it was suspended, so that its earlier reads may be outdated."""
+        """Lets an operation detect that a new run has begun, so its earlier reads may be outdated."""
 
-        # The state of the current run, which ``begin`` resets.
+        # The state of the current run, which ``begin_run`` resets.
         self.transaction: Transaction | None = None
         self.rows: RowSource = caller.node.replica
         self.wall_ms = 0
@@ -88,7 +90,7 @@ class Keyspace:
         self.is_atomic = False
         """Set by a command whose steps must all share one transaction, such as EXEC or a script."""
 
-    def begin(self, transaction: Transaction | None = None) -> None:
+    def begin_run(self, transaction: Transaction | None = None) -> None:
         """Start a run in ``transaction``, or a read-only one on the committed rows."""
         self.transaction = transaction
         self.cost = 0
