@@ -260,8 +260,8 @@ class ChunkSource:
         while self._paced and (self._has_room_for_chunk or not self._requests):
             transfer = self._paced[0]
             assert transfer.bandwidth is not None
-            if now_ms < transfer.bandwidth.request_at_ms:
-                self.resume_at_ms = transfer.bandwidth.request_at_ms
+            if now_ms < transfer.bandwidth.next_pull_at_ms:
+                self.resume_at_ms = transfer.bandwidth.next_pull_at_ms
                 return
             # Charge the token bucket now. Waiting for the chunk would let a whole window exceed the limit.
             transfer.bandwidth.received.charge(transfer.size_at(transfer.unrequested[0]), now_ms)

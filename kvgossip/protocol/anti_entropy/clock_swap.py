@@ -8,16 +8,17 @@ Invariant: a node never adopts a clock that covers a write that it lacks. Two ru
 1. The nodes swap the clocks that they had committed when the session *opened*. Every write in those clocks
    was stored before the Merkle trees were compared, so the repair has delivered it if it was missing. A later
    clock could include a write to a range that had already been compared.
-2. The initiator adopts the peer's clock only if it durably merged everything that it fetched, and sends its
-   own only if the peer durably merged everything that was pushed.
+2. A clock is adopted only if the repair toward the adopting node is known to be complete. The initiator calls
+   a ``record_*`` method whenever an entry may not have got through, which rules out one or both directions
+   for the rest of the session.
 
-During the repair, the initiator calls a ``record_*`` method whenever an entry did not get through. Each rules
-out one or both directions for the rest of the session:
+For example, this node pushes key K, and the peer rejects it. This node's clock covers the write of K, so it
+is not sent. The peer's clock can still be adopted, because this node has all of the peer's writes.
 
-    event                                           adopt the peer's clock            send the local clock
-    rejected fetch (this node could not merge)      no                                no
-    withheld fetch (the peer left out values)       if the peer shares it             no
-    undelivered push (the peer did not merge)       unless this node missed a GC      no
+The exception is a node that is *behind*: its clock lacks writes whose tombstones other nodes may already have
+garbage-collected. K could then be a deleted key, so peers check such a node's pushes and tell it which rows
+to drop. Adopting the peer's clock fills the gaps and thereby ends those checks. A node that is behind
+therefore adopts it only if all its pushes got through.
 
 A large clock travels in parts. Each ``ClockShare`` request carries one part of the local clock, and its
 response, ``ClockShared``, one part of the peer's.
@@ -42,7 +43,6 @@ class ClockSwap:
     """Tracks in which directions a clock may safely travel, and which part is next."""
 
     def __init__(self, local_clock: NodeClock, *, is_behind: bool) -> None:
-        """``is_behind`` means that this node missed a round of tombstone GC, and may store deleted values."""
         self._is_behind = is_behind
         self._parts = [encode_clock(part) for part in local_clock.split(CLOCK_PART_REPLICAS)]
         self._peer_part_count = 0
@@ -63,13 +63,13 @@ class ClockSwap:
         self._may_adopt_clock = self._may_send_clock = False
 
     def record_withheld_fetch(self) -> None:
-        """Record that the peer may have withheld its versions of local keys, because the local disk is full.
+        """Record that this node's disk was full while it fetched keys that both nodes store.
 
-        Peers do not send values to a node that cannot store them. Without merging the peer's versions, this
-        node cannot tell whether the peer lacks the local ones.
+        This node normally merges the peer's version of such a key, and pushes the result back if it differs.
+        But peers send no values to a full node, so that push may be missing, and the peer may lack a write.
 
-        Adopting stays safe. Only the peer knows whether it really withheld anything, and if it did, it
-        refuses ``ClockShare`` and so never sends its clock (``full_disk_filter.py``).
+        The peer guards the other direction: if it has withheld a value, it refuses ``ClockShare``, so there
+        is no clock to adopt (``full_disk_filter.py``).
         """
         self._may_send_clock = False
 
@@ -77,8 +77,7 @@ class ClockSwap:
         """Record that the peer did not merge an entry from this node, and so lacks that write."""
         self._may_send_clock = False
         if self._is_behind:
-            # The peer has not checked whether the entry was deleted. With the peer's clock, this node would
-            # no longer count as behind, so no peer would ever check, and a deleted value could come back.
+            # Stay behind until a peer has checked this entry, or a deleted value could come back.
             self._may_adopt_clock = False
 
     # -- after the repair

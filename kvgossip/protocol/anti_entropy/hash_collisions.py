@@ -48,7 +48,7 @@ class CollisionRepair:
             self._repair_queue.pushes.add_range(key_hash, key_hash)
 
     def fetch_reported(self, response: Given) -> None:
-        """Fetch the peer's keys whose hashes collide with those of the pushed entries.
+        """Fetch the peer's keys whose hashes collide with those of the entries that were pushed as newer.
 
         The peer looks for other keys among its committed rows, after the merge. Its report is therefore right
         despite concurrent updates, a rejected entry or a retransmitted push.

@@ -10,6 +10,7 @@ retransmission slows that link further. The session therefore first sends a loss
 
 For example, request 7 times out, so probe 8 is sent. On a slow link, response 7 arrives before response 8,
 and nothing is resent. If response 8 arrives first, request 7 or its response was lost, and 7 is resent.
+The link is then known to be lossy, so if that copy times out too, it is resent without a probe.
 
 There are three timers:
 

@@ -15,7 +15,8 @@ A large entry is sent as an *offer*, an announcement that the receiver follows u
 chunks (``protocol/chunk_fetcher.py``).
 
 The peer's entry is merged first, and the result is pushed back only if it differs from the peer's version, so
-an entry crosses the wire once. A range that is empty on one side is streamed without descending.
+an entry crosses the wire once. If timestamps show that the local entry wins, it is pushed at once. A range
+that is empty on one side is streamed without descending.
 
 Both nodes normally have the same *GC horizon*, the agreed set of writes whose tombstones may be removed
 (``model/gc/horizon.py``). Otherwise a collected row would look like a missing one. A node is *behind* if it

@@ -1,17 +1,18 @@
-"""Congestion control for an anti-entropy session: the number, size and timing of its requests.
+"""Congestion control for an anti-entropy session, so that a repair fills the link without blocking it.
 
-The requests compare hash ranges (``Compare``), pull entries (``Fetch``) or push them (``Give``).
-``in_flight.py`` enforces the limits computed here (``requests_max``, ``pending_merges_max`` and
-``has_capacity``). It calls ``reserve`` when it sends a request, and ``release`` when the response arrives.
+The session's requests compare hash ranges (``Compare``), pull entries (``Fetch``) or push them (``Give``).
+``in_flight.py`` calls ``reserve`` when it sends one and ``release`` when the response arrives, and enforces
+the limits computed here. With default settings, a small repair on a LAN starts with these:
 
-The window counts the bytes of requests and of their expected responses. ``window_size.py`` adapts it to the
-speed of the link.
+    limit                 value      what it bounds
+    the window            128 KiB    the bytes of all outstanding requests and their expected responses
+    message_bytes_max     32 KiB     one request or response, so that none blocks a slow link for seconds
+    requests_max          8          the outstanding requests, however small they are
+    pending_merges_max    8          the responses that wait for the local disk
 
-One request or response carries at most ``message_bytes_max`` of entries. That is a fraction of the window, so
-that one message cannot block a slow link for seconds. With a window of 128 KiB, for example, a ``Fetch`` asks
-for 32 KiB, and about four are in flight. The setting ``batch_bytes_max`` is the upper bound.
-
-A bandwidth limit (``protocol/flow_control/token_bucket.py``) can delay requests further.
+The window adapts to the speed of the link (``window_size.py``), and ``message_bytes_max`` follows it, up to
+the setting ``batch_bytes_max``. ``requests_max`` grows with the round-trip time, up to the setting
+``exchange_requests_max``. An operator's bandwidth limit can delay requests further.
 
 Invariant: the responses to all outstanding requests fit in the peer's send queue, which drops any excess.
 ``message_bytes_max`` ensures this by dividing ``WINDOW_BYTES_MAX`` (2 MiB) among ``requests_max`` requests.
@@ -23,15 +24,13 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.protocol.anti_entropy.window_size import WINDOW_BYTES_MAX, WindowSize
-from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits
+from kvgossip.protocol.flow_control.repair_batch import LAN_REQUESTS, lan_requests_max
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
 
 MESSAGES_PER_WINDOW = 4
 """A message takes at most a quarter of the window, and a quarter of a second under a bandwidth limit."""
 MESSAGE_BYTES_MIN = 2 << 10
-LAN_REQUESTS = 8
-"""Enough concurrent requests for a LAN, where more would only delay clients."""
 ROUND_TRIP_MS_PER_REQUEST = 4
 """A high-latency link is allowed one concurrent request per this much round-trip time."""
 OLDER_PEER_REQUESTS_MAX = 12
@@ -78,12 +77,15 @@ class RequestWindow:
         ``missing_count`` is the difference between the two nodes' row counts, which predicts the size of the
         transfer.
         """
-        self._lan_requests_max = _lan_requests_max(tuning, link, missing_count)
+        self._lan_requests_max = (
+            lan_requests_max(tuning, missing_count) if link.supports_size_limit else LAN_REQUESTS
+        )
+        """How many requests may be outstanding on a link with negligible latency."""
         self.pending_merges_max = self._lan_requests_max
         """The most responses that may await their merge. It protects the disk, so it ignores the RTT."""
         self._tuning = tuning
         self._supports_size_limit = link.supports_size_limit
-        self.bandwidth = link.bandwidth
+        self._bandwidth = link.bandwidth
         self._window = WindowSize(round_trip_ms)
         self._reserved_bytes = 0
         self._reserved_count = 0
@@ -106,8 +108,8 @@ class RequestWindow:
     def message_bytes_max(self) -> int:
         """The size at which the next request or its response is full."""
         size = min(self._window.size_bytes // MESSAGES_PER_WINDOW, WINDOW_BYTES_MAX // self.requests_max)
-        if self.bandwidth is not None:
-            size = min(size, self.bandwidth.bytes_per_s // MESSAGES_PER_WINDOW)
+        if self._bandwidth is not None:
+            size = min(size, self._bandwidth.bytes_per_s // MESSAGES_PER_WINDOW)
         return min(max(size, MESSAGE_BYTES_MIN), self._tuning.batch_bytes_max)
 
     @property
@@ -116,21 +118,21 @@ class RequestWindow:
         return self._reserved_count < 2 or self._reserved_bytes < self._window.size_bytes
 
     def may_push(self, now_ms: int) -> bool:
-        return self.bandwidth is None or now_ms >= self.bandwidth.send_at_ms
+        return self._bandwidth is None or now_ms >= self._bandwidth.next_push_at_ms
 
     def may_pull(self, now_ms: int) -> bool:
-        return self.bandwidth is None or now_ms >= self.bandwidth.request_at_ms
+        return self._bandwidth is None or now_ms >= self._bandwidth.next_pull_at_ms
 
     def next_allowed_ms(self, now_ms: int) -> int | None:
         """Return when a throttled direction is next allowed, or None if neither is throttled."""
-        if self.bandwidth is None:
+        if self._bandwidth is None:
             return None
-        allowed_times = (self.bandwidth.send_at_ms, self.bandwidth.request_at_ms)
+        allowed_times = (self._bandwidth.next_push_at_ms, self._bandwidth.next_pull_at_ms)
         return min((at_ms for at_ms in allowed_times if at_ms > now_ms), default=None)
 
     def all_sent_by_ms(self, now_ms: int) -> int:
         """Return when everything pushed so far can have been transferred under the bandwidth limit."""
-        return now_ms if self.bandwidth is None else max(now_ms, self.bandwidth.sent.available_at_ms)
+        return now_ms if self._bandwidth is None else max(now_ms, self._bandwidth.all_sent_by_ms)
 
     def reserve(self, request: Compare | Fetch | Give, now_ms: int) -> WindowReservation:
         """Reserve window space and bandwidth for ``request`` and its expected response."""
@@ -139,10 +141,10 @@ class RequestWindow:
         response_bytes = int(bytes_max * self._fill_ratios[type(request)])
         self._reserved_bytes += request_bytes + response_bytes
         self._reserved_count += 1
-        if self.bandwidth is not None:
+        if self._bandwidth is not None:
             offers = request.offers if isinstance(request, Give) else ()  # large entries, fetched later
-            self.bandwidth.sent.charge(request_bytes + sum(offer.size for offer in offers), now_ms)
-            self.bandwidth.received.charge(response_bytes, now_ms)
+            self._bandwidth.sent.charge(request_bytes + sum(offer.size for offer in offers), now_ms)
+            self._bandwidth.received.charge(response_bytes, now_ms)
         return WindowReservation(request_bytes, response_bytes, bytes_max, self._delivered_bytes)
 
     def release(
@@ -161,9 +163,9 @@ class RequestWindow:
         response_bytes = size_of(response)
         self._reserved_bytes -= reservation.request_bytes + reservation.response_bytes
         self._reserved_count -= 1
-        if self.bandwidth is not None:
+        if self._bandwidth is not None:
             # ``reserve`` charged an estimate. Charge or refund the difference.
-            self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
+            self._bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
         self._record_fill_ratio(type(request), response_bytes / reservation.response_bytes_max)
         delivered = reservation.request_bytes + response_bytes
         self._delivered_bytes += delivered
@@ -178,18 +180,6 @@ class RequestWindow:
         # ``Fetch`` decays slowly: the short last response for one range is followed by full ones.
         decay = 31 / 32 if request_type is Fetch else 7 / 8
         self._fill_ratios[request_type] = max(ratio, self._fill_ratios[request_type] * decay)
-
-
-def _lan_requests_max(tuning: Tuning, link: PeerLink, missing_count: int) -> int:
-    """Return how many requests may be outstanding on a link with negligible latency.
-
-    A large transfer should keep ``LAN_REQUESTS`` batches of ``batch_rows_max`` rows in flight. A batch is
-    split into several messages so that clients are served in between, and each message takes one request.
-    """
-    is_large_transfer = missing_count > LAN_REQUESTS * tuning.batch_rows_max
-    if is_large_transfer and link.supports_size_limit:
-        return LAN_REQUESTS * exchange_message_limits(tuning).messages_per_batch
-    return LAN_REQUESTS
 
 
 def size_of(message: ExchangeMessage) -> int:

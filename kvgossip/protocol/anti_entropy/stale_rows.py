@@ -5,11 +5,12 @@ since deleted, and whose tombstone is already garbage-collected. The peer finds 
 vector but not in its store, and concludes that the row is *stale*. Its response has one decision per pushed
 entry (``model/gc/resurrection.py``), of which two need action here:
 
-* ``ROW_DELETED``: the key no longer exists.
+* ``ROW_DELETED``: the key no longer exists. This node drops its row.
 * ``ROW_REPLACED``: all or part of the pushed entry was deleted, and the peer has another entry for the key.
+  This node fetches that entry.
 
-A pushed item is an ``InlineEntry``, which has the entry's bytes, or an ``Offer``, which only names a large
-entry for the peer to fetch.
+A small entry is pushed with its bytes, as an ``InlineEntry``. A large one is only named, by an ``Offer``, and
+the peer downloads it. In both cases the peer has merged any live part of the entry before it responds.
 """
 
 from collections.abc import Callable
@@ -47,20 +48,23 @@ class StaleRowCleaner:
                 self._replace(item)
 
     def _replace(self, item: InlineEntry | Offer) -> None:
-        # An LWW register holds a single value, so all of it is stale. Other types may be partly live, and the
-        # merge with the peer's entry keeps that part.
-        if _is_lww_register(item):
+        if _should_drop_before_fetch(item):
             self._drop(item)
         # Pull the peer's entry. A fetch takes an inclusive range of key hashes, here a range of one.
         key_hash = self._hash_key(item.key)
         self._repair_queue.fetch(key_hash, key_hash, local_key=item.key)
 
 
-def _is_lww_register(item: InlineEntry | Offer) -> bool:
-    """Return True for an LWW register. An offer has no bytes to inspect, so any ``kv`` offer counts as one.
+def _should_drop_before_fetch(item: InlineEntry | Offer) -> bool:
+    """Return True if the stale row is, or could be, a last-write-wins (LWW) register.
 
-    A large counter is thus dropped whole. The peer has merged its live part, which the fetch brings back.
+    Such a register holds a single value, which could win the merge with the fetched entry by its timestamp.
+    For other types, that merge removes the deleted part and keeps the rest.
     """
-    # ``peek_stamp`` returns 0 for every entry other than a ``kv`` LWW register.
-    is_register = isinstance(item, Offer) or bool(peek_stamp(item.key, item.data))
-    return kind_of(item.key) is Kind.KV and is_register
+    if kind_of(item.key) is not Kind.KV:  # a ``KV`` key holds either an LWW register or a counter
+        return False
+    if isinstance(item, Offer):
+        # The type is unknown without the bytes. Dropping a counter is unnecessary but safe, because the fetch
+        # brings its live part back.
+        return True
+    return peek_stamp(item.key, item.data) != 0  # a counter has no LWW timestamp, which reads as 0

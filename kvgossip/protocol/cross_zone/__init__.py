@@ -5,6 +5,7 @@ In reading order:
 * ``zone_map``: groups the members by zone and selects each gateway deterministically.
 * ``sender``: pushes new writes to one node per zone.
 * ``remote_zone``, ``zone_queue``, ``send_window``: the sender's state, queue and timeouts for one zone.
+* ``update``: one queued write.
 * ``receivers``: fails over to another node of the zone.
 * ``route``, ``relay_selector``: send writes through a third zone if a link fails.
 * ``relay_service``: forwards such writes in the third zone.

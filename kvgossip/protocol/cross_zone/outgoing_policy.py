@@ -33,7 +33,7 @@ class OutgoingPolicy:
     schedule_exchange: ScheduleExchange
     role: LocalRole
     syncs: GatewaySyncs
-    """Notes when exchanges begin, because one that began too early cannot satisfy a delegated request."""
+    """Records the times and outcomes of exchanges, to report them to the nodes that delegate to this one."""
     reachability: Reachability
     reservations: ZoneReservations
     """While data is arriving from one node of a zone, blocks exchanges with its other nodes."""
@@ -48,11 +48,11 @@ class OutgoingPolicy:
         self._preapproved &= zone_map.remote_addresses()
 
     def preapprove(self, peer: Address) -> None:
-        """Allow the next exchange with ``peer``, in which the two nodes swap roles.
+        """Let the next exchange with ``peer`` skip all checks, because it replaces one that ``peer`` opened.
 
-        The initiator paces an exchange, and a peer of an older release would ignore this node's bandwidth
-        limit. This node has therefore declined the peer's exchange, which was already approved, and initiates
-        it instead.
+        1. B1, which runs an older release, opens an exchange with A1. A1's ``IncomingPolicy`` approves it.
+        2. A1 has a bandwidth limit. The initiator must enforce that, and B1 would ignore it.
+        3. A1 therefore declines, calls this method, and opens the exchange with B1 itself.
         """
         if self._map.find_in_other_zone(peer) is not None:
             self._preapproved.add(peer)

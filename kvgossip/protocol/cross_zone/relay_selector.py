@@ -10,7 +10,8 @@ this node cannot reach zone B, but zone C can. The route to B then goes through 
 
 Any message from B returns the route to ``NORMAL`` (``sender.py``). So does the loss of the relay.
 
-A zone ``accepts_pushes`` unless it is relayed or all probes of its nodes have timed out.
+A zone ``accepts_pushes`` unless it is relayed or all probes of its nodes have timed out. A search alone
+does not change that.
 
 Invariants: every relay accepts pushes, and the queue of a relayed target is empty.
 """
@@ -20,7 +21,7 @@ from collections.abc import Callable, Sequence
 from kvgossip.model.ids import Address
 from kvgossip.protocol.cross_zone.remote_zone import RemoteZone
 from kvgossip.protocol.cross_zone.route import RouteState
-from kvgossip.protocol.cross_zone.send_window import Update
+from kvgossip.protocol.cross_zone.update import Update
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RouteAnswer, RouteAsk

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import VersionLineage
 from kvgossip.protocol.cross_zone.remote_zone import RemoteZone
-from kvgossip.protocol.cross_zone.send_window import Update
+from kvgossip.protocol.cross_zone.update import Update
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RouteAnswer, RouteAsk
 

@@ -1,7 +1,7 @@
-"""A send window: the updates that wait to be sent to a zone, and the unacknowledged pushes.
+"""Flow control and timeouts for the writes that this node replicates to another zone.
 
-A *push* is one batch of updates. The window limits the pushes in flight, and decides when one has failed.
-That happens in two cases:
+An ``Update`` is a written key that waits to be sent, and a *push* is a message with a batch of them. The send
+window limits the pushes in flight, and decides when one has failed. That happens in two cases:
 
 * The receiver is *silent*: no frame of any kind has arrived from it for one timeout.
 * The receiver has *stalled*: it sends other frames, but makes no progress for ``STALL_TIMEOUTS`` timeouts.
@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.version_lineage import VersionLineage
+from kvgossip.protocol.cross_zone.update import Update
 
 PUSHES_MAX = 8
 """The most unacknowledged pushes of a window."""
@@ -31,39 +31,6 @@ STALL_TIMEOUTS = 5
 
 
 @dataclass(slots=True)
-class Update:
-    """A key that a zone has not acknowledged. Its entry is read when it is sent."""
-
-    key: Key
-    lineage: VersionLineage
-    """The IDs of the undelivered writes that the entry overwrote (``model/version_lineage.py``).
-
-    They are sent with the entry, so that the receiver's version vector has no gaps.
-    """
-    relay_to: frozenset[str] = frozenset()
-    """The zones to which the receiver, acting as a relay, should forward the entry.
-
-    A relay passes updates on to zones that this node cannot reach directly.
-    """
-    is_forward_only: bool = False
-    """True if the relay was already sent this entry, so an offer is enough to have it forwarded.
-
-    An *offer* names an entry without its bytes. A receiver that lacks the entry requests it in chunks.
-    """
-
-    def without_forwarding(self) -> "Update":
-        """Return a copy that its receiver does not pass on to any other zone."""
-        return Update(self.key, self.lineage)
-
-    def as_request_to_forward(self, target_zone: str) -> "Update":
-        """Return a copy that only asks a relay to pass the entry on to ``target_zone``.
-
-        The node that made the write pushes it to every zone, so the relay gets its own copy that way.
-        """
-        return Update(self.key, self.lineage, frozenset([target_zone]), is_forward_only=True)
-
-
-@dataclass(slots=True)
 class ZonePush:
     """An unacknowledged push."""
 
@@ -71,7 +38,10 @@ class ZonePush:
     updates: list[Update]
     size: int
     started_ms: int
-    """The start of the stall timeout. An ack of an earlier push or a chunk request restarts it."""
+    """The start of the stall timeout. Progress restarts it.
+
+    Progress means that the receiver acknowledges an earlier push, or requests a chunk of a large entry.
+    """
     heard_ms: int
     """The start of the silence timeout. Any frame from the receiver restarts it, unless ``is_lost``."""
     is_lost: bool = False

@@ -26,7 +26,8 @@ from kvgossip.protocol.cross_zone.relay_selector import RelaySelector
 from kvgossip.protocol.cross_zone.relay_service import RelayService
 from kvgossip.protocol.cross_zone.remote_zone import RemoteZone
 from kvgossip.protocol.cross_zone.route import ZoneRoute
-from kvgossip.protocol.cross_zone.send_window import SendWindow, Update, ZonePush
+from kvgossip.protocol.cross_zone.send_window import SendWindow, ZonePush
+from kvgossip.protocol.cross_zone.update import Update
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
 from kvgossip.protocol.cross_zone.zone_queue import ZoneQueue
 from kvgossip.protocol.gossip.pushes import ReadRow
@@ -230,7 +231,10 @@ class ZoneSender:
     # -- sending
 
     def _enqueue(self, zone: RemoteZone, update: Update, now_ms: int) -> None:
-        """Queue an update. If the zone accepts no pushes, request anti-entropy a little later instead."""
+        """Queue an update. If the zone accepts no pushes, request anti-entropy a little later instead.
+
+        Callers pass the relay in place of a relayed zone, so only an unreachable zone misses updates.
+        """
         if not zone.accepts_pushes:
             # Anti-entropy may still get through, by way of the node that runs it for this node's zone.
             if zone.anti_entropy_due_ms is None:

@@ -12,7 +12,13 @@ send windows (``send_window.py``), each with its own unsent keys and pushes in f
     up to one chunk           Offer          small_window
     several chunks            Offer          large_window
 
-An update can also ask the receiver to forward the entry to zones that this node cannot reach (``relay_to``).
+Besides its key, an update has three fields:
+
+* ``lineage`` has the IDs of the write and of those that it overwrote. If write 8 overwrites write 7 in the
+  queue, only 8 is sent, along with the ID of 7, so that the receiver's version vector has no gap.
+* ``relay_to`` names the zones that this node cannot reach, to which the receiver should forward the entry.
+* ``is_forward_only`` is set if forwarding is the only purpose. For example, a write has gone to this zone,
+  and then the link to another zone fails. The key is queued here again, and is offered whatever its size.
 
 Invariant: every unacknowledged key is either unsent or in flight in one of the windows.
 """
@@ -22,7 +28,8 @@ from dataclasses import dataclass
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.cross_zone.send_window import SLOW_BYTES_PER_MS, SendWindow, Update
+from kvgossip.protocol.cross_zone.send_window import SLOW_BYTES_PER_MS, SendWindow
+from kvgossip.protocol.cross_zone.update import Update
 from kvgossip.protocol.gossip.pushes import SUPERSEDED_DOT_BYTES, ReadRow, encode_superseded
 from kvgossip.wire.messages import InlineEntry, Offer, RumorPush
 
@@ -43,9 +50,9 @@ class Batch:
         return tuple(sorted(self.updates[0].relay_to))
 
     def to_message(self, sequence: int, relay_to: tuple[str, ...]) -> RumorPush:
-        overwritten_dots = (update.lineage.superseded for update in self.updates)
-        encoded_dots = encode_superseded(enumerate(overwritten_dots))
-        return RumorPush(sequence, self.entries, self.offers, encoded_dots, relay_to=relay_to)
+        overwritten_ids = (update.lineage.superseded for update in self.updates)
+        encoded_ids = encode_superseded(enumerate(overwritten_ids))
+        return RumorPush(sequence, self.entries, self.offers, encoded_ids, relay_to=relay_to)
 
 
 class ZoneQueue:
@@ -79,13 +86,11 @@ class ZoneQueue:
     def add(self, update: Update) -> None:
         """Queue an update, which takes the place of any earlier update of its key."""
         key = update.key
-        earlier = self.unacked.get(key)
+        earlier = self.unacked.get(key)  # either unsent or in flight
         if earlier is not None:
-            # The receiver may never get the earlier write, and needs its dot (write ID) to avoid a gap in its
-            # version vector. A mere request to forward the entry is no new write, and keeps the same dots.
-            if update.is_forward_only:
+            if update.is_forward_only:  # not a new write, so it overwrites nothing
                 update.lineage = earlier.lineage
-            else:
+            else:  # the earlier write may never arrive, so add its ID to the overwritten ones
                 update.lineage = update.lineage.replacing(earlier.lineage)
 
         # The new entry's size is unknown, so the key returns to the small window, or keeps its place there.
@@ -93,7 +98,7 @@ class ZoneQueue:
         if unsent is None:
             unsent = self.small_window.unsent.get(key)
         if unsent is not None:
-            # The new update must also reach every zone that the unsent one was meant for.
+            # The earlier update was not in flight and will now never be sent, so this one does both jobs.
             update.relay_to |= unsent.relay_to
             update.is_forward_only = update.is_forward_only and unsent.is_forward_only
         self.unacked[key] = self.small_window.unsent[key] = update
@@ -132,7 +137,7 @@ class ZoneQueue:
                 entries.append(item)
                 inline_updates.append(update)
                 size += len(key) + len(item.data)
-            # A push also lists the dots (IDs) of the undelivered writes that each entry overwrote.
+            # A push also lists the IDs of the undelivered writes that each entry overwrote.
             size += SUPERSEDED_DOT_BYTES * len(update.lineage.superseded)
             row_count += 1
             relay_to = update.relay_to

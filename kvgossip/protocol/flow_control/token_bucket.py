@@ -43,11 +43,16 @@ class BandwidthLimit:
         self.received = TokenBucket(bytes_per_s)
 
     @property
-    def send_at_ms(self) -> int:
+    def all_sent_by_ms(self) -> int:
+        """When the data sent so far will have been transferred at the limited rate."""
+        return self.sent.available_at_ms
+
+    @property
+    def next_push_at_ms(self) -> int:
         """The earliest time at which data may be sent."""
         return max(self.sent.available_at_ms, self.received.available_at_ms - REVERSE_DEBT_MS)
 
     @property
-    def request_at_ms(self) -> int:
+    def next_pull_at_ms(self) -> int:
         """The earliest time at which data may be requested."""
         return max(self.received.available_at_ms, self.sent.available_at_ms - REVERSE_DEBT_MS)

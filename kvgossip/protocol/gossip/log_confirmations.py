@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.gossip.log_cursor import LogCursor
-from kvgossip.protocol.gossip.log_replay import NO_ACK_SEQUENCE
+from kvgossip.protocol.gossip.pushes import NO_ACK_SEQUENCE
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NOT_ALL_REACHABLE, DeliveryConfirmation, RumorPush
 

@@ -26,9 +26,9 @@ from typing import NamedTuple
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.flow_control.congestion_window import QUEUE_DELAY_MS, CongestionWindow
+from kvgossip.protocol.flow_control.repair_batch import HIGH_LATENCY_BATCHES_MAX
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.gossip.log_replay import (
-    HIGH_LATENCY_BATCHES_MAX,
     LOG_BYTES_MAX,
     WINDOW_BYTES_MAX,
     LogReplay,

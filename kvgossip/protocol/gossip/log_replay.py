@@ -4,10 +4,13 @@ This resembles hinted handoff. The *backlog* is the latest version of each key t
 is sent in messages called *pushes*. For example, if a peer returns after this node has written 5,000 keys,
 this node sends it one push. Once that is acknowledged, the rest follows with several pushes in flight.
 
-A small backlog is treated like any other writes. A large one is replayed in ``EXCLUSIVE`` mode, so that
-nothing else sends the same entries: this node postpones anti-entropy, and a *marker* on each push asks the
-peer to do the same and not to gossip the entries. If the peer never acknowledged the previous replay, the
-mode is ``DOUBTFUL``, and anti-entropy keeps running until the first acknowledgment (``replay_mode.py``).
+The mode of a replay decides whether anti-entropy, which would send the same entries, waits for it:
+
+* ``PLAIN``: the backlog is small, so duplicates do no harm and nothing waits.
+* ``EXCLUSIVE``: the backlog is large. This node postpones anti-entropy, and sends *wait hints* that ask the
+  peer to do the same, if its release supports them (``replay_mode.py``).
+* ``DOUBTFUL``: the backlog is large, but the peer never acknowledged the previous replay and may still be
+  unreachable. Nothing waits until an acknowledgment makes the replay ``EXCLUSIVE``.
 
 A congestion window (``protocol/flow_control/congestion_window.py``) limits the number and size of the pushes.
 A peer is often marked live before it is connected, so lost pushes are resent when a frame arrives from it.
@@ -22,9 +25,9 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
-from kvgossip.protocol.flow_control.repair_batch import replay_message_limits
+from kvgossip.protocol.flow_control.repair_batch import replay_message_limits, replay_pushes_max
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.replay_mode import ReplayMarkers, ReplayMode, choose_mode
+from kvgossip.protocol.gossip.replay_mode import ReplayMessages, ReplayMode, choose_mode
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import InlineEntry, RumorAnswer, RumorPush
 
@@ -34,16 +37,6 @@ SMALL_BACKLOG_BYTES_MAX = 256 << 10
 """A backlog of more bytes is large, however few entries it has."""
 REPLAY_SEQUENCE_BASE = 1 << 63
 """Replay pushes are numbered from here up, which tells their acknowledgments from those of other pushes."""
-NO_ACK_SEQUENCE = 0
-"""The sequence number of an empty push that the peer does not acknowledge."""
-BATCHES_IN_FLIGHT_MAX = 4
-"""The most unacknowledged batches, of ``batch_rows_max`` entries each, on a low-latency link.
-
-A node serves no clients while it merges a push, so each batch is split into several pushes. Counting batches
-keeps that split from reducing the number of entries per round trip.
-"""
-HIGH_LATENCY_BATCHES_MAX = 16
-"""The same limit for a high-latency link."""
 WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
 CONNECT_GRACE_MS = 1_500
@@ -75,7 +68,7 @@ class LogReplay:
         self._outbox = outbox
         self._sequences = sequences
         self._window = CongestionWindow(WINDOW_BYTES_MAX)
-        self._markers = ReplayMarkers(tuning, self._window, supports_wait_hint=supports_wait_hint)
+        self._messages = ReplayMessages(tuning, self._window, supports_wait_hint=supports_wait_hint)
         self._timer = PushTimer(to, tuning.rumor_timeout_ms, outbox.backlog)
         self._unsent: deque[InlineEntry] = deque()
         self._pushes: dict[int, _Push] = {}
@@ -83,14 +76,14 @@ class LogReplay:
         self._last_probe = 0
         """The sequence number of the latest probe: an empty push that tests whether earlier ones are lost."""
         self._message_limits = replay_message_limits(tuning)
-        self._pushes_per_batch = 1
-        """How the current backlog is split. It is 1 if the whole backlog fits in one push."""
+        self._initial_count = 0
+        """The number of entries with which the current replay began."""
         self._small_backlog_max = tuning.hot_after_exchange_max
         """A backlog of more entries is large. Anti-entropy uses this setting for the same decision."""
         self._mode = ReplayMode.PLAIN
         self._tries_left = 0
         self._awaits_first_ack = False
-        """True from the peer's return until its first acknowledgment. Meanwhile, only one push is sent."""
+        """True if the latest replay, running or abandoned, has had no acknowledgment yet."""
         self.busy_until_ms = 0
         """Anti-entropy is postponed until this time."""
         self.sent_count = 0
@@ -108,9 +101,10 @@ class LogReplay:
         Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy, which transfers
         from one peer at a time. Replay would have all peers send their writes at once.
         """
-        was_previous_replay_ignored = self._awaits_first_ack
-        is_still_trying = was_previous_replay_ignored and len(self) > 0
-        if not is_still_trying:  # new attempts on every return would retransmit endlessly on a slow link
+        # A peer can return again while an unanswered replay is still being retried. Granting new attempts
+        # each time would retransmit endlessly on a slow link.
+        is_retrying = self._awaits_first_ack and len(self) > 0
+        if not is_retrying:
             self._tries_left = TRIES_MAX
 
         backlog = self._take_backlog_with(missed)
@@ -118,11 +112,10 @@ class LogReplay:
         if not backlog or self._exceeds_log_limits(backlog) or (is_large and is_limited):
             return  # anti-entropy repairs whatever is missing
 
-        self._mode = choose_mode(is_large=is_large, was_previous_replay_ignored=was_previous_replay_ignored)
+        self._mode = choose_mode(is_large=is_large, was_previous_replay_ignored=self._awaits_first_ack)
         if self._mode is ReplayMode.EXCLUSIVE:
             self.busy_until_ms = now_ms + CONNECT_GRACE_MS
-        fits_one_push = len(backlog) <= self._message_limits.rows_max
-        self._pushes_per_batch = 1 if fits_one_push else self._message_limits.messages_per_batch
+        self._initial_count = len(backlog)
         self._unsent = deque(backlog)
         self._awaits_first_ack = True
         self._send(now_ms)
@@ -172,7 +165,7 @@ class LogReplay:
         self._postpone_anti_entropy()
 
     def check_invariants(self) -> None:
-        assert len(self._pushes) <= HIGH_LATENCY_BATCHES_MAX * self._pushes_per_batch
+        assert len(self._pushes) <= self._pushes_max(is_high_latency=True)
         assert len(self) <= self._tuning.rumors_hot_max
 
     # -- the backlog
@@ -204,28 +197,26 @@ class LogReplay:
             self._timer.restart(now_ms)
         while self._unsent and self._has_capacity():
             push = self._next_push(now_ms)
-            if self._markers.uses_wait_hints(self._mode) and self._awaits_first_ack:
-                self._announce(push)
-            marker = self._markers.for_push(self._mode, push.size, is_last=not self._unsent)
+            if self._messages.uses_wait_hints(self._mode) and self._awaits_first_ack:
+                # On a slow link, this small message arrives long before the first push.
+                self._outbox.send(self._peer, self._messages.wait_hint(push.size))
             sequence = next(self._sequences)
             self._pushes[sequence] = push
             self.sent_count += len(push.entries)
-            self._outbox.send(
-                self._peer, RumorPush(sequence, tuple(push.entries), offers=(), confirmation=marker)
+            message = self._messages.push(
+                self._mode, sequence, push.entries, push.size, is_last=not self._unsent
             )
+            self._outbox.send(self._peer, message)
         self._postpone_anti_entropy()
 
-    def _announce(self, first_push: _Push) -> None:
-        """Ask the peer to postpone anti-entropy. On a slow link, this arrives long before ``first_push``."""
-        marker = self._markers.with_wait_hint(first_push.size)
-        self._outbox.send(self._peer, RumorPush(NO_ACK_SEQUENCE, entries=(), offers=(), confirmation=marker))
-
     def _has_capacity(self) -> bool:
-        if self._awaits_first_ack:
+        if self._awaits_first_ack:  # the peer may not be connected yet, so risk only one push
             return not self._pushes
-        batches_max = HIGH_LATENCY_BATCHES_MAX if self._window.is_high_latency else BATCHES_IN_FLIGHT_MAX
-        pushes_max = batches_max * self._pushes_per_batch
+        pushes_max = self._pushes_max(is_high_latency=self._window.is_high_latency)
         return len(self._pushes) < pushes_max and self._bytes_in_flight() < self._window.size
+
+    def _pushes_max(self, *, is_high_latency: bool) -> int:
+        return replay_pushes_max(self._message_limits, self._initial_count, is_high_latency=is_high_latency)
 
     def _next_push(self, now_ms: int) -> _Push:
         """Build a push of about half the window, so that new writes do not wait long on a slow link."""

@@ -124,7 +124,7 @@ class RumorMonger:
                 self._refresh(old, source)
                 return
             if was_deferred and old.lineage.includes(lineage):
-                return  # a later version has become hot in the meantime
+                return  # digests have no order, but the dots show that a later version has become hot
             lineage = self._supersede(old, lineage)
 
         # If the version was merged with a local write that no peer has been sent, even ``source`` lacks it.
@@ -235,16 +235,16 @@ class RumorMonger:
         if source is not None:
             self.record_known_by(rumor.key, rumor.digest, source)
 
-    def _supersede(self, old: Rumor, new_dots: VersionLineage) -> VersionLineage:
-        """Stop spreading an overwritten version, and return the dots that its successor must carry.
+    def _supersede(self, old: Rumor, new_lineage: VersionLineage) -> VersionLineage:
+        """Stop spreading an overwritten version, and return the lineage that its successor must carry.
 
         If write 8 overwrites write 7, a peer that lacks 7 will get only 8. It needs the dot of 7 as well, to
         avoid a gap in its version vector.
         """
         del self._hot.by_key[old.key]
         if any(address not in old.known_by for address in self._targets):
-            return new_dots.replacing(old.lineage)
-        return new_dots
+            return new_lineage.replacing(old.lineage)
+        return new_lineage
 
     def _must_forward(self, source: Address, *, replaced: Rumor | None) -> bool:
         """Return True if this node has to spread a version that it received from ``source``."""

@@ -10,7 +10,7 @@ link, it therefore gets more time, and this node sends an empty push 8 as a prob
 
 An entry that is too big for a push is only announced, by an *offer*. The peer fetches the entry in chunks,
 and only then acknowledges the push. Entries of a full chunk or more take long to fetch, so they are offered
-in separate, *bulky* pushes.
+in separate, *bulky* pushes. Once the peer has begun to fetch, a probe that overtakes an offer proves no loss.
 
 Invariant: each peer has at most ``PUSHES_MAX`` ordinary and ``BULKY_PUSHES_MAX`` bulky pushes unacknowledged,
 and a rumor is in at most one of them.

@@ -7,9 +7,14 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
-from kvgossip.protocol.anti_entropy.request_window import LAN_REQUESTS, PeerLink, RequestWindow
-from kvgossip.protocol.flow_control.repair_batch import exchange_message_limits, replay_message_limits
-from kvgossip.protocol.gossip.log_replay import BATCHES_IN_FLIGHT_MAX, REPLAY_SEQUENCE_BASE, LogReplay
+from kvgossip.protocol.anti_entropy.request_window import PeerLink, RequestWindow
+from kvgossip.protocol.flow_control.repair_batch import (
+    BATCHES_IN_FLIGHT_MAX,
+    LAN_REQUESTS,
+    exchange_message_limits,
+    replay_message_limits,
+)
+from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages
 from tests.protocol.stores import ExchangePeer, Wire, assert_converged, kv

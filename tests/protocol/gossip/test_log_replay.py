@@ -5,8 +5,8 @@ from itertools import count
 import pytest
 
 from kvgossip.model.ids import Address
+from kvgossip.protocol.flow_control.repair_batch import BATCHES_IN_FLIGHT_MAX
 from kvgossip.protocol.gossip.log_replay import (
-    BATCHES_IN_FLIGHT_MAX,
     CONNECT_GRACE_MS,
     REPLAY_GRACE_MS,
     REPLAY_SEQUENCE_BASE,
