@@ -62,7 +62,7 @@ class _JoinedRound:
 
 
 class GcAgreement:
-    """Takes part in the rounds of other members. ``GcLeader`` runs those that this node starts."""
+    """Takes part in the rounds of other members, and hands those that this node starts to ``GcLeader``."""
 
     def __init__(
         self,

@@ -66,7 +66,7 @@ class ClockSwap:
         """Record that this node's disk was full while it fetched keys that both nodes store.
 
         This node normally merges the peer's version of such a key, and pushes the result back if it differs.
-        But peers send no values to a full node, so that push may be missing, and the peer may lack a write.
+        But peers withhold values from a full node. That push may then be missing, and the peer lack a write.
 
         The peer guards the other direction: if it has withheld a value, it refuses ``ClockShare``, so there
         is no clock to adopt (``full_disk_filter.py``).

@@ -7,7 +7,7 @@ The node first syncs with the gateway, so that the gateway has all of its data. 
 (``GatewayAsk``) every ``POLL_MS`` until the gateway reports the outcome. So that a partial partition cannot
 prevent convergence, the node may *bypass* the gateway and exchange with the other zone directly in two cases:
 
-* The gateway does not respond.
+* The gateway does not respond, or the sync with it fails.
 * The gateway cannot reach the other zone, although this node has heard from it.
 
 If neither node can reach the zone, there is no bypass: the request waits for the first frame from that zone.

@@ -38,7 +38,7 @@ class _DeferredBatch(NamedTuple, Generic[T]):
 
 
 @dataclass(slots=True)
-class _Origin(Generic[T]):
+class _Writer(Generic[T]):
     """The deferred updates from one writer, which is the ``sender`` of their pushes."""
 
     wait_until_ms: int = 0
@@ -52,7 +52,7 @@ class DeferredRumors(Generic[T]):
     def __init__(self, tuning: Tuning, forward: Callable[[Address, Sequence[T], int], None]) -> None:
         self._tuning = tuning
         self._forward = forward
-        self._origins: dict[Address, _Origin[T]] = {}
+        self._writers: dict[Address, _Writer[T]] = {}
         self.members_fingerprint = NOT_ALL_REACHABLE
         """A hash of the set of live cluster members, including this node. The caller must update it."""
         self.deferred_count = 0
@@ -85,54 +85,54 @@ class DeferredRumors(Generic[T]):
         if self.deferred_count + len(updates) > self._tuning.rumors_hot_max:
             self._forward(sender, updates, now_ms)
             return
-        origin = self._origins.get(sender)
-        if origin is None:
-            origin = self._origins[sender] = _Origin()
-        self._extend_wait(origin, confirmation, now_ms)
-        origin.batches.append(_DeferredBatch(start, end, now_ms, updates))
+        writer = self._writers.get(sender)
+        if writer is None:
+            writer = self._writers[sender] = _Writer()
+        self._extend_wait(writer, confirmation, now_ms)
+        writer.batches.append(_DeferredBatch(start, end, now_ms, updates))
         self.deferred_count += len(updates)
 
     def handle_confirmation(self, sender: Address, confirmation: DeliveryConfirmation, now_ms: int) -> None:
         """Drop the deferred updates that ``confirmation`` reports as delivered to all peers."""
-        origin = self._origins.get(sender)
-        if origin is None or not self.matches_membership(confirmation):
+        writer = self._writers.get(sender)
+        if writer is None or not self.matches_membership(confirmation):
             return
-        self._extend_wait(origin, confirmation, now_ms)
-        batches, origin.batches = origin.batches, deque()
+        self._extend_wait(writer, confirmation, now_ms)
+        batches, writer.batches = writer.batches, deque()
         for batch in batches:
             if confirmation.acked_from <= batch.start and batch.end <= confirmation.acked_to:
                 self.deferred_count -= len(batch.updates)
                 self.suppressed_count += len(batch.updates)
             else:
-                origin.batches.append(batch)
-        if not origin.batches:
-            del self._origins[sender]
+                writer.batches.append(batch)
+        if not writer.batches:
+            del self._writers[sender]
 
     def forward_all(self, now_ms: int) -> None:
         """Forward all deferred updates now, because this node is about to leave."""
-        for origin in self._origins.values():
-            origin.wait_until_ms = now_ms
+        for writer in self._writers.values():
+            writer.wait_until_ms = now_ms
         self.handle_timer(now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
-        for sender, origin in list(self._origins.items()):
-            while origin.batches and self._deadline_ms(origin) <= now_ms:
-                updates = origin.batches.popleft().updates
+        for sender, writer in list(self._writers.items()):
+            while writer.batches and self._deadline_ms(writer) <= now_ms:
+                updates = writer.batches.popleft().updates
                 self.deferred_count -= len(updates)
                 self._forward(sender, updates, now_ms)
-            if not origin.batches:
-                del self._origins[sender]
+            if not writer.batches:
+                del self._writers[sender]
 
     def next_deadline_ms(self) -> int | None:
-        return min(map(self._deadline_ms, self._origins.values())) if self._origins else None
+        return min(map(self._deadline_ms, self._writers.values())) if self._writers else None
 
     def check_invariants(self) -> None:
-        assert all(origin.batches for origin in self._origins.values())
-        counts = [len(batch.updates) for origin in self._origins.values() for batch in origin.batches]
+        assert all(writer.batches for writer in self._writers.values())
+        counts = [len(batch.updates) for writer in self._writers.values() for batch in writer.batches]
         assert sum(counts) == self.deferred_count <= self._tuning.rumors_hot_max
 
-    def _deadline_ms(self, origin: _Origin[T]) -> int:
-        return min(origin.wait_until_ms, origin.batches[0].received_ms + self._tuning.rumor_timeout_ms)
+    def _deadline_ms(self, writer: _Writer[T]) -> int:
+        return min(writer.wait_until_ms, writer.batches[0].received_ms + self._tuning.rumor_timeout_ms)
 
-    def _extend_wait(self, origin: _Origin[T], confirmation: DeliveryConfirmation, now_ms: int) -> None:
-        origin.wait_until_ms = now_ms + max(self._tuning.rumor_interval_ms, confirmation.wait_ms)
+    def _extend_wait(self, writer: _Writer[T], confirmation: DeliveryConfirmation, now_ms: int) -> None:
+        writer.wait_until_ms = now_ms + max(self._tuning.rumor_interval_ms, confirmation.wait_ms)

@@ -1,5 +1,7 @@
 """Tracks one peer's progress through the replication log (``replication_log.py``), much as TCP does.
 
+The log holds this node's own writes, which it sends directly to every peer.
+
     ... skipped ... | acknowledged | in flight | unsent ...
                   start          acked        sent
 
@@ -9,13 +11,6 @@ entries, and its sequence number is the position after its last entry. If a push
 
 A *burst* begins when the peer has more unacknowledged entries than fit in one push, and ends when only a few
 remain. While a burst crosses a slow link, anti-entropy waits, because it would send the same entries again.
-
-The log holds this node's own writes, which it sends directly to every peer. A *replay* is separate from a
-rewind: like hinted handoff, it sends a returning peer the latest version of each key that it missed while it
-was away (``log_replay.py``).
-
-Once every peer has acknowledged a write, this node tells them so in a *delivery confirmation*. A receiver
-gossips the write onward only if none arrives, since this node may then have failed before reaching everyone.
 """
 
 from collections import deque
@@ -49,7 +44,7 @@ BACKLOG_MS_MAX = 2_000
 BACKLOG_BYTES_MIN = 512 << 10
 """A nearby peer with a backlog this small keeps up, however low its throughput is."""
 THROUGHPUT_SAMPLE_MS_MIN = 20
-"""A push counts as having taken at least this long, because even a slow link may let a short burst pass."""
+"""A push counts as having taken at least this long, because even a slow link may pass a few packets fast."""
 
 
 class LogPeer(NamedTuple):
@@ -58,10 +53,7 @@ class LogPeer(NamedTuple):
     address: Address
     replica: ReplicaId
     supports_wait_hint: bool = False
-    """True if the peer understands a ``DeliveryConfirmation`` that announces further replay pushes.
-
-    This *wait hint* makes the peer postpone anti-entropy, which would fetch the same entries again.
-    """
+    """True if the peer's release can be asked to postpone anti-entropy during a replay of missed writes."""
 
 
 @dataclass(slots=True)
@@ -81,6 +73,7 @@ class LogCursor:
 
     peer: LogPeer
     replay: LogReplay
+    """Sends the peer what it missed during an outage, like hinted handoff. It is separate from a rewind."""
     timer: PushTimer
     start: int
     """The position at which the peer joined, returned or skipped ahead. It may lack earlier entries."""
@@ -89,7 +82,7 @@ class LogCursor:
     sent: int
     """The position of the next entry to send."""
     confirmation_sent_up_to: int = 0
-    """The end position of the last delivery confirmation sent to this peer."""
+    """The peer was told that all nodes have the log up to here, so that it need not gossip those writes."""
     pushes: deque[_Push] = field(default_factory=deque)
     window: CongestionWindow = field(default_factory=lambda: CongestionWindow(WINDOW_BYTES_MAX))
     probed_up_to: int | None = None
@@ -97,7 +90,7 @@ class LogCursor:
     round_trip_ms: int = 0
     """The smoothed acknowledgment delay. It rises immediately and decays gradually."""
     bytes_per_ms: int = 0
-    """The smoothed throughput: a push's size divided by its delay. It rises and decays likewise."""
+    """The smoothed throughput: a push's size divided by its delay. It rises at once and decays slowly."""
     timeouts: int = 0
     """How many times in a row the pushes to this peer were given up as lost."""
     burst_started_ms: int | None = None
