@@ -1,11 +1,16 @@
-"""Reserves the name prefix of the Redis databases, unless older keys already use it.
+"""Keeps the numbered Redis databases (``SELECT 1``) from taking over keys that an older release has stored.
 
-Release 0.4.0 accepted every name, also ``@kvgossip-db/1/a``, which now means the key ``a`` of database 1
-(``model/database_names.py``). Such a *legacy key* must stay in database 0, out of reach of a FLUSHDB in
-database 1. The first write under the prefix therefore also writes a replicated marker row, but only if the
-prefix is unused. Keys without the marker are legacy keys, and databases are unavailable until they are gone.
+The key ``a`` of database 1 is stored as ``@kvgossip-db/1/a`` (``model/database_names.py``). Release 0.4.0
+accepted that as an ordinary name. Such a *legacy key* must stay in database 0, out of reach of a FLUSHDB in
+database 1. One replicated row for the whole cluster, the *marker*, says what the reserved prefix means::
 
-The marker has ``Kind.RECEIPT``, which older releases replicate, and which no client can address.
+    marker     keys under the prefix    databases 1 and up
+    present    any or none              available, and those keys belong to them
+    absent     none                     available, and the first write under the prefix adds the marker
+    absent     some (legacy keys)       unavailable until those keys are gone
+
+This module defines the marker and the test for the second column. ``node/write_dispatch.py`` writes the
+marker, and ``service/keyspace/naming.py`` reads it.
 """
 
 from kvgossip.model.crdt.value import Value
@@ -16,20 +21,20 @@ from kvgossip.node.read_path.view import RowSource, read_view
 from kvgossip.node.write_path.operations import Write
 
 MARKER_KEY = Key(bytes([Kind.RECEIPT]) + RESERVED_PREFIX)
+"""Borrows the key type of idempotency records, which older releases replicate and no client can address."""
 MARKER_WRITE = Write(MARKER_KEY, Value(b""))
 SEARCHED_ROWS_MAX = 256
-"""More tombstones than this count as legacy keys until they are garbage-collected."""
+"""Bounds the search. With more tombstones than this, the prefix counts as in use until they are collected."""
 
 
 def is_prefix_in_use(rows: RowSource, wall_ms: int) -> bool:
-    """Return True if a string, hash or set has a name under the reserved prefix.
-
-    Readers and the writer of the marker must agree, so the result must not depend on an element index.
-    """
+    """Return True if a string, hash or set has a name under the reserved prefix, or may have one."""
     for kind in (Kind.KV, *COLLECTIONS):
         scan = Scan(Key(bytes([kind]) + RESERVED_PREFIX))
         row_count = 0
         while not scan.is_done:
+            # ``raw_step`` returns every row, tombstones included. An ordinary step skips tombstones if it has
+            # a cached list of live keys, so one caller could reach the limit while another does not.
             for key, _ in scan.raw_step(rows, STEP_ROWS):
                 row_count += 1
                 if row_count > SEARCHED_ROWS_MAX or read_view(rows, key, lambda: wall_ms).value is not None:

@@ -80,6 +80,11 @@ class ElementIndex:
         return self.end == self._collection_end
 
     @property
+    def lists_all_deletable(self) -> bool:
+        """True if deleting ``keys`` deletes the collection. That would miss any expired counter."""
+        return self.is_complete and not self.has_counters
+
+    @property
     def next_expiry_ms(self) -> int:
         """The earliest expiry time of a live element, or 0. It excludes the TTL of the collection."""
         return self._expiry_queue[0][0] if self._expiry_queue else 0
