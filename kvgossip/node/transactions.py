@@ -52,7 +52,7 @@ def _open_writable(components: Components, now: Now) -> Transaction:
         stage_meta=group_commit.stage_meta,
         clock=lambda: group_commit.clock,
         wall_ms=now.wall_ms,
-        savepoints=group_commit,
+        savepoints=group_commit.savepoints,
     )
 
 
@@ -68,6 +68,6 @@ def _open_read_only(components: Components, rejection: Rejected, now: Now) -> Tr
         stage_meta=group_commit.stage_meta,  # the rejection applies to keys, not to the node's own metadata
         clock=lambda: group_commit.committed_clock,
         wall_ms=now.wall_ms,
-        savepoints=group_commit,
+        savepoints=group_commit.savepoints,
         write_rejection=rejection,
     )

@@ -6,7 +6,8 @@ only after that batch is durable. ``node/write_dispatch.py`` is the entry point,
 
 * ``operations.py``, ``admission.py``: the client operations, and whether the node accepts them.
 * ``datatypes/``: the writes to registers, counters, sets and maps, and TTL changes.
-* ``staging_area.py``, ``group_commit.py``: the view that includes staged rows, and the commit cycle.
+* ``staging_area.py``, ``causal_staging.py``: the rows and the node clock, including staged changes.
+* ``group_commit.py``: the commit cycle.
 * ``pending_batch.py``, ``staged_row.py``, ``merge_job.py``: the pending batches and their contents.
 * ``writer_id.py``, ``hlc_source.py``: the sources of dots and timestamps.
 * ``savepoint.py``: undoing a part of a transaction.

@@ -85,7 +85,7 @@ def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
     was_already_deleted = deadline & TOMBSTONE_BIT
     if was_already_deleted:
         return NO_VALUE
-    was_counter_with_ttl = deadline & SHARED_EXPIRY_BIT
+    was_counter_with_ttl = deadline & SHARED_EXPIRY_BIT  # set only if it consisted of increments alone
     if was_counter_with_ttl:
         return deadline & ~SHARED_EXPIRY_BIT
     had_no_ttl = deadline == NEVER

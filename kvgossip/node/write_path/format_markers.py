@@ -19,7 +19,7 @@ the value), a set or a map.
 META_TTL_HISTORY = "lifetimes"
 """Present once the store has held a TTL history, which release 0.4.0 cannot read.
 
-*TTL periods* are the periods that the TTLs of a counter, set or map have covered. They let a renewal that
+A *TTL history* lists the periods that the TTLs of a counter, set or map have covered. It lets a renewal that
 arrives late undo an expiry (``model/crdt/ttl_history.py``).
 """
 META_HISTORY = "history"

@@ -15,64 +15,48 @@ Invariants: at most one batch is in flight. ``committed_clock`` covers only comm
 covers staged rows.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from kvgossip.config import Tuning
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.digest import bytes_digest, entry_digest
+from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import encode_clock
-from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.results import Result, Ticket
+from kvgossip.node.write_path.causal_staging import META_STAMP, CausalStagingArea
 from kvgossip.node.write_path.clock_record import ClockRecord
 from kvgossip.node.write_path.format_markers import FormatMarkers
-from kvgossip.node.write_path.hlc_source import HlcSource
 from kvgossip.node.write_path.merge_job import MergeJob
 from kvgossip.node.write_path.pending_batch import PendingBatch
-from kvgossip.node.write_path.savepoint import Savepoint
-from kvgossip.node.write_path.staged_row import old_fields
-from kvgossip.node.write_path.staging_area import StagingArea
-from kvgossip.node.write_path.writer_id import META_WRITER, DotIssuer
+from kvgossip.node.write_path.writer_id import DotIssuer
 from kvgossip.store.interface import Batch, RowChange, Store
 from kvgossip.store.merkle_tree import LeafCorrection
 
-META_STAMP = "stamp"
 
+class GroupCommit(CausalStagingArea):
+    """Moves batches from ``_open_batch`` to ``_in_flight`` to the ``_store``.
 
-class GroupCommit(StagingArea):
-    """Adds the clocks and the commit cycle to ``StagingArea``, which reads and stages the rows.
-
-    The base class holds the ``_store``, the two batches (``_open_batch`` and ``_in_flight``), and the current
-    transaction's ``_savepoint``, if any.
+    The base class fills the open batch with rows and dots. It also has the sources of new dots (``writer``)
+    and timestamps (``hlc``).
     """
 
     def __init__(
         self, store: Store, make_writer: Callable[[NodeClock], DotIssuer], *, tuning: Tuning
     ) -> None:
         """``make_writer`` creates the dot issuer from the stored node clock."""
-        stamp = store.get_meta(META_STAMP)
         self._clock_record = ClockRecord(store)
         self.committed_clock = self._clock_record.clock
-        super().__init__(store, PendingBatch(self.committed_clock))
+        super().__init__(store, self.committed_clock, make_writer, tuning=tuning)
         self._hashed_clock: NodeClock | None = None
         self._clock_hash = 0
         """The cached hash of ``_hashed_clock``."""
         self._is_clock_reset = False
-        """True after ``reset_node_clock``: the next commit must store the clock even if it adds no dots."""
+        """True while the disk still has the clock from before ``reset_node_clock``."""
         self.is_locked = False
         """True while the open batch has only a part of a transaction (``node/write_lock.py``)."""
         self.formats = FormatMarkers(store, self.stage_meta)
         """Records which newer row formats the data directory contains."""
         self.can_use_ttl_history: Callable[[], bool] = lambda: True
-        """Tells writers whether all members can read the newest TTL format. Set by ``node/components.py``."""
-        self.hlc = HlcSource(
-            STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
-            drift_ms_max=tuning.clock_drift_ms_max,
-        )
-        self.writer = make_writer(self.committed_clock)
-        """Issues the dots of local writes under this node's *writer ID*, its actor in version vectors."""
-        self.stage_writer()
+        """Whether all members can read the newest row format for TTLs. Set by ``node/components.py``."""
 
     # -- the commit cycle
 
@@ -101,6 +85,7 @@ class GroupCommit(StagingArea):
         batch = Batch(changes, pending.meta, pending.leaf_corrections)
         # Node clocks are immutable, so the same object means that no dot was added.
         if clock is not self.committed_clock or self._is_clock_reset:
+            # Normally, only the counters of the writers that have gained dots need to be stored.
             batch.meta.update(self._clock_record.records(clock, pending.changed_writers))
         pending.stamp = self.hlc.last
         if pending.stamp != self.hlc.committed:
@@ -145,7 +130,7 @@ class GroupCommit(StagingArea):
         """
         dropped = [pending for pending in (self._in_flight, self._open_batch) if pending is not None]
         self._in_flight = None
-        self._savepoint = None
+        self.savepoints.clear()
         self._clock_record.force_full_write()
         self.formats.reload()
         self._open_batch = PendingBatch(self.committed_clock)
@@ -162,13 +147,7 @@ class GroupCommit(StagingArea):
             or pending.clock is not self.committed_clock
         )
 
-    # -- reading the node clock
-
-    @property
-    def clock(self) -> NodeClock:
-        """The node clock including all staged dots. ``has_applied`` is cheaper for checking a few dots."""
-        self.merge_staged_dots()
-        return self._open_batch.clock
+    # -- the committed node clock
 
     @property
     def committed_clock_hash(self) -> int:
@@ -181,96 +160,15 @@ class GroupCommit(StagingArea):
             self._hashed_clock = self.committed_clock
         return self._clock_hash
 
-    def has_applied(self, dots: Iterable[Dot]) -> bool:
-        """True if the effect of every dot is staged or committed."""
-        pending = self._open_batch
-        return pending.dots.issuperset(pending.clock.uncovered(dots))
-
-    def missing_dots(self, dots: Iterable[Dot]) -> set[Dot]:
-        """Return the dots whose effect is neither staged nor committed."""
-        pending = self._open_batch
-        return set(pending.clock.uncovered(dots)) - pending.dots
-
-    # -- changing the clocks
-
-    def merge_staged_dots(self) -> None:
-        """Move the staged dots into the node clock of the open batch.
-
-        Node clocks are immutable and costly to rebuild for each write, so new dots collect in a set first.
-        """
-        pending = self._open_batch
-        if pending.dots:
-            pending.changed_writers.update([writer for writer, _ in pending.dots])
-            pending.clock = pending.clock.with_dots(pending.dots)
-            pending.dots = set()
-
     def reset_node_clock(self) -> None:
-        """Reset the node clock after data loss, because it may cover dots whose rows are gone.
+        """Empty the node clock after data loss, because it may cover dots whose rows are gone.
 
-        The caller must then stage the dots of all surviving rows.
+        The reset does not trigger a commit, but is stored with the next one, even if that adds no dots. The
+        caller must then stage the dots of all surviving rows.
         """
         self.committed_clock = self._open_batch.clock = NodeClock()
         self._clock_record.force_full_write()
         self._is_clock_reset = True
-
-    def advance_hlc(self, stamp: Stamp) -> None:
-        """Raise the HLC to ``stamp`` and persist it, so that all later writes get a higher timestamp."""
-        self.hlc.raise_to(stamp)
-        self.stage_meta(META_STAMP, self.hlc.last.to_bytes(8, "big"))
-
-    def stage_own_dot(self, dot: Dot) -> None:
-        """Add a dot that this node has just issued to the node clock."""
-        self._open_batch.dots.add(dot)
-        self.writer.record_issued(dot)
-
-    def stage_dots(self, dots: Iterable[Dot]) -> None:
-        """Add dots to the node clock. Their effects must be stored by the time the open batch is durable."""
-        pending = self._open_batch
-        for dot in pending.clock.uncovered(dots):
-            # An unknown dot under this node's writer ID comes from a copy of its data directory, or from
-            # before a restore. Keeping the ID could give two writes the same dot.
-            if self.writer.is_own(dot.writer) and dot not in pending.dots:
-                self.renew_writer(f"another node has issued {dot} under this ID")
-            pending.dots.add(dot)
-
-    def stage_many_dots(self, dots: list[Dot]) -> None:
-        """Like ``stage_dots``, but faster for many dots that arrive out of order, as during a bootstrap.
-
-        The node clock keeps a bounded number of counter ranges per writer, and drops dots that do not fit.
-        This method skips those dots up front.
-        """
-        self.stage_dots(self._open_batch.clock.recordable_dots(dots))
-
-    def stage_clock(self, clock: NodeClock) -> None:
-        """Merge a peer's node clock into the local one.
-
-        This node must have the effect of every dot in ``clock``, as it does after a complete anti-entropy
-        exchange with that peer.
-        """
-        self.detect_writer_conflict(clock.max_counter)
-        if self._savepoint is not None:  # a rollback of a long transaction must keep the peer's dots
-            self._savepoint.join_clock(clock)
-        self.merge_staged_dots()
-        self._open_batch.join_clock(clock)
-
-    # -- the writer ID
-
-    def detect_writer_conflict(self, max_counter_seen: Callable[[ReplicaId], int]) -> None:
-        """Switch to a new writer ID if a client or peer has seen dots that this node never issued.
-
-        ``max_counter_seen`` returns the highest dot counter that the client or peer has seen from a writer.
-        """
-        if self.writer.has_conflict(max_counter_seen):
-            self.renew_writer("a client or peer has seen later writes under this ID")
-
-    def renew_writer(self, reason: str) -> None:
-        """Switch to a new writer ID, because another node has issued dots under the current one."""
-        self.writer.renew(reason)
-        self.stage_writer()
-
-    def stage_writer(self) -> None:
-        """Stage the writer ID that the node may reuse after a restart (``node/write_path/writer_id.py``)."""
-        self.stage_meta(META_WRITER, self.writer.record())
 
     # -- the Merkle tree
 
@@ -279,13 +177,8 @@ class GroupCommit(StagingArea):
 
         The seed keys all hashes and digests, and changes when two clusters merge.
         """
-        self.digest_seed = self._store.digest_seed
         self._hashed_clock = None
-        for key, row in self._open_batch.rows.items():
-            row.hash = self.hash_of(key)
-            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
-            (summary,) = self._store.get_summaries([self._tree_position(key)])
-            row.old_digest, row.old_gc_deadline = old_fields(summary)
+        self._rehash_open_batch()
 
     def stage_leaf_correction(self, correction: LeafCorrection) -> None:
         """Stage a correction for a Merkle leaf that does not match its rows."""
@@ -299,7 +192,7 @@ class GroupCommit(StagingArea):
             or (self._in_flight is not None and self._in_flight.leaf_corrections)
         )
 
-    # -- transactions (``node/write_lock.py``, ``node/write_path/savepoint.py``)
+    # -- transactions (``node/write_lock.py``)
 
     def lock(self) -> None:
         """Hold back the open batch until ``unlock``, so that no part of a transaction is committed alone."""
@@ -311,31 +204,6 @@ class GroupCommit(StagingArea):
     def mark_long_transaction(self) -> None:
         """Note that the open batch may have too many rows to process without pausing."""
         self._open_batch.has_long_transaction = bool(self._open_batch.rows)
-
-    def set_savepoint(self) -> None:
-        batch = self._open_batch
-        self._savepoint = Savepoint(len(batch.rows), batch.bytes_count, self.clock, enclosing=self._savepoint)
-
-    def memory_since_savepoint(self) -> int:
-        assert self._savepoint is not None
-        return self._savepoint.added_memory(self._open_batch)
-
-    def roll_back_some(self) -> bool:
-        """Undo a bounded number of the writes since the savepoint. Return True once all are undone.
-
-        The bound lets the node do other work during a large rollback.
-        """
-        savepoint, pending = self._savepoint, self._open_batch
-        assert savepoint is not None
-        if not savepoint.undo_rows(pending):
-            return False
-        pending.revert_clock(savepoint.clock)
-        self.writer.rollback(savepoint.clock)
-        return True
-
-    def release_savepoint(self) -> None:
-        if self._savepoint is not None:  # ``discard`` drops all savepoints
-            self._savepoint = self._savepoint.release()
 
     # -- checks
 

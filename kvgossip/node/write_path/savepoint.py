@@ -8,17 +8,18 @@
 
 Writes collect in the *open batch* until the next commit. Its rows are in insertion order, and nothing but the
 transaction changes them. A savepoint therefore needs only their number and the rows that were overwritten
-since. The dots of undone writes have not left the node, and are issued again. The HLC and metadata records,
-such as format markers, are not undone.
+since. It also restores the *node clock*, the set of the IDs (*dots*) of all applied writes. The dots of
+undone writes have not left the node, and are issued again. The HLC and metadata records are not undone.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.pending_batch import PendingBatch
 from kvgossip.node.write_path.staged_row import StagedRow
+from kvgossip.node.write_path.writer_id import DotIssuer
 
 UNDONE_ROWS_MAX = 1_024
 """The size of one step of a rollback."""
@@ -26,16 +27,52 @@ ROW_OVERHEAD_BYTES = 1_024
 """The approximate memory use of a staged row, excluding its value."""
 
 
-class Savepoints(Protocol):
-    """The savepoint operations of ``GroupCommit``. Savepoints nest, and these act on the innermost one."""
+class Savepoints:
+    """The savepoints of the current transaction. They nest, and a rollback returns to the innermost one."""
 
-    def set_savepoint(self) -> None: ...
+    def __init__(
+        self, get_open_batch: Callable[[], PendingBatch], get_writer: Callable[[], DotIssuer]
+    ) -> None:
+        self._get_open_batch = get_open_batch
+        self._get_writer = get_writer
+        self.innermost: Savepoint | None = None
 
-    def memory_since_savepoint(self) -> int: ...
+    def set_savepoint(self) -> None:
+        batch = self._get_open_batch()
+        clock = batch.merge_dots()
+        self.innermost = Savepoint(len(batch.rows), batch.bytes_count, clock, enclosing=self.innermost)
 
-    def roll_back_some(self) -> bool: ...
+    def memory_since_savepoint(self) -> int:
+        assert self.innermost is not None
+        return self.innermost.added_memory(self._get_open_batch())
 
-    def release_savepoint(self) -> None: ...
+    def roll_back_some(self) -> bool:
+        """Undo a bounded number of the writes since the savepoint. Return True once all are undone.
+
+        The bound lets the node do other work during a large rollback.
+        """
+        savepoint, batch = self.innermost, self._get_open_batch()
+        assert savepoint is not None
+        if not savepoint.undo_rows(batch):
+            return False
+        batch.revert_clock(savepoint.clock)
+        self._get_writer().rollback(savepoint.clock)
+        return True
+
+    def release_savepoint(self) -> None:
+        if self.innermost is not None:  # a failed commit may have cleared it
+            self.innermost = self.innermost.release()
+
+    def keep_on_rollback(self, peer_clock: NodeClock) -> None:
+        """Protect dots that anti-entropy has added to the node clock while the transaction was suspended."""
+        savepoint = self.innermost
+        while savepoint is not None:
+            savepoint.clock = savepoint.clock.join(peer_clock)
+            savepoint = savepoint.enclosing
+
+    def clear(self) -> None:
+        """Forget all savepoints, because the open batch was discarded."""
+        self.innermost = None
 
 
 @dataclass(slots=True)
@@ -48,12 +85,6 @@ class Savepoint:
     enclosing: "Savepoint | None"
     overwritten: dict[Key, StagedRow] = field(default_factory=dict)
     """For each key, the first staged row that was overwritten after the savepoint."""
-
-    def join_clock(self, clock: NodeClock) -> None:
-        """Record a peer's node clock, which no rollback may undo."""
-        self.clock = self.clock.join(clock)
-        if self.enclosing is not None:
-            self.enclosing.join_clock(clock)
 
     def release(self) -> "Savepoint | None":
         """Return the enclosing savepoint, which can from now on undo the writes that this one has kept."""

@@ -51,10 +51,11 @@ class StagedRow(RowChange):
         self.is_ttl_only = self.is_ttl_only and earlier.is_ttl_only
         self.deleted_expiry_ms = None  # no watch has seen the earlier value, let alone its expiry
         # The earlier entry will never be sent, so this one takes over its dots. If ``earlier`` is write 7,
-        # which replaced write 6, ``superseded`` becomes (6, 7).
+        # which replaced write 6, ``superseded`` becomes (6, 7). Nothing is added unless this entry
+        # incorporates the earlier one.
         self.superseded = lineage_of(self.entry, self.superseded).replacing(earlier.lineage).superseded
 
 
-def old_fields(summary: RowSummary | None) -> tuple[int | None, int]:
+def digest_and_gc_deadline(summary: RowSummary | None) -> tuple[int | None, int]:
     """Return the digest and GC deadline of the committed row that is being replaced, if there is one."""
     return (None, NEVER) if summary is None else (summary.digest, summary.gc_deadline)

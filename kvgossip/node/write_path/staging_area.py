@@ -22,9 +22,9 @@ from kvgossip.model.ids import Address, Key, Kind
 from kvgossip.node.write_path.deletions import Deletions
 from kvgossip.node.write_path.gc_index import GcIndex
 from kvgossip.node.write_path.pending_batch import PendingBatch
-from kvgossip.node.write_path.savepoint import Savepoint
+from kvgossip.node.write_path.savepoint import Savepoints
 from kvgossip.node.write_path.scan_hints import ScanHints
-from kvgossip.node.write_path.staged_row import StagedRow, old_fields
+from kvgossip.node.write_path.staged_row import StagedRow, digest_and_gc_deadline
 from kvgossip.store.interface import RowSummary, Store, TreePosition
 from kvgossip.wire.messages import InlineEntry
 
@@ -45,13 +45,13 @@ _KV = int(Kind.KV)
 class StagingArea:
     """Reads and stages rows and metadata records."""
 
-    def __init__(self, store: Store, open_batch: PendingBatch) -> None:
+    def __init__(self, store: Store, open_batch: PendingBatch, savepoints: Savepoints) -> None:
         self._store = store
         self.digest_seed = store.digest_seed
         self._open_batch = open_batch
         self._in_flight: PendingBatch | None = None
-        self._savepoint: Savepoint | None = None
-        """Set while a transaction may be rolled back. It keeps the staged rows that are overwritten."""
+        self.savepoints = savepoints
+        """Lets a transaction undo its writes, by keeping the staged rows that it overwrites."""
         self.deletions = Deletions()
         """Records whether each delete removed a value. Redis clients are notified only if it did."""
         self.scan_hints = ScanHints()
@@ -266,7 +266,7 @@ class StagingArea:
         """
         pending = self._open_batch
         previous = pending.rows.get(key)
-        old_digest, old_gc_deadline = old_fields(replaced)
+        old_digest, old_gc_deadline = digest_and_gc_deadline(replaced)
         if previous is not None:
             old_digest, old_gc_deadline = previous.old_digest, previous.old_gc_deadline
             self._record_overwritten(previous)
@@ -300,10 +300,19 @@ class StagingArea:
 
     # -- private
 
+    def _rehash_open_batch(self) -> None:
+        """Adopt the store's new digest seed, and recompute the hashes and digests that depend on it."""
+        self.digest_seed = self._store.digest_seed
+        for key, row in self._open_batch.rows.items():
+            row.hash = self.hash_of(key)
+            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
+            (summary,) = self._store.get_summaries([self._tree_position(key)])
+            row.old_digest, row.old_gc_deadline = digest_and_gc_deadline(summary)
+
     def _record_overwritten(self, row: StagedRow) -> None:
         self._open_batch.bytes_count -= len(row.data or b"")
-        if self._savepoint is not None:
-            self._savepoint.overwritten.setdefault(row.key, row)
+        if self.savepoints.innermost is not None:
+            self.savepoints.innermost.overwritten.setdefault(row.key, row)
 
     def _staged_row(self, key: Key) -> StagedRow | None:
         row = self._open_batch.rows.get(key)

@@ -1,4 +1,6 @@
-"""Chooses the writer ID (actor) under which a node issues dots, so that no dot is ever reused.
+"""Chooses the writer ID (actor) under which a node numbers its writes, so that no two share an ID.
+
+The ID of a write is a *dot*: a (writer ID, counter) pair. The *node clock* is the set of all applied dots.
 
 A data directory can be copied, restored, cloned or repaired without any trace of that in its contents. A node
 that continued under the old ID could give two writes the same dot, or cover writes that it has never seen.
@@ -106,14 +108,14 @@ class DotIssuer:
     def is_own(self, replica: ReplicaId) -> bool:
         return replica == self.id or replica == self.persistent_id
 
-    def has_conflict(self, greatest: Callable[[ReplicaId], int]) -> bool:
+    def has_conflict(self, max_counter_seen: Callable[[ReplicaId], int]) -> bool:
         """Return True if a client or peer has seen a dot under this node's IDs that it did not issue.
 
-        ``greatest`` returns the highest dot counter that the client or peer has seen from a writer.
+        ``max_counter_seen`` returns the highest counter that the client or peer has seen from a writer.
         """
-        if greatest(self.id) > self.counter:
+        if max_counter_seen(self.id) > self.counter:
             return True
-        return not self.is_verified and greatest(self.persistent_id) > self.persistent_counter
+        return not self.is_verified and max_counter_seen(self.persistent_id) > self.persistent_counter
 
     def check_invariants(self) -> None:
         is_persistent = self.id == self.persistent_id

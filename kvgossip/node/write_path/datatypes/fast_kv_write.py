@@ -41,8 +41,7 @@ def try_stage_kv_write(
         if expiring is None:
             return None
         old_stamp, old_deadline, old_body = expiring
-        # Other nodes may be incrementing an integer. Only the general path keeps the TTL for their
-        # increments.
+        # Other nodes may be incrementing an integer. Only the general path makes those increments expire.
         if is_integer(old_body):
             return None
         created = old_deadline <= now.wall_ms  # a value's GC deadline is its expiry time

@@ -4,6 +4,7 @@ A key's first byte is its kind. A PUT or DELETE is routed by that kind and by wh
 
     a set member or a map field (an *element*)     element_writes.py
     a ``kv`` key that holds a counter              counter_writes.py
+    a ``kv`` integer with a TTL                    counter_writes.py (see ``_must_remember_ttl``)
     any other ``kv`` key (last write wins)         register_writes.py
     an ``mv`` key (multi-value, with siblings)     register_writes.py
 
