@@ -18,8 +18,8 @@ from kvgossip.sim.case import Case, Report
 from kvgossip.sim.run import Simulation
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 from kvgossip.sim.world.registers import Register, merge_registers
 from kvgossip.sim.world.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode

@@ -76,10 +76,10 @@ from kvgossip.sim.random_tuning import draw_tuning
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Fault, FaultCounts
 from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.node import SimNode, address_of
+from kvgossip.sim.world.oracle.disk_view import DiskView
 from kvgossip.sim.world.registers import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.sim.world.trace import Trace

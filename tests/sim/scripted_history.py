@@ -16,9 +16,9 @@ from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DiskOracle
-from kvgossip.sim.world.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
 from kvgossip.sim.world.history import ClientWrite, History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, GC_HORIZON_RECORD
 from kvgossip.store.interface import Batch, RowChange
 
 KV = make_key(Kind.KV, b"k")

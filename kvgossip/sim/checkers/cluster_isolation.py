@@ -9,20 +9,20 @@ second cluster. *Undecided* ones may legitimately join either cluster, so they a
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DurableBatch
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 from kvgossip.sim.world.registers import Register
 
 
 class ClustersStayApart(Checker):
     def on_durable(self, durable: DurableBatch) -> None:
-        if durable.node in self._oracle.undecided:
+        if durable.node in self._oracle.foreign.undecided_nodes:
             return
-        is_foreign = durable.node in self._oracle.foreign_nodes
+        is_foreign = durable.node in self._oracle.foreign.nodes
         for change in durable.changes:
             for writer in _writers(change.stored_after):
-                if writer in self._oracle.undecided_writers:
+                if writer in self._oracle.foreign.undecided_writers:
                     continue
-                if (writer in self._oracle.foreign_writers) != is_foreign:
+                if (writer in self._oracle.foreign.writers) != is_foreign:
                     raise self.fail(
                         f"{durable.node} holds {change.stored_after} of {change.key!r} from another cluster"
                     )

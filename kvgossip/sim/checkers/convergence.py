@@ -15,10 +15,10 @@ lists the clients' writes, and ``_oracle`` is the simulator's record of what rea
 
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DurableBatch
-from kvgossip.sim.world.disk_view import DiskWrite, writes_in
 from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.lww_order import entry_rank, kv_rank
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
+from kvgossip.sim.world.oracle.disk_view import DiskWrite, writes_in
 
 
 class Convergence(Checker):

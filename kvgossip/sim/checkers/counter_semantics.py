@@ -5,8 +5,8 @@ adds 5 and node B, having seen that, PUTs 100. Meanwhile node C adds 2. The fina
 winning PUT (the *base*) plus the increments that no reset observed. Likewise, removing an element removes
 only the observed writes.
 
-These clients change only the TTLs of whole sets and maps, which are in rows of their own. Each such change
-resets that row, so a TTL that was replaced or cleared never returns.
+The TTL of a whole set or map is stored in a row of its own. Each change of that TTL is a reset of that row,
+so a TTL that was replaced or cleared never returns. The keys checked here have no other TTL changes.
 
 At the end, the checker computes each key's value from the clients' operations. Every node must have that
 value, even after nodes were removed and data directories restored. Data loss makes the result unpredictable,
@@ -22,8 +22,8 @@ from kvgossip.model.crdt.reads import visible_value
 from kvgossip.model.ids import Key, Kind, is_collection_key, kind_of
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.counter_operations import CounterOperation, Op
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 # Values are compared as integers, in the form in which the clients record them.
 NO_TTL = 0
@@ -42,8 +42,8 @@ class ChangesAddUp(Checker):
 
     def on_settled(self, states: list[NodeState]) -> None:
         # ``_history`` logs the clients' operations, and ``_oracle`` mirrors what is durable on each disk.
-        # ``foreign_nodes`` are outside the cluster under test, and need not agree with it.
-        if self._has_lost_rows or self._oracle.foreign_nodes:
+        # ``foreign.nodes`` are outside the cluster under test, and need not agree with it.
+        if self._has_lost_rows or self._oracle.foreign.nodes:
             return
         by_key: dict[Key, list[CounterOperation]] = {}
         for change in self._history.counter_operations:
@@ -74,11 +74,13 @@ class ChangesAddUp(Checker):
 
         The cluster may then no longer know which increments that delete canceled.
         """
-        remaining = [row for disk in self._oracle.disks.values() for row in disk.collected.get(key, ())]
-        rows = [
-            row for row, _ in self._oracle.gc_log.non_registers.get(key, ()) if isinstance(row, CounterEntry)
-        ]
-        return any(row.is_tombstone and row not in remaining for row in rows)
+        ever_collected = [collected.row for collected in self._oracle.gc_log.non_registers.get(key, ())]
+        disks = self._oracle.disks.values()
+        collected_on_current_disks = [row for disk in disks for row in disk.collected.get(key, ())]
+        return any(
+            isinstance(row, CounterEntry) and row.is_tombstone and row not in collected_on_current_disks
+            for row in ever_collected
+        )
 
     def _expected(self, key: Key, changes: Sequence[CounterOperation]) -> list[int | None]:
         """Return the allowed final values of ``key``. None means that the key is absent."""
@@ -100,10 +102,12 @@ class ChangesAddUp(Checker):
         if kind_of(key) is not Kind.KV:
             # Elements of sets and maps are add-wins: a PUT beats a concurrent DELETE.
             return [self._value_of_latest(surviving_puts)]
-        # A plain counter is a ``kv`` key, so its base is last-write-wins.
+        # A counter outside a map is last-write-wins: timestamps alone decide among all its PUTs and DELETEs.
         resets = [change for change in changes if _is_reset(change)]
-        unopposed = [put.value for put in surviving_puts if self._survives_gc(put, resets)]
-        return [self._value_of_latest(resets), *unopposed]
+        bases = [self._value_of_latest(resets)]
+        # If the winner is a DELETE that was garbage-collected, an older PUT that arrives later may stay.
+        bases += [put.value for put in surviving_puts if self._may_outlive_collected_delete(put, resets)]
+        return bases
 
     def _value_of_latest(self, resets: Sequence[CounterOperation]) -> int | None:
         if not resets:
@@ -113,9 +117,11 @@ class ChangesAddUp(Checker):
 
     def _timestamp(self, reset: CounterOperation) -> int:
         """Return the timestamp of a reset. One that never appeared in a stored row sorts first."""
-        return self._oracle.counter_stamps.get(reset.dot, 0)
+        return self._oracle.non_register_stamps.get(reset.dot, 0)
 
-    def _survives_gc(self, put: CounterOperation, resets: Sequence[CounterOperation]) -> bool:
+    def _may_outlive_collected_delete(
+        self, put: CounterOperation, resets: Sequence[CounterOperation]
+    ) -> bool:
         """Return True if ``put`` may win over a later DELETE whose tombstone was garbage-collected.
 
         For example, node A accepts ``put`` during a partition and is removed from the cluster. Node B deletes

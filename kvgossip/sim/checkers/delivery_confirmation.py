@@ -12,9 +12,9 @@ from collections import defaultdict
 from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.wire.messages import DeliveryConfirmation
 
 

@@ -6,7 +6,7 @@ dots. A frame may contain a superseded entry, but never an uncommitted one. A do
 write forever, even if disks are cloned or restored.
 
 Disk contents come from ``_oracle``, the simulator's own record of every durable batch
-(``sim/world/disk_oracle.py``). The *issuer* of a dot is the node that accepted the write from a client.
+(``sim/world/oracle``). The *issuer* of a dot is the node that accepted the write from a client.
 """
 
 from collections.abc import Iterable
@@ -15,11 +15,12 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DurableBatch, newly_covered_dots
-from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.lww_order import contains_or_supersedes
+from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
+from kvgossip.sim.world.oracle.disk_view import writes_in
 from kvgossip.sim.world.registers import Register
 
 
@@ -41,7 +42,7 @@ class DurableBeforeSeen(Checker):
         for key, entry in contents.entries:
             self._check_revealed(node, key, entry, contents.name)
         for key, digest in contents.digests:
-            if (key, digest) not in disk.digests:
+            if (key, digest) not in disk.past_digests:
                 raise self.fail(
                     f"{contents.name} of {node} names a version of {key!r} that was never on its disk"
                 )
@@ -52,7 +53,7 @@ class DurableBeforeSeen(Checker):
                     f"{contents.name} of {node} shows a clock that covers {dots[0]}; its disk's does not"
                 )
         for root in contents.roots:
-            if root not in disk.roots:
+            if root not in disk.past_roots:
                 raise self.fail(f"{contents.name} of {node} shows root {root:032x}, which its disk never had")
         # The sender claims to have applied these dots. After data loss, its node clock lags behind its rows
         # until the clock has been rebuilt.

@@ -6,9 +6,9 @@ when the clock is corrected. Removal is permanent, so it requires that the value
 """
 
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DurableBatch
-from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.lww_order import contains_or_supersedes
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
+from kvgossip.sim.world.oracle.disk_view import writes_in
 
 
 class LiveValuesStay(Checker):

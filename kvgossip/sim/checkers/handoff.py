@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 
 
 @dataclass(slots=True)
@@ -61,7 +61,7 @@ class LeavingHandsOver(Checker):
         leave = self._leaves.pop(node, None)
         # A node that reports unreplicated writes promises nothing. A foreign node is outside the cluster
         # under test.
-        if leave is None or unreplicated_count or node in self._oracle.foreign_nodes:
+        if leave is None or unreplicated_count or node in self._oracle.foreign.nodes:
             return
         staying = sorted(members - leave.also_leaving)
         lost_count = leave.required.count_beyond(leave.handed_off)

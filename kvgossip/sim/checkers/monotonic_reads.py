@@ -10,8 +10,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Key
 from kvgossip.sim.checkers.stale_reads import StaleReadDetector
 from kvgossip.sim.world.checker import Checker, SessionRead, dots_without_ttl
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 
 class MonotonicReads(Checker):

@@ -13,9 +13,9 @@ last-write-wins register. A row has *seen* a write if its version vector covers 
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.history import WriteOutcome
 from kvgossip.sim.world.lww_order import has_regressed
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 
 
 class NoUnseenLoss(Checker):

@@ -19,10 +19,10 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
-from kvgossip.sim.world.disk_view import DiskWrite
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
 from kvgossip.sim.world.lww_order import entry_rank, kv_rank
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
+from kvgossip.sim.world.oracle.disk_view import DiskWrite
 from kvgossip.sim.world.registers import Register
 
 SeenDeletes = defaultdict[tuple[str, Key], dict[int, ClientWrite]]

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
-from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.history import ClientWrite, History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_view import writes_in
 
 
 class _Version(NamedTuple):

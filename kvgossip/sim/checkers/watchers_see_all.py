@@ -10,9 +10,9 @@ from kvgossip.model.ids import Key
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.sim.checkers.stale_reads import StaleReadDetector
 from kvgossip.sim.world.checker import Checker, NodeState, WatchedEntry, dots_without_ttl
-from kvgossip.sim.world.disk_oracle import DiskOracle
-from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_view import writes_in
 from kvgossip.sim.world.registers import Register
 
 LAG_MS = 20_000

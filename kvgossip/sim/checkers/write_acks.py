@@ -7,8 +7,8 @@ A client can ask which replicas (``copies``) have its write, or wait until enoug
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 
 class CopiesAreReal(Checker):

@@ -17,9 +17,9 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.wire.messages import RumorPush
 
 RACED_COPIES_MAX = 2

@@ -17,9 +17,9 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.mv_writes import CONTEXT_CLOUD_MAX
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DurableBatch
 from kvgossip.sim.world.history import ClientWrite, WriteOutcome
 from kvgossip.sim.world.lww_order import entry_rank, has_regressed, kv_rank
+from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 from kvgossip.sim.world.registers import Register
 
 

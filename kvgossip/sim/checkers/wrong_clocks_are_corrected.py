@@ -23,8 +23,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Event
 from kvgossip.sim.world.checker import Checker, ClockSample, NodeState, Violation
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register
 
 VOTES_MIN = 3

@@ -115,7 +115,7 @@ class SessionClients:
         rng = client.rng
         nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
         # Avoid the nodes on which a fault is running an unrelated cluster.
-        nodes = [node for node in nodes if node.name not in self._cluster.oracle.foreign_nodes]
+        nodes = [node for node in nodes if node.name not in self._cluster.oracle.foreign.nodes]
         if not nodes:
             self._schedule_next(client)
             return

@@ -21,8 +21,8 @@ from kvgossip.sim.expiry.operations import OWNERS, Operation
 from kvgossip.sim.expiry.read_context import ReadContext
 from kvgossip.sim.expiry.reads import Snapshot
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 
 
 class TtlsHold(Checker):
@@ -63,7 +63,7 @@ class TtlsHold(Checker):
 
     def on_settled(self, states: list[NodeState]) -> None:
         """Check the converged state, unless rows were lost or some node is in another cluster."""
-        if self._has_lost_rows or self._oracle.foreign_nodes:
+        if self._has_lost_rows or self._oracle.foreign.nodes:
             return
         node, wall_ms = states[0].node, self._history.wall_ms()  # ``Convergence`` compares the other nodes
         for owner in OWNERS:

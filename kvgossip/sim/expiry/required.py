@@ -1,7 +1,8 @@
 """Decides which writes a simulated read of a counter, set or map must include.
 
 A write is required if the reading node has it, and no delete or expiry can have removed it. A TTL that was
-replaced in time removes nothing, even if another node saw it pass. In doubt, a write is not required.
+replaced in time removes nothing while its replacement lasts, even if another node saw it pass. In doubt, a
+write is not required.
 
 For example, a set with the member m1 expires at 10:00. At 9:59, node A renews it until 11:00 and adds m2.
 Node B misses both, and recreates the set at 10:01. On a node that has A's writes, m1 and m2 are required.
@@ -48,7 +49,8 @@ class RequiredWrites:
         written_ms = self._earliest_stored_stamp_ms(write)
         if written_ms < self._last_expiry_on_reader_ms:
             return True
-        # A writer that sees its total expire restarts it at its next increment, whatever renewals it missed.
+        # A counter stores one total per writer. A writer that sees the counter expire restarts its total at
+        # its next increment, which discards its earlier increments even if it has only missed a renewal.
         return any(
             written_ms < self._last_expiry_ms(applied=later.seen, now_ms=later.stamp_ms_max)
             for later in self._read.later_increments_of_total(write)
@@ -65,34 +67,40 @@ class RequiredWrites:
     @cached_property
     def _last_expiry_on_reader_ms(self) -> int:
         read = self._read
+        # The reader's clock may be behind that of a writer, or behind the time up to which garbage collection
+        # has removed expired data (``collected_ms``).
         fastest_clock_ms = max(read.now_ms, read.collected_ms, read.operations[-1].stamp_ms_max)
         return self._last_expiry_ms(applied=read.applied, now_ms=fastest_clock_ms)
 
     def _last_expiry_ms(self, *, applied: NodeClock, now_ms: int) -> int:
-        """Return the latest time at which the data may have expired on a node, or 0 if it cannot have.
+        """Return an upper bound of when the data last expired on a node, or 0 if it cannot have expired.
 
-        A replaced TTL is ruled out only while its replacement lasts. Suppose that it is 11:30, and a TTL
-        until 11:00 was replaced in time:
-
-        * If the new TTL ends at 12:00, nothing has expired.
-        * If it ended at 10:00, the data has expired, and either time is accepted. The result is 11:00.
+        The node has the writes in ``applied``, and its clock shows ``now_ms``.
         """
+        # Both lists are in the order in which the clients submitted the operations.
         passed = [ttl for ttl in self._read.ttls if ttl.expires_ms <= now_ms]
-        unreplaced = [
-            ttl for ttl in passed if not any(touch.is_in(applied) for touch in self._replacements[ttl])
-        ]
+        unreplaced = [ttl for ttl in passed if not self._is_replaced(ttl, applied)]
         if not unreplaced:
             return 0
-        last_unreplaced = unreplaced[-1]
-        set_no_later = [ttl for ttl in passed if not last_unreplaced.is_certainly_before(ttl)]
-        return max(ttl.expires_ms_max for ttl in set_no_later)
+        # A TTL that has run out no longer overrides earlier ones, so their expiry times count again. If a TTL
+        # until 11:00 was shortened to 10:00 and it is now 11:30, only writes since 11:00 are required.
+        last_run_out = unreplaced[-1]
+        still_overridden = [ttl for ttl in passed if last_run_out.is_certainly_before(ttl)]
+        return max(ttl.expires_ms_max for ttl in passed if ttl not in still_overridden)
+
+    def _is_replaced(self, ttl: Operation, applied: NodeClock) -> bool:
+        """Return True if a node with the writes in ``applied`` knows that ``ttl`` was replaced in time."""
+        if not self._read.are_ttls_reliable:
+            # A renewal may have no effect if garbage collection went ahead without some node, or if some TTL
+            # was written in the format of release 0.4.0.
+            return False
+        return any(touch.is_in(applied) for touch in self._replacements[ttl])
 
     @cached_property
     def _replacements(self) -> dict[Operation, list[Operation]]:
         """For each TTL, the touches (requests that change only the TTL) that certainly replaced it."""
         touches = [operation for operation in self._read.operations if isinstance(operation.change, Touch)]
-        reliable = touches if self._read.are_ttls_reliable else []
-        return {ttl: [touch for touch in reliable if _replaces(touch, ttl)] for ttl in self._read.ttls}
+        return {ttl: [touch for touch in touches if _replaces(touch, ttl)] for ttl in self._read.ttls}
 
 
 def _replaces(touch: Operation, ttl: Operation) -> bool:

@@ -3,7 +3,7 @@
 The operator can wipe, damage, restore or clone a data directory, and add a node, make one leave gracefully,
 or remove one that is down (``forget``). The disk oracle (the simulator's own record of what is durable) and
 the checkers are notified, because data that is lost with a replaced disk is not a bug in the node (see
-``sim/world/disk_oracle.py``).
+``sim/world/oracle/disk_oracle.py``).
 """
 
 from collections.abc import Callable, Sequence
@@ -17,8 +17,8 @@ from kvgossip.node.interface.results import LeaveResult
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.oracle.disk_view import DiskView
 from kvgossip.sim.world.scheduler import Action
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
@@ -97,13 +97,13 @@ class Operator:
         backup, seeds = self.back_up(node), node.seeds
         self.wipe(node)
         node.seeds, node.display_name = (), f"another at {node.address}"
-        self._cluster.oracle.foreign_nodes.add(node.name)
+        self._cluster.oracle.foreign.nodes.add(node.name)
         self._cluster.start(node)
 
         def undo() -> None:
             self.restore(backup)
             node.seeds, node.display_name = seeds, ""
-            self._cluster.oracle.foreign_nodes.discard(node.name)
+            self._cluster.oracle.foreign.nodes.discard(node.name)
             self._cluster.start(node)
 
         return undo
@@ -127,8 +127,8 @@ class Operator:
             node.disk.store.publish(batch)
             self._cluster.copied.add(node.name)
         node.seeds = seeds
-        self._cluster.oracle.foreign_nodes.add(node.name)
-        self._cluster.oracle.undecided.add(node.name)
+        self._cluster.oracle.foreign.nodes.add(node.name)
+        self._cluster.oracle.foreign.undecided_nodes.add(node.name)
         self._cluster.add(node)
         self._cluster.start(node)
         return node
@@ -137,8 +137,8 @@ class Operator:
         """Wipe a node from ``start_between_clusters``, and give it ``seeds`` in the main cluster."""
         self.wipe(node)
         node.seeds = seeds
-        self._cluster.oracle.foreign_nodes.discard(node.name)
-        self._cluster.oracle.undecided.discard(node.name)
+        self._cluster.oracle.foreign.nodes.discard(node.name)
+        self._cluster.oracle.foreign.undecided_nodes.discard(node.name)
 
     def clone(self, node: SimNode) -> SimNode:
         """Start a second node on a copy of a directory."""

@@ -6,7 +6,7 @@ peer can tell it that it is running on a copy.
 ``sim/faults/plan.py`` calls an *injector* with a random generator and the fault's duration, and calls the
 returned action when that time is over. ``is_stopped`` returns True once all faults have been healed, after
 which delayed steps must do nothing. ``Cluster.excuse`` exempts a node from the availability check during a
-fault, and ``oracle.foreign_nodes`` names the nodes that are currently outside the cluster under test.
+fault, and ``oracle.foreign.nodes`` names the nodes that are currently outside the cluster under test.
 """
 
 from collections.abc import Callable
@@ -77,7 +77,7 @@ class OperatorFaults:
         first.
         """
         node = self._choose(rng)
-        if node is None or self._cluster.oracle.foreign_nodes:
+        if node is None or self._cluster.oracle.foreign.nodes:
             return None
         self._cluster.excuse(node, duration_us)
         self._cluster.injected[Fault.WIPE] += 1
@@ -250,7 +250,7 @@ class OperatorFaults:
 
     def _rejoin(self, node: SimNode, wipes_disk: bool) -> None:
         """Restart a node. If ``wipes_disk``, wipe it first, unless another cluster runs (see ``_wipe``)."""
-        if wipes_disk and not (node.is_up or self._cluster.oracle.foreign_nodes):
+        if wipes_disk and not (node.is_up or self._cluster.oracle.foreign.nodes):
             self._operator.wipe(node)
         self._cluster.start(node)
 
@@ -262,7 +262,7 @@ class OperatorFaults:
         (``troubles``). They must not mistake each other for complete copies.
         """
         count = rng.choice((1, 1, 1, 4))
-        is_isolated = count > 1 and rng.random() < 0.5 and not self._cluster.oracle.foreign_nodes
+        is_isolated = count > 1 and rng.random() < 0.5 and not self._cluster.oracle.foreign.nodes
         group: list[SimNode] = []
         for _ in range(count):
             if len(self._cluster.nodes) < NODES_MAX:
@@ -301,7 +301,7 @@ class OperatorFaults:
 
     def _may_restart(self, node: SimNode) -> bool:
         """Return False if a disk fault will restart the node anyway, or it belongs to another cluster."""
-        is_foreign = node.name in self._cluster.oracle.foreign_nodes
+        is_foreign = node.name in self._cluster.oracle.foreign.nodes
         return not (node.disk.fails_next_sync or node.disk.is_in_doubt or is_foreign)
 
 

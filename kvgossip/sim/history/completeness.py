@@ -20,8 +20,8 @@ from kvgossip.sim.history.policy_log import PolicyLog, PolicySnapshot
 from kvgossip.sim.history.retention import RetentionRules
 from kvgossip.sim.history.stored_records import rows_of_kind
 from kvgossip.sim.world.checker import Checker, NodeState
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 
 
 class HistoryIsComplete(Checker):

@@ -17,8 +17,8 @@ from kvgossip.node.history.version_state import VersionState
 from kvgossip.sim.history.conflict_evidence import ConflictEvidence
 from kvgossip.sim.history.lineage import Lineage, TracedWrite
 from kvgossip.sim.world.checker import Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 
 class ConflictsAreExact(Checker):

@@ -1,8 +1,8 @@
-"""The version history eventually respects its limits on age and on the number of versions.
+"""Checks that the version history eventually respects its limits on age and on the number of versions.
 
-The history keeps each version of a key in a *record*, under the policy for the key's prefix. Once the
-background cleanup is done, a replaced version must have an expiry time, and must fit within the policy's
-``versions_max``. The current version is exempt, but it too must expire once its key has no policy.
+The history stores a key's versions in rows called *records*, and a *policy* sets the limits for a key prefix.
+Once the background cleanup is done, a replaced version must have an expiry time, and must fit within the
+policy's ``versions_max``. The current version is exempt, but it too must expire once its key has no policy.
 
 A record is skipped if its write or its policy was lost, because an operator replaced the only disk with it.
 """
@@ -35,19 +35,27 @@ class HistoryIsBounded(CleanupChecker):
                     yield f"{ranks[record.id]} versions of {key!r} under {policy}"
 
     def _is_replaced(self, node: str, key: Key, record: Record) -> bool:
-        """Return True if ``node`` can tell from the key's row that this version is no longer current."""
-        # The logical row is the node's register, merged with the tombstones that GC has removed on any node.
+        """Return True if ``node`` must treat this version as no longer current."""
+        # A deleted key has no row once its tombstone is garbage-collected. ``logical_row`` still shows the
+        # delete, because it merges the node's row with all tombstones that any node has collected.
         register = self._oracle.logical_row(node, key)
         if isinstance(register, LwwRegister):
-            # If those tombstones change the stored row, the node never received the delete.
-            stored = self._oracle.disks[node].rows.get(key)
-            has_missed_delete = stored is not None and stored != register
-            return (register.stamp, register.dot) > record.id and not has_missed_delete
+            current = VersionId(register.stamp, register.dot)
+            return current > record.id and not self._has_missed_delete(node, key)
         if isinstance(register, MvRegister):
             # A multi-value register has replaced a write that it has seen but no longer has as a sibling.
             return register.version_vector.covers(record.id.dot) and record.id.dot not in register.dots()
-        # The key is not a register but a counter, whose value gets a snapshot when a write replaces it.
+        # The key is a counter. Increments are not recorded one by one. Instead, a *snapshot* record saves
+        # their sum when a write replaces the counter.
         return record.source is Source.SNAPSHOT
+
+    def _has_missed_delete(self, node: str, key: Key) -> bool:
+        """Return True if ``node`` still stores a row that a garbage-collected tombstone would replace.
+
+        For example, the other nodes deleted the key and collected the tombstone while this one was away.
+        """
+        stored = self._oracle.disks[node].rows.get(key)
+        return stored is not None and stored != self._oracle.logical_row(node, key)
 
 
 def _rank_versions(newest_first: Sequence[Record]) -> dict[VersionId, int]:
@@ -57,22 +65,20 @@ def _rank_versions(newest_first: Sequence[Record]) -> dict[VersionId, int]:
     job that rewrites a key every minute would evict all earlier values. After one A and four Bs::
 
         version  rank
-        B4       1     the last repeat stays as long as the original, B1
+        B4       1     the last repeat is ranked like an original, so it stays as long as B1
         B3       2     any other repeat is ranked by its position in this list
         B2       3
-        B1       1     originals are ranked among themselves
+        B1       1     an original (any version but a repeat) ranks behind newer originals only
         A        2
     """
     original_of = {record.id: record.repeat_of for record in newest_first if record.repeat_of is not None}
     last_repeat_of = {original: repeat for repeat, original in sorted(original_of.items())}
-    versions = dict.fromkeys(record.id for record in newest_first)  # a version can have several records
-    ranks, next_original_rank = {}, 1
-    for position, version in enumerate(versions, start=1):
-        if version not in original_of:
-            ranks[version] = next_original_rank
-            next_original_rank += 1
-        elif version == last_repeat_of[original_of[version]]:
-            ranks[version] = next_original_rank
-        else:
-            ranks[version] = position
+    # A version has two records if a node that lacked the first one backfilled another. Count it once.
+    versions = dict.fromkeys(record.id for record in newest_first)
+    originals = [version for version in versions if version not in original_of]
+    positions = {version: position for position, version in enumerate(versions, start=1)}
+    ranks = dict(positions)
+    for version in (*originals, *last_repeat_of.values()):
+        newer_originals = [original for original in originals if positions[original] < positions[version]]
+        ranks[version] = len(newer_originals) + 1
     return ranks

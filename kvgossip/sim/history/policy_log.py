@@ -10,8 +10,8 @@ from collections import deque
 from kvgossip.model.history.policy import decode_policy
 from kvgossip.model.ids import Key, Kind
 from kvgossip.sim.history.stored_records import policies_on
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
-from kvgossip.sim.world.disk_view import DiskView
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
+from kvgossip.sim.world.oracle.disk_view import DiskView
 
 RECENT_COMMITS = 3
 HISTORY_OFF = 0

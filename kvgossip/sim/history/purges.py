@@ -14,8 +14,8 @@ from kvgossip.model.ids import Key
 from kvgossip.node.history.reader import Version
 from kvgossip.sim.history.cleanup_checker import CleanupChecker
 from kvgossip.sim.history.stored_records import records_on
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 
 
 class PurgedValuesStayGone(CleanupChecker):

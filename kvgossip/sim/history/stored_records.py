@@ -13,7 +13,7 @@ from kvgossip.model.history.policy import Policy, decode_policy
 from kvgossip.model.history.record import Record, key_of
 from kvgossip.model.history.record_encoding import decode_record
 from kvgossip.model.ids import Key, Kind
-from kvgossip.sim.world.disk_view import DiskView
+from kvgossip.sim.world.oracle.disk_view import DiskView
 
 
 class StoredRecord(NamedTuple):

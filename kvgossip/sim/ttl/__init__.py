@@ -5,5 +5,6 @@ production code that ``node`` wraps, and records what the clients saw. ``rules``
 ``report`` collects the counterexamples for ``kvgossip sim ttl``.
 
 ``rules`` takes the bounds of each write's lifetime from ``survival`` and ``deadline``. Both query the record
-through ``event_log``, and allow the exceptions in ``storage_limits``.
+through ``event_log``, and allow the exceptions in ``storage_limits``. ``conflicts`` excuses the writes that
+last-write-wins may discard.
 """

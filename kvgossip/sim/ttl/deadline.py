@@ -2,7 +2,7 @@
 
 The deadline is the end of the first TTL that certainly applies to the write. For example, after
 ``SADD x; EXPIRE short``, x must be gone when the short TTL ends. If another node runs ``PERSIST`` meanwhile,
-x has no deadline.
+x has no deadline. Clocks are skewed, so a TTL ends somewhere between its ``earliest_ms`` and ``latest_ms``.
 
 Each request is an ``Event``, and has *observed* the events that had reached its node. In the examples below,
 nodes a and b both have the key, and are partitioned except at a ``sync``.
@@ -26,11 +26,14 @@ def expiry_deadline_ms(log: EventLog, write: Event) -> float:
 
 def _covers(log: EventLog, ttl: Ttl, write: Event) -> bool:
     """Return True if ``write`` must disappear when ``ttl`` runs out."""
-    return (
-        ttl.is_running_at(write)
-        and not write.may_keep_own_ttl_despite(ttl.set_by)
-        and not shares_total_with_later_increment(log, write, ttl)
-    )
+    # "a: SET; b: EXPIRE short". The EXPIRE applied to the old value, so a's new value may stay.
+    if write.is_kv_put_unseen_by(ttl.set_by):
+        return False
+    # "a: INCR; b: EXPIRE short; the TTL ends; a: INCR". A counter stores only the total of a's increments.
+    # The second one must stay, so the first may stay with it.
+    if shares_total_with_later_increment(log, write, ttl):
+        return False
+    return ttl.is_running_at(write)
 
 
 def _stays_in_force(log: EventLog, ttl: Ttl) -> bool:
@@ -55,6 +58,11 @@ def _recreates_counter_without(log: EventLog, increment: Event, ttl: Ttl) -> boo
     if increment.has_observed(ttl.set_by):
         # "a: DEL; b: EXPIRE short; sync; a: INCR". The key is missing before its expiry, so it was deleted.
         return not increment.found_key and increment.wall_ms < ttl.earliest_ms
-    # "b: DEL; a: SET EX short; b: INCR". The new counter has no TTL, which wins unless a's TTL is later.
-    was_deleted = bool(increment.observed) and not log.writes_present_at(increment)
-    return was_deleted and not ttl.set_by.is_after(increment)
+    # "b: DEL; a: SET EX short; b: INCR". Creating the counter clears any TTL, except one that was set later.
+    return _found_key_deleted(log, increment) and not ttl.set_by.is_after(increment)
+
+
+def _found_key_deleted(log: EventLog, event: Event) -> bool:
+    """Return True if the key had existed on the node of ``event``, but all its writes were deleted."""
+    has_seen_any_request = bool(event.observed)
+    return has_seen_any_request and not log.writes_present_at(event)

@@ -2,6 +2,10 @@
 
 A run uses a single ``kv`` key, set or map. Each client request is an ``Event``, and has *observed* the events
 that had reached its node. A ``TOUCH`` is an ``EXPIRE`` or a ``PERSIST``, which changes only the TTL.
+
+Of two TTL changes, the later one wins: ``a.is_after(b)`` if a has observed b or has the greater timestamp.
+The exception is a PUT of a ``kv`` key (``SET``), whose value carries its own TTL or lack of one. A TTL change
+that has not observed that PUT was meant for another value, and need not affect it.
 """
 
 from collections.abc import Sequence
@@ -21,19 +25,22 @@ class Ttl(NamedTuple):
     """Later than ``earliest_ms`` only if the clock skew exceeds the TTL, and then by less than the skew."""
 
     def is_running_at(self, event: Event) -> bool:
-        """Return True if ``event`` certainly happened before this TTL ran out."""
+        """Return True if ``event`` certainly happened before this TTL ran out.
+
+        Suppose that the TTL ends at 104. A node's wall clock shows 100, but a write to another key has pushed
+        its hybrid logical clock (``hlc_ms``) to 105. If the node knows the TTL, it backdates its request to
+        before 104. Otherwise the request may get the timestamp 105, which is too late.
+        """
         if event is self.set_by or self.set_by.has_observed(event):
             return True
         if event.has_observed(self.set_by):
-            # A node that knows the TTL keeps its timestamps below the expiry time, unless its own wall clock
-            # or that of an observed request has passed it. ``causal_ms`` is the greatest of those clocks.
+            # Backdating stops at ``causal_ms``: the latest wall time of this request and those it observed.
             return event.causal_ms < self.earliest_ms
-        # Any other node uses its hybrid logical clock, which writes to other keys may have pushed ahead.
         return event.hlc_ms < self.earliest_ms
 
     def is_replaced_in_time(self, change: Event, *, for_write: Event) -> bool:
         """Return True if ``change`` renewed or cleared this TTL early enough to save ``for_write``."""
-        if change.action is Action.DELETE or for_write.may_keep_own_ttl_despite(change):
+        if change.action is Action.DELETE or for_write.is_kv_put_unseen_by(change):
             return False
         return change.is_after(self.set_by) and self.is_running_at(change)
 
@@ -45,13 +52,13 @@ class EventLog:
         self._events = events
         self.swept_in_partition = swept_in_partition
         """True if nodes replaced expired values with tombstones before they had received all events."""
-        self.ttl_changes = [event for event in events if event.expires_ms is not None]
+        self.ttl_changes = [event for event in events if event.changes_ttl]
         """The events that set or cleared a TTL."""
         # A TTL cannot run out until after the timestamp of the request that set it.
         self.ttls = [
-            Ttl(event, earliest_ms=event.expires_ms, latest_ms=max(event.expires_ms, event.hlc_ms + 1))
+            Ttl(event, earliest_ms=expiry_ms, latest_ms=max(expiry_ms, event.hlc_ms + 1))
             for event in events
-            if event.expires_ms
+            if (expiry_ms := event.requested_expiry_ms) is not None
         ]
         self.puts_and_deletes = [event for event in events if event.action in (Action.PUT, Action.DELETE)]
         self.increments = [event for event in events if event.action is Action.INCREMENT]
@@ -81,7 +88,7 @@ class EventLog:
         """
         if touch.action is not Action.TOUCH or put.has_observed(touch):
             return False
-        return put.may_keep_own_ttl_despite(touch) and any(
+        return put.is_kv_put_unseen_by(touch) and any(
             increment.has_observed(touch) and self._is_first_increment_of(increment, put)
             for increment in self.increments
         )

@@ -8,6 +8,7 @@ the writes 1 and 4, and not the write 2.
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.ids import Key, is_collection_key, is_element
 from kvgossip.sim.ttl.commands import Action
 
@@ -42,6 +43,16 @@ class Event(NamedTuple):
         """True for a PUT of a plain key, rather than of a set member or map field."""
         return self.action is Action.PUT and not is_element(self.key)
 
+    @property
+    def changes_ttl(self) -> bool:
+        """True if the request set or cleared the TTL."""
+        return self.expires_ms is not None
+
+    @property
+    def requested_expiry_ms(self) -> int | None:
+        """The expiry time that the request set, or None if it set none."""
+        return None if self.expires_ms == NO_TTL else self.expires_ms
+
     def has_observed(self, other: "Event") -> bool:
         return bool(self.observed & other.id)
 
@@ -49,8 +60,8 @@ class Event(NamedTuple):
         """Return True if this event is later. Concurrent events in the same millisecond have no order."""
         return self.hlc_ms > other.hlc_ms or self.has_observed(other)
 
-    def may_keep_own_ttl_despite(self, change: "Event") -> bool:
-        """Return True for a ``kv`` PUT that ``change`` has not seen. It wins over a concurrent ``EXPIRE``."""
+    def is_kv_put_unseen_by(self, change: "Event") -> bool:
+        """Return True for a ``kv`` PUT that had not reached the node of ``change``."""
         return self.is_kv_put and change is not self and not change.has_observed(self)
 
     def deletes(self, write: "Event") -> bool:

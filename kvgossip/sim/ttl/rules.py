@@ -23,11 +23,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from kvgossip.model.crdt.expiry import NO_TTL
+from kvgossip.sim.ttl.conflicts import may_lose_conflict
 from kvgossip.sim.ttl.deadline import expiry_deadline_ms
 from kvgossip.sim.ttl.event_log import EventLog
 from kvgossip.sim.ttl.events import Event, undeleted_writes
 from kvgossip.sim.ttl.node import Reading
-from kvgossip.sim.ttl.survival import Survival, may_lose_conflict, required_survival
+from kvgossip.sim.ttl.survival import Survival, required_survival
 from kvgossip.sim.world.checker import Violation
 
 RENEWALS_PROTECT_WRITES = "RenewalsProtectWrites"

@@ -43,34 +43,45 @@ def is_put_forgotten(log: EventLog, put: Event, ttl: Ttl) -> bool:
 
     Node b is left with the same row as if step 2 had come first, in which case the counter must expire.
     """
-    if put.action is not Action.PUT or _knows_of_a_ttl(log, put):
+    if put.action is not Action.PUT or _leaves_lasting_trace(log, put):
         return False
-    has_become_counter = any(log.writes_present_at(increment) == [put] for increment in log.increments)
-    if has_become_counter:
-        return False
-    overwrites = [other for other in log.puts_and_deletes if other is not put and not put.is_after(other)]
-    for overwrite in overwrites:
-        records_put = overwrite.has_observed(put) and _knows_of_a_ttl(log, overwrite)
-        clears_ttl_itself = overwrite.action is Action.PUT and ttl.is_running_at(overwrite)
-        if not records_put and not clears_ttl_itself:
+    for other in log.puts_and_deletes:
+        may_overwrite = other is not put and not put.is_after(other)  # it is later, or tied
+        if may_overwrite and not _keeps_ttl_cleared(log, other, put, ttl):
             return True
     return False
 
 
+def _leaves_lasting_trace(log: EventLog, put: Event) -> bool:
+    """Return True if the row records that ``put`` cleared the TTL, even after the value is overwritten.
+
+    A node records this if it knows that the key has had a TTL, or when it turns the value into a counter.
+    """
+    has_become_counter = any(log.writes_present_at(increment) == [put] for increment in log.increments)
+    return _knows_of_a_ttl(log, put) or has_become_counter
+
+
+def _keeps_ttl_cleared(log: EventLog, overwrite: Event, put: Event, ttl: Ttl) -> bool:
+    """Return True if ``ttl`` stays cleared although ``overwrite`` replaces the value of ``put``."""
+    if overwrite.has_observed(put) and _knows_of_a_ttl(log, overwrite):
+        return True  # this node knows of a TTL, so it records that ``put`` cleared it
+    # Another PUT before the expiry clears the TTL just as well.
+    return overwrite.action is Action.PUT and ttl.is_running_at(overwrite)
+
+
 def _knows_of_a_ttl(log: EventLog, event: Event) -> bool:
-    """Return True if the node of ``event`` had seen a TTL on the key, and so must record what clears it."""
     return any(event.has_observed(ttl.set_by) for ttl in log.ttls)
 
 
 def may_be_swept_first(log: EventLog, write: Event, change: Event, ttl: Ttl) -> bool:
     """Return True if a sweep may remove the value ``write`` before ``change`` arrives to extend ``ttl``.
 
-    1. Both nodes have a value (``write``) that is about to expire.
-    2. Node b renews it briefly (``ttl``).
-    3. Node a sees the value expire, and starts a new counter with a long TTL (``change``).
-    4. ``ttl`` runs out, and node b sweeps the value.
+    1. Both nodes have a value (``write``) that expires at 10:00.
+    2. At 9:59, node b renews it until 10:05 (``ttl``).
+    3. At 10:01, node a finds the value expired, and starts a counter that lasts until 11:00 (``change``).
+    4. At 10:06, node b sweeps the value.
 
-    The long TTL replaced ``ttl`` in time, but node a did not renew the value, and node b no longer has it.
+    Step 3 came before 10:05, so the value should last until 11:00. But neither node still has a live copy.
     """
     if not log.swept_in_partition or not write.is_kv_put or change.has_observed(ttl.set_by):
         return False
@@ -81,7 +92,8 @@ def _had_expired_at(log: EventLog, write: Event, event: Event) -> bool:
     """Return True if ``write`` had expired as far as the node of ``event`` knew."""
     known_changes = [change for change in log.ttl_changes if event.has_observed(change)]
     passed = [ttl for ttl in log.ttls if ttl.set_by in known_changes and ttl.earliest_ms <= event.wall_ms]
-    return any(
-        not any(ttl.is_replaced_in_time(change, for_write=write) for change in known_changes)
-        for ttl in passed
-    )
+
+    def was_replaced(ttl: Ttl) -> bool:
+        return any(ttl.is_replaced_in_time(change, for_write=write) for change in known_changes)
+
+    return not all(was_replaced(ttl) for ttl in passed)

@@ -14,7 +14,7 @@ request is an ``Event``, and has *observed* the events that had reached its node
 from math import inf
 from typing import NamedTuple
 
-from kvgossip.model.ids import is_collection_key, is_element
+from kvgossip.model.ids import is_element
 from kvgossip.sim.ttl.commands import Action
 from kvgossip.sim.ttl.event_log import EventLog, Ttl
 from kvgossip.sim.ttl.events import Event
@@ -40,25 +40,6 @@ def required_survival(log: EventLog, write: Event) -> Survival:
     return Survival(protected_until_ms, visible_until_ms)
 
 
-def may_lose_conflict(log: EventLog, write: Event) -> bool:
-    """Return True if last-write-wins lets a concurrent request discard ``write``, whatever its TTL."""
-    for other in log.puts_and_deletes:
-        # A request's timestamp is at least its ``wall_ms``, and at most its ``hlc_ms``.
-        is_certainly_earlier = write.has_observed(other) or other.hlc_ms < write.wall_ms
-        if other is not write and not is_certainly_earlier and _removes_unseen_write(log, other, write):
-            return True
-    return False
-
-
-def _removes_unseen_write(log: EventLog, later: Event, write: Event) -> bool:
-    if is_collection_key(later.key):
-        # A set or map that has had a TTL is deleted by making it expire, which removes all earlier writes.
-        return any(later.has_observed(change) for change in log.ttl_changes)
-    if later.action is Action.DELETE and is_element(write.key):
-        return False  # set members and map fields are add-wins
-    return later.key == write.key and write.action is Action.PUT
-
-
 def _protects(change: Event, write: Event, ttl: Ttl) -> bool:
     """Return True if ``write`` was made under ``change``, which renewed or cleared ``ttl``."""
     if change is not write and not write.has_observed(change):
@@ -70,7 +51,13 @@ def _protects(change: Event, write: Event, ttl: Ttl) -> bool:
 
 
 def _rescues(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
-    """Return True if ``change`` replaced ``ttl`` in time, and the nodes still store enough to act on that."""
+    """Return True if ``change`` replaced ``ttl`` in time, and its effect cannot get lost.
+
+    It can get lost in two ways during a partition (``storage_limits.py``):
+
+    * ``change`` is a PUT that is overwritten before it reaches a node with ``ttl``, and so is forgotten.
+    * A node sees ``ttl`` run out, and sweeps ``write`` (makes it a tombstone) before ``change`` arrives.
+    """
     return (
         ttl.is_replaced_in_time(change, for_write=write)
         and not is_put_forgotten(log, change, ttl)
@@ -81,15 +68,17 @@ def _rescues(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
 def _is_overruled(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
     """Return True if ``change`` lost a conflict on a ``kv`` key, so that ``ttl`` stayed in force.
 
-    In both examples, nodes a and b are partitioned until the sync, and the last ``INCR`` may expire.
+    In both examples, nodes a and b are partitioned until the sync, and ``write`` may expire with ``ttl``.
     """
     if is_element(write.key):
         return False
     if change.action is Action.DELETE:
-        # "a: INCR; b: DEL; sync; a: INCR". The concurrent increment keeps the counter alive, with its TTL.
+        # Both nodes have a counter with ``ttl``. Then "a: INCR; b: DEL (change); sync; a: INCR (write)".
+        # The DEL missed the first INCR, which keeps the counter alive, and its TTL with it.
         return any(
             present.action is Action.INCREMENT and not present.has_observed(change)
             for present in log.writes_present_at(write)
         )
-    # "a: SET EX short; b: PERSIST; sync; b: INCR". The PERSIST applied to the value that the SET replaced.
+    # "a: SET EX short (ttl); b: PERSIST (change); sync; b: INCR (write)".
+    # The PERSIST applied to the value that the SET replaced.
     return log.has_touch_lost_to_put(touch=change, put=ttl.set_by)

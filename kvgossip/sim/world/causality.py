@@ -15,8 +15,8 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome, content_of
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register
 
 EXPIRY_SLACK_MS = 6_000
@@ -26,7 +26,7 @@ EXPIRY_SLACK_MS = 6_000
 class Causality:
     """Detects lost updates in a run, using the client history and the disk oracle.
 
-    The disk oracle is the simulator's own record of what became durable (``sim/world/disk_oracle.py``).
+    The disk oracle is the simulator's own record of what became durable (``sim/world/oracle``).
     """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:

@@ -23,9 +23,9 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.sim.world.causality import Causality
-from kvgossip.sim.world.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.registers import Register
 from kvgossip.wire.messages import DeliveryConfirmation
 

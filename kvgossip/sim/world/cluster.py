@@ -24,13 +24,13 @@ from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.connections import Connections
 from kvgossip.sim.world.counter_operations import is_non_register
 from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.disk_oracle import DiskOracle
-from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.frames import read_frame
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.node import Input, SimNode
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_view import DiskView
 from kvgossip.sim.world.registers import Register, as_register
 from kvgossip.sim.world.requests import Requests
 from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
@@ -252,8 +252,8 @@ class Cluster:
 
     def join_clusters(self, node: SimNode, address: Address) -> None:
         """Merge the two halves of a cluster that has split, as ``kvgossip join`` does."""
-        # ``foreign_nodes`` are outside the cluster under test because of a fault, and must stay apart.
-        if {node.name, self._by_address[address].name}.isdisjoint(self.oracle.foreign_nodes):
+        # ``foreign.nodes`` are outside the cluster under test because of a fault, and must stay apart.
+        if {node.name, self._by_address[address].name}.isdisjoint(self.oracle.foreign.nodes):
             self.log(node, f"join {address}")
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
 

@@ -12,7 +12,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.counter_operations import is_non_register
-from kvgossip.sim.world.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register
 from kvgossip.wire import messages
 from kvgossip.wire.codec import decode

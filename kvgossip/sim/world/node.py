@@ -16,8 +16,8 @@ from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.sim.world.checker import BootstrapState, ClockSample, NodeState
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.disk_view import CLOCK_RECORD, IDLE_WRITERS_RECORD, combine_clock_records
 from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, IDLE_WRITERS_RECORD, combine_clock_records
 from kvgossip.sim.world.registers import as_register
 from kvgossip.sim.world.scheduler import Action
 

@@ -27,9 +27,9 @@ from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.connections import Feed, Log
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import ClientWrite, History, ObservedValues
 from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 from kvgossip.sim.world.registers import Register, as_register
 from kvgossip.sim.world.scheduler import Scheduler
 

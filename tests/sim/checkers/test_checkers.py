@@ -38,9 +38,9 @@ from kvgossip.sim.checkers.write_acks import CopiesAreReal
 from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.world.checker import ClockSample, NodeState, SessionRead, Violation, WatchedEntry
-from kvgossip.sim.world.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 from kvgossip.sim.world.scheduler import SECOND
 from kvgossip.store.interface import Batch
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
@@ -847,8 +847,8 @@ def test_node_between_two_clusters_is_a_baseline_only_in_the_one_it_joined(
     first = {KV: kv(A1, 10, b"a")}
     script.persist(1, {**first, MV: mv([A2], (A2, b"b"))}, A1, A2)
     script.persist(3, first, A1)
-    script.oracle.foreign_nodes.add("n3")
-    script.oracle.undecided.add("n3")
+    script.oracle.foreign.nodes.add("n3")
+    script.oracle.foreign.undecided_nodes.add("n3")
     script.checker.on_started("n2")
     script.checker.on_event("n2", Event("catching-up", {}))
     script.persist(2, first, A1)

@@ -14,7 +14,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 
 @dataclass(slots=True)
@@ -66,10 +66,10 @@ class Baselines:
         """End the node's wait. If it serves too early, return what it lacks of the closest baseline."""
         bootstrap = self._bootstraps[node]
         was_waiting, bootstrap.is_waiting = bootstrap.is_waiting, False
-        if not was_waiting or node in self._oracle.foreign_nodes:
+        if not was_waiting or node in self._oracle.foreign.nodes:
             return []
         by_peer = bootstrap.baseline_by_peer
-        sources_in_cluster = by_peer.keys() - self._oracle.undecided
+        sources_in_cluster = by_peer.keys() - self._oracle.foreign.undecided_nodes
         known = [keys for peer, keys in by_peer.items() if peer in known_peers] + bootstrap.inherited
         unknown = [keys for peer, keys in by_peer.items() if peer in sources_in_cluster - known_peers]
 
@@ -112,7 +112,7 @@ class Baselines:
         """Return the current keys of each peer from which ``node`` could copy."""
         keys_by_peer = {}
         for peer, disk in self._oracle.disks.items():
-            if peer == node or peer in self._incomplete_disks or not self._oracle.may_be_in_cluster(peer):
+            if peer == node or peer in self._incomplete_disks or self._oracle.foreign.must_stay_apart(peer):
                 continue
             keys = disk.all_keys()
             if keys or peer in self._damaged_disks:

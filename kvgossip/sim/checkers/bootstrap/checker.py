@@ -17,8 +17,8 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.sim.checkers.bootstrap.baselines import Baselines
 from kvgossip.sim.checkers.bootstrap.required_keys import RequiredKeys
 from kvgossip.sim.world.checker import BootstrapState, Checker
-from kvgossip.sim.world.disk_oracle import DiskOracle
 from kvgossip.sim.world.history import History
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 # Names of the events that a node logs.
 BOOTSTRAP_STARTED = "catching-up"

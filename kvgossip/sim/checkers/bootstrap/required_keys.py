@@ -10,7 +10,7 @@ logs and whichever peers it knows. It lasts across restarts.
 
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import BootstrapState
-from kvgossip.sim.world.disk_oracle import DiskOracle
+from kvgossip.sim.world.oracle.disk_oracle import DiskOracle
 
 
 class RequiredKeys:

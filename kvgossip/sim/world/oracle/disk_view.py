@@ -1,6 +1,6 @@
 """The disk oracle's model of a single disk, and of the writes stored on it.
 
-The disk oracle (``sim/world/disk_oracle.py``) is the simulator's own record of what is durable. It updates
+The disk oracle (``disk_oracle.py``) is the simulator's own record of what is durable. It updates
 one ``DiskView`` per node with every durable batch, so that checkers need not trust the replicas.
 """
 
@@ -20,6 +20,7 @@ from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Key, is_history
 from kvgossip.sim.world.registers import Register
+from kvgossip.store.interface import Batch
 
 CLOCK_RECORD, IDLE_WRITERS_RECORD = "clock", "clock-rest"
 """Metadata keys of the two parts of the node clock: recently changed writers, and the rest."""
@@ -70,12 +71,13 @@ class DiskView:
     """The node clock: the dots of all writes that were applied to this disk."""
     clock_rest: NodeClock = field(default_factory=NodeClock)
     """The rarely rewritten part of the node clock (``node/write_path/clock_record.py``)."""
-    digests: set[tuple[Key, int]] = field(default_factory=set)
+    past_digests: set[tuple[Key, int]] = field(default_factory=set)
     """The digest of every row that was ever durable on this disk."""
     row_digests: dict[Key, int] = field(default_factory=dict)
+    """The digest of each current row."""
     root: int = 0
     """The current Merkle root, which is the sum of all row digests."""
-    roots: set[int] = field(default_factory=lambda: {0})
+    past_roots: set[int] = field(default_factory=lambda: {0})
     """The Merkle root of every state that was ever durable on this disk."""
     acked: set[int] = field(default_factory=set)
     """The client writes, by ``ClientWrite.number``, that this disk must still have after a restart.
@@ -95,8 +97,23 @@ class DiskView:
         """Return the keys of the version history's rows."""
         return [key for key in self.non_registers if is_history(key)]
 
+    def history_row(self, key: Key) -> LwwRegister | None:
+        row = self.non_registers.get(key)
+        return row if isinstance(row, LwwRegister) else None
+
     def has_row(self, key: Key) -> bool:
         return key in self.rows or key in self.non_registers
+
+    def apply_digests(self, batch: Batch) -> None:
+        """Update the row digests and the Merkle root for a durable batch."""
+        for change in batch.changes:
+            self.root = (self.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
+            if change.data is None or change.digest is None:
+                self.row_digests.pop(change.key, None)
+                continue
+            self.past_digests.add((change.key, change.digest))
+            self.row_digests[change.key] = change.digest
+        self.past_roots.add(self.root)
 
     def apply_metadata(self, meta: Mapping[str, bytes | None]) -> None:
         """Apply the metadata of a durable batch, in which None deletes a key."""
@@ -121,7 +138,7 @@ class DiskView:
             else:
                 del self.non_registers[key]
             self.root = (self.root - self.row_digests.pop(key)) & DIGEST_MASK
-        self.roots.add(self.root)
+        self.past_roots.add(self.root)
         surviving: list[Entry] = [*self.rows.values(), *self.non_registers.values()]
         self.clock = NodeClock().with_dots([dot for row in surviving for dot in row.known_dots()])
         self.acked.clear()
@@ -137,9 +154,9 @@ class DiskView:
             rows=dict(self.rows),
             non_registers=dict(self.non_registers),
             collected=dict(self.collected),
-            digests=set(self.digests),
+            past_digests=set(self.past_digests),
             row_digests=dict(self.row_digests),
-            roots=set(self.roots),
+            past_roots=set(self.past_roots),
             acked=set(self.acked),
         )
 

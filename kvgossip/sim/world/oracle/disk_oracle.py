@@ -7,15 +7,15 @@ For example, node A accepts a PUT and commits it under the dot A:7. The oracle u
 and node clock (the dots that A has applied), and notes which write A:7 stands for. Had node B stored A:7 any
 earlier, ``was_durable`` would have shown that A, the dot's issuer, leaked an uncommitted write.
 
-Registers (last-write-wins and multi-value keys) are tracked write by write. Non-registers, such as counters,
-sets and version history, are kept apart for their own checkers.
+Here, *registers* are the clients' last-write-wins and multi-value keys, which are tracked write by write. All
+other rows (counters, sets, maps and version history) are *non-registers*, and have their own checkers.
 
 When an operator replaces a disk, a write is *erased* if no other disk's node clock covers it at that moment.
 It is no longer expected, although it may reappear from a backup or a frame in transit. Every other write must
 survive. Exempting nodes with replaced disks altogether would hide real bugs.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
@@ -27,13 +27,14 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId, is_history
 from kvgossip.sim.world.counter_operations import is_non_register
-from kvgossip.sim.world.disk_view import CLOCK_RECORD, DiskView, DiskWrite, writes_in
-from kvgossip.sim.world.gc_log import GcLog
 from kvgossip.sim.world.history import ClientWrite
+from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
+from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, DiskView, DiskWrite, writes_in
+from kvgossip.sim.world.oracle.foreign_cluster import ForeignCluster
+from kvgossip.sim.world.oracle.gc_log import GcLog
 from kvgossip.sim.world.registers import Register, as_register, merge_registers
 from kvgossip.store.interface import Batch
 
@@ -70,7 +71,7 @@ class DurableBatch(NamedTuple):
     old_clock: NodeClock
     new_clock: NodeClock
     history_rows: Sequence[tuple[Key, LwwRegister | None]] = ()
-    """The version-history rows that were written, or removed (None)."""
+    """The version-history rows that were written, or removed (None). They are encoded as LWW registers."""
 
 
 class DiskOracle:
@@ -84,18 +85,8 @@ class DiskOracle:
         """Each write as it first became durable on the node that issued it."""
         self.erased: set[Dot] = set()
         """Writes whose last copy was on a disk that was replaced. Checkers no longer expect them."""
-        self.foreign_nodes: set[str] = set()
-        """Nodes that are currently outside the cluster under test (``sim/faults/operator.py``).
-
-        A fault stops a node and starts an unrelated cluster at its address, to test that the two clusters
-        share no data.
-        """
-        self.foreign_writers: set[ReplicaId] = set()
-        """The ids under which other clusters write."""
-        self.undecided: set[str] = set()
-        """Foreign nodes that know nodes of both clusters, and may legitimately join either."""
-        self.undecided_writers: set[ReplicaId] = set()
-        """The writer IDs of ``undecided`` nodes, whose writes may appear in either cluster."""
+        self.foreign = ForeignCluster()
+        """The nodes that a fault has placed outside the cluster under test."""
         self.gc_log = GcLog()
         self._writes_by_key: dict[Key, list[DiskWrite]] = {}
         self._node_by_writer: dict[ReplicaId, str] = {}
@@ -103,7 +94,7 @@ class DiskOracle:
         self._issued = NodeClock()
         """Every dot that was ever durable at its issuer."""
         self._decode_cache: dict[tuple[Key, bytes], Register] = {}
-        self.counter_stamps: dict[Dot, Stamp] = {}
+        self.non_register_stamps: dict[Dot, Stamp] = {}
         """The timestamps of PUTs and DELETEs on non-register keys."""
 
     def add_node(self, node: str, disk: DiskView | None = None) -> None:
@@ -113,10 +104,7 @@ class DiskOracle:
     def record_writer(self, writer: ReplicaId, node: str) -> None:
         """Record that ``node`` issues dots under the ID ``writer``."""
         self._node_by_writer.setdefault(writer, node)
-        if node in self.undecided:
-            self.undecided_writers.add(writer)
-        elif node in self.foreign_nodes:
-            self.foreign_writers.add(writer)
+        self.foreign.record_writer(writer, node)
 
     def is_issuer(self, node: str, writer: ReplicaId) -> bool:
         """True if ``node`` was the first to issue dots under the id ``writer``."""
@@ -132,26 +120,17 @@ class DiskOracle:
     def apply(self, node: str, batch: Batch) -> DurableBatch:
         """Record that ``batch`` has become durable on ``node``, and return its changes."""
         disk = self.disks[node]
-        changes, removals, history = [], [], []
+        changes, removals = [], []
         for change in batch.changes:
-            # The Merkle root is the sum of all row digests, so it can be updated row by row.
-            disk.root = (disk.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
             key = change.key
             if is_non_register(key):
-                self._apply_non_register(disk, key, change.data, change.digest)
-                if is_history(key):
-                    row = disk.non_registers.get(key)
-                    history.append((key, row if isinstance(row, LwwRegister) else None))
-                    # Disk damage can drop history rows, unlike other non-registers, and must then subtract
-                    # their digests from the root.
-                    disk.row_digests[key] = change.digest or 0
-            elif change.data is None or change.digest is None:
-                removals.append(Removal(key, disk.rows.pop(key), self.gc_log.with_collected(key, None)))
-                del disk.row_digests[key]
+                self._apply_non_register(disk, key, change.data)
+            elif change.data is None:
+                removals.append(Removal(key, disk.rows.pop(key), self.gc_log.collected_tombstone(key)))
             else:
-                changes.append(self._store_register(node, key, change.data, change.digest))
-        # ``roots`` and ``digests`` keep all past values; ``root`` and ``row_digests`` are the current ones.
-        disk.roots.add(disk.root)
+                changes.append(self._store_register(node, key, change.data))
+        history = [(row.key, disk.history_row(row.key)) for row in batch.changes if is_history(row.key)]
+        disk.apply_digests(batch)
 
         old_clock = disk.clock
         disk.apply_metadata(batch.meta)
@@ -166,7 +145,8 @@ class DiskOracle:
         """Log an ``mv`` tombstone that was collected in the same batch that recreated its key.
 
         A batch has one change per key, so it shows no removal, only a row whose version vector starts over.
-        That counts as GC only if the old row was a tombstone within the disk's GC horizon.
+        That counts as GC only if the old row was a tombstone within the disk's GC horizon, the set of writes
+        that the nodes have agreed they all have.
         """
         before, after = change.stored_before, change.stored_after
         if not isinstance(before, MvRegister) or not isinstance(after, MvRegister):
@@ -177,12 +157,10 @@ class DiskOracle:
         self.gc_log.add_register(change.key, before, disk.clock)
         return change._replace(logical_after=merge_registers(change.logical_after, before))
 
-    def _store_register(self, node: str, key: Key, data: bytes, digest: int) -> RowChange:
+    def _store_register(self, node: str, key: Key, data: bytes) -> RowChange:
         disk = self.disks[node]
         before, after = disk.rows.get(key), self.decode(key, data)
         disk.rows[key] = after
-        disk.digests.add((key, digest))
-        disk.row_digests[key] = digest
         for write in writes_in(key, after):
             if write.dot not in self.writes and self.is_issuer(node, write.dot.writer):
                 self.writes[write.dot] = write
@@ -197,16 +175,15 @@ class DiskOracle:
         own_ranges = {writer: ranges[writer] for writer in ranges if self.is_issuer(node, writer)}
         self._issued = self._issued.join(NodeClock(own_ranges))
 
-    def _apply_non_register(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
+    def _apply_non_register(self, disk: DiskView, key: Key, data: bytes | None) -> None:
         """Store a non-register row, or record its garbage collection if ``data`` is None."""
-        if data is None or digest is None:
+        if data is None:
             removed = disk.non_registers.pop(key)
             disk.collected[key] = (*disk.collected.get(key, ()), removed)
             self.gc_log.add_non_register(key, removed, disk.clock)
             return
         entry = disk.non_registers[key] = decode_entry(key, data)
-        disk.digests.add((key, digest))
-        self.counter_stamps.update(_put_and_delete_stamps(entry))
+        self.non_register_stamps.update(_put_and_delete_stamps(entry))
 
     # -- queries
 
@@ -222,10 +199,6 @@ class DiskOracle:
 
     def missing_keys(self, node: str, keys: Iterable[Key]) -> list[Key]:
         return sorted(key for key in keys if self.is_missing(node, key))
-
-    def may_be_in_cluster(self, node: str) -> bool:
-        """Return True if ``node`` is in the cluster under test, or may legitimately join it."""
-        return node not in self.foreign_nodes or node in self.undecided
 
     def expired_value(self, write: DiskWrite) -> Value | None:
         """If ``write`` is the tombstone of an expired value, return that value."""
@@ -301,38 +274,11 @@ class DiskOracle:
         return any(disk.clock.covers(operation.dot) for disk in self.disks.values())
 
 
-def newly_covered_dots(old: NodeClock, new: NodeClock) -> list[Dot]:
-    """The dots that ``new`` covers and ``old`` does not.
-
-    A node clock stores each writer's counters as sorted, inclusive intervals. This subtracts the intervals of
-    ``old`` from those of ``new``.
-    """
-    dots = []
-    for writer in sorted(new.ranges):
-        old_intervals = old.ranges.get(writer, ())
-        for first, last in new.ranges[writer]:
-            dots += [Dot(writer, counter) for counter in _counters_outside(old_intervals, first, last)]
-    return dots
-
-
-def _counters_outside(intervals: Iterable[tuple[int, int]], first: int, last: int) -> Iterator[int]:
-    """Yield the counters from ``first`` to ``last`` that are in none of the sorted ``intervals``."""
-    counter = first
-    for low, high in intervals:
-        if high < counter:
-            continue
-        yield from range(counter, min(low, last + 1))
-        counter = high + 1
-        if counter > last:
-            return
-    yield from range(counter, last + 1)
-
-
 def _put_and_delete_stamps(entry: Entry) -> dict[Dot, Stamp]:
     """Return the timestamps of the PUTs and DELETEs in a non-register row."""
     if isinstance(entry, CollectionExpiry):  # only the TTL of a set or map
         return {}
-    # Any other row consists of increments and an optional register, which holds the PUTs and DELETEs.
+    # Any other row can be viewed as a counter: zero or more increments on top of its PUTs and DELETEs.
     register = as_counter(entry).register
     if register is None:
         return {}

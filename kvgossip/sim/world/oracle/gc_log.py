@@ -11,8 +11,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.disk_view import DiskWrite
 from kvgossip.sim.world.lww_order import contains_or_supersedes
+from kvgossip.sim.world.oracle.disk_view import DiskWrite
 from kvgossip.sim.world.registers import Register, merge_registers
 
 END_OF_TIME_MS = 1 << 60
@@ -55,6 +55,10 @@ class GcLog:
                 collected[index] = _CollectedTombstone(tombstone, earlier.seen.join(seen))
                 return
         collected.append(_CollectedTombstone(tombstone, seen))
+
+    def collected_tombstone(self, key: Key) -> Register | None:
+        """Return the merge of all garbage-collected tombstones of ``key``, or None if there are none."""
+        return self._merged_tombstones.get(key)
 
     def with_collected(self, key: Key, entry: Register | None) -> Register | None:
         """Return ``entry`` merged with the garbage-collected tombstones of its key."""
