@@ -60,9 +60,9 @@ class ConflictsAreExact(Checker):
             write, state, winner_id = writes[write_id], reported[write_id].state, winner_of.get(write_id)
             if winner_id is not None and not evidence.can_compare_values(write_id, winner_id):
                 continue
+            has_lost = winner_id is not None and write.body != writes[winner_id].body
             if state is VersionState.UNKNOWN and evidence.may_have_been_deleted_unrecorded(write_id):
                 continue
-            has_lost = winner_id is not None and write.body != writes[winner_id].body
             if has_lost != (state is VersionState.LOST):
                 raise self.fail(f"{node} shows {write.operation} as {state.value}; lost: {has_lost}")
             if has_lost:
