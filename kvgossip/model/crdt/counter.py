@@ -6,20 +6,15 @@ A ``CounterEntry`` has three components that merge independently:
 * ``shards``: one running total of increments per writer (``counter_shards.py``). A PUT or DELETE *resets*
   them, which cancels the increments that it has observed.
 * ``expiry``: the TTL that all shards share (``expiry.py``). It yields a *cutoff*, the HLC timestamp below
-  which increments have expired.
+  which increments have expired. It also keeps a history of earlier TTLs, so that a renewal that another node
+  made in time can undo an expiry when it arrives. Reads therefore only hide expired shards.
 
 A read returns the integer in the register, or 0, plus all shards that are neither reset nor expired. After a
 PUT of 10 and concurrent increments of 1 and 2, it returns 13. A value that is no integer is returned as is.
 
-Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. Reads then apply these:
-
-                                 to the PUT's value       to the increments
-                                 (effective_register)     (effective_expiry)
-    kv key with increments       the TTL written last     the TTL written last
-    kv key without increments    the register's TTL       -
-    map field                    the register's TTL       expiry
-
-For example, a ``kv`` key with "10 until 12:00" and a later "+3 until 13:00" reads as 13 until 13:00.
+Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. At a ``kv`` key, the TTL that was
+written last normally applies to both, so "10 until 12:00" and a later "+3 until 13:00" read as 13 until
+13:00. ``_put_follows_expiry`` lists the exceptions. In a map field, each component keeps its own TTL.
 """
 
 from dataclasses import dataclass
@@ -52,7 +47,7 @@ class CounterEntry:
     """The state of a counter. ``register`` is None if there has been no PUT or DELETE.
 
     An entry with neither shards nor an expiry is stored as a bare register, so that each state has one
-    representation. ``entry.py`` describes the methods that all entry types have.
+    representation.
     """
 
     register: Register | None
@@ -124,6 +119,7 @@ class CounterEntry:
                 return base
             body = b"%d" % (number + increments)
             total = Value(body, base.content_type or COUNTER_CONTENT_TYPE, base.expires_ms)
+        # The sum reports the earlier of the two expiry times, that of the PUT or that of the increments.
         return total if expiry is None else expiry.limit_ttl(total, wall_ms)
 
     def last_put_value(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
@@ -134,11 +130,12 @@ class CounterEntry:
         if isinstance(register, MvRegister):
             latest = latest_sibling(register, wall_ms, cutoff=map_cutoff)
             return None if latest is None else latest.value
-        expiry = self._expiry_overriding(register)
+        expiry = self.effective_expiry() if self._put_follows_expiry(register) else None
         if expiry is None:
             return register.live(wall_ms)
         # At 11:59, a node with a faster clock may already have seen the counter expire at 12:00 and restarted
-        # it. Read as of 12:00 then, or the old value would be added to the new increments.
+        # it, which makes ``previously_emptied_at`` 12:00. Read as of that time, or the old value would be
+        # added to the new increments.
         read_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
         return apply_expiry_to_register(register, expiry).live(read_ms)
 
@@ -153,10 +150,10 @@ class CounterEntry:
         expired_count = 0 if cutoff == STAMP_ZERO else count_expired_totals(self.shards, cutoff)
         return f"{stored_version}-{expired_count}" if expired_count else stored_version
 
-    # Which TTL applies (see the table at the top)
+    # Which TTL applies
 
     def effective_expiry(self) -> Expiry | None:
-        """Return the TTL that applies to the increments."""
+        """Return the TTL that applies to the increments: at a ``kv`` key, the one that was written last."""
         if isinstance(self.register, LwwRegister):
             return merge_register_ttl(self.expiry, self.register)
         return self.expiry
@@ -165,34 +162,35 @@ class CounterEntry:
         """Return the register, with the TTL that applies to its value."""
         if not isinstance(self.register, LwwRegister):
             return self.register
-        expiry = self._expiry_overriding(self.register)
+        expiry = self.effective_expiry() if self._put_follows_expiry(self.register) else None
         return self.register if expiry is None else apply_expiry_to_register(self.register, expiry)
 
-    def _expiry_overriding(self, register: LwwRegister) -> Expiry | None:
-        """Return the expiry that replaces the TTL of a ``kv`` value, or None if the value keeps its own."""
+    def _put_follows_expiry(self, register: LwwRegister) -> bool:
+        """Return True if a ``kv`` value expires with the increments, and False if it keeps its own TTL."""
         if register.value is None or self.expiry is None or not self.has_increments:
-            return None
-        if not self.expiry.ttl_history:
-            return None  # the format of release 0.4.0, in which a value always keeps its own TTL
-        return self.effective_expiry()
+            return False
+        # An expiry without a history is in the format of release 0.4.0, where a value keeps its own TTL.
+        return bool(self.expiry.ttl_history)
 
     # Removing data
 
-    def is_empty_at(self, expired_ms: int) -> bool:
+    def is_empty_at(self, final_ms: int) -> bool:
         """Return True if the register has no value, and every shard is reset or has expired for good.
 
-        ``expired_ms`` is the time up to which no late renewal can undo an expiry (``model/gc/horizon.py``).
+        All renewals made before ``final_ms`` must have arrived (``model/gc/horizon.py``), so that an expiry
+        up to that time can no longer be undone.
         """
         if not _is_empty(self.register):
             return False
         # An empty register has no TTL, so ``expiry`` is the only one.
-        cutoff = STAMP_ZERO if self.expiry is None else self.expiry.gc_cutoff(expired_ms)
+        cutoff = STAMP_ZERO if self.expiry is None else self.expiry.gc_cutoff(final_ms)
         return all(shard.is_reset or shard.stamp < cutoff for shard in self.shards)
 
     def after_expiry(self, expired_ms: int) -> "CounterEntry":
         """Replace values that had expired by ``expired_ms`` with tombstones. Return ``self`` if none had.
 
-        Only the register's values are replaced. Expired shards stay, as another node may have renewed them.
+        ``expired_ms`` comes from the local clock, so a renewal may still be on its way. Expired shards
+        therefore stay, and only the register's values are replaced.
         """
         register = self.effective_register()
         swept = None if register is None else register.after_expiry(expired_ms)

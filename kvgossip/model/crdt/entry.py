@@ -3,10 +3,8 @@
 An entry is a last-write-wins register, a multi-value register, a counter, or the row that holds the TTL of a
 whole set or map (``CollectionExpiry``). A *dot* is the unique ID of a write.
 
-All entry types have the same methods. ``live`` returns what a read sees, ``after_expiry`` turns expired
-values into tombstones, and ``without_touch`` undoes any *touch* (a change of the TTL without rewriting the
-value). Three methods list dots: ``value_dots`` has the writes that determine the value, ``dots`` adds the
-touches, and ``known_dots`` adds superseded writes that the entry still identifies.
+In every entry type, ``live`` returns what a read sees, ``after_expiry`` turns expired values into tombstones,
+and ``without_touch`` undoes any *touch* (a change of the TTL alone, like Redis's EXPIRE).
 
 A new data type needs a module in this package, a member of ``Kind`` and of ``Entry``, and an encoding in
 ``model/encoding/``. In higher layers, the write path, the scrubber and the HTTP API must support it. Stores
@@ -68,10 +66,9 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
 
 
 def has_ttl_history(entry: Entry) -> bool:
-    """Return True if ``entry`` uses the newer TTL format, which release 0.4.0 cannot read.
+    """Return True if ``entry`` uses a field that release 0.4.0 cannot decode.
 
-    That format lets a late TTL renewal undo an expiry. It adds the periods that past TTLs have covered
-    (``ttl_history.py``), and the totals at which a counter has expired (``counter_shards.py``).
+    There are two, and both record past expiries: ``CounterShard.expired`` and ``Expiry.ttl_history``.
     """
     if isinstance(entry, CounterEntry) and any(shard.expired for shard in entry.shards):
         return True

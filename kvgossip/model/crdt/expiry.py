@@ -3,16 +3,18 @@
 Many nodes write to these types concurrently, so the TTL cannot be part of any one value. Instead, one
 ``Expiry`` yields a *cutoff*, and readers ignore every write whose HLC timestamp is below it.
 
-The expiry time is last-write-wins. A history of the *periods* that TTLs have covered (``ttl_history.py``)
-keeps a new TTL from reviving old data: what was written before a gap between two periods stays hidden. A
-renewal that was made in time but arrives late closes the gap, and so undoes the expiry. For a set:
+The expiry time is last-write-wins. To keep a new TTL from reviving old data, a history lists the *periods*
+that TTLs have covered, and whatever was written before a gap between two periods stays hidden. A renewal
+that was made in time but arrives late closes the gap, and so undoes the expiry. For a set:
 
-    time    event                          at_ms   read_cutoff   previously_emptied_at   permanent_cutoff
-    11:00   a TTL is set                   12:00   0             0                       0
-    12:00   it runs out                    12:00   12:00         0                       0
-    12:02   a new TTL is set               13:00   12:00         12:00                   0
-    12:03   a renewal from 11:30 arrives   13:00   0             0                       0
-    12:10   the set is deleted             none    12:10         12:10                   12:10
+    time    event                          ttl_history                 read_cutoff
+    11:00   a TTL is set                   11:00-12:00                 0
+    12:00   it runs out                    11:00-12:00                 12:00, from at_ms
+    12:02   a new TTL is set               11:00-12:00, 12:02-13:00    12:00, from the gap
+    12:03   a renewal from 11:30 arrives   11:00-12:30, 12:02-13:00    0
+
+The renewed period has ``first_stamp`` 11:00 (set), ``last_stamp`` 11:30 (renewed) and ``at_ms`` 12:30.
+Deleting the set also works by a cutoff, ``permanent_cutoff``, which no renewal can lower.
 
 Releases up to 0.4.0 cannot read a history. While a node runs one of them, the write at 12:02 raises
 ``permanent_cutoff`` to 12:00 instead, and the late renewal has no effect.
@@ -24,7 +26,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.crdt.ttl_history import (
     TtlHistory,
     TtlPeriod,
@@ -50,7 +52,7 @@ class Expiry(NamedTuple):
     ttl_history: TtlHistory = ()
     """Normally the current period and the one before it. Empty in the format of release 0.4.0."""
     history_start: Stamp = STAMP_ZERO
-    """Periods last written before this timestamp are dropped, which keeps their number constant."""
+    """A merge prunes the periods with a ``last_stamp`` below this, which keeps the history short."""
 
     @property
     def is_delete(self) -> bool:
@@ -73,14 +75,13 @@ class Expiry(NamedTuple):
             return max(self.previously_emptied_at, stamp_at(self.at_ms))
         return self.previously_emptied_at
 
-    def gc_cutoff(self, expired_ms: int) -> Stamp:
-        """Return the cutoff for GC, given that no renewal from before ``expired_ms`` can still arrive.
+    def gc_cutoff(self, final_ms: int) -> Stamp:
+        """Return the timestamp below which GC may remove writes, because no renewal can bring them back.
 
-        A gap that began after ``expired_ms`` may still be bridged by a late renewal, so GC then relies only
-        on ``permanent_cutoff``.
+        All renewals made before ``final_ms`` must have arrived. A gap that began later may still be closed.
         """
-        cutoff = self.read_cutoff(expired_ms)
-        is_final = cutoff <= stamp_at(expired_ms)
+        cutoff = self.read_cutoff(final_ms)
+        is_final = cutoff <= stamp_at(final_ms)
         return cutoff if is_final else self.permanent_cutoff
 
     def limit_ttl(self, value: Value, wall_ms: int) -> Value:
@@ -102,32 +103,15 @@ class Expiry(NamedTuple):
         return self._replace(ttl_history=self.ttl_periods())
 
     def ttl_periods(self) -> TtlHistory:
-        """Return the history, completed with the current TTL if that was written without one."""
+        """Return the history, plus a period for the current TTL if the history does not end with it."""
         includes_latest_write = self.ttl_history and self.ttl_history[-1].last_write == self._lww_order()
         if includes_latest_write:
             return self.ttl_history
-        first = period_start(self.stamp, self.at_ms)
+        first = period_start(self.stamp, self.at_ms)  # ``stamp``, unless clock skew put that past ``at_ms``
         return (
             *self.ttl_history,
             TtlPeriod(first_stamp=first, last_stamp=self.stamp, dot=self.dot, at_ms=self.at_ms),
         )
-
-    def split_by_period(self) -> list["Expiry"]:
-        """Return a separate expiry for each earlier period, and then ``self`` for the current one.
-
-        This lets the TTL of each period be checked and ``revoked`` separately.
-        """
-        earlier = [
-            Expiry(
-                period.dot,
-                period.last_stamp,
-                period.at_ms,
-                permanent_cutoff=STAMP_ZERO,
-                ttl_history=(period,),
-            )
-            for period in self.ttl_periods()[:-1]
-        ]
-        return [*earlier, self]
 
     def merge(self, other: "Expiry") -> "Expiry":
         """Return the join, or ``self`` if ``other`` adds nothing."""
@@ -144,22 +128,6 @@ class Expiry(NamedTuple):
     def loses_to(self, other: "Expiry") -> bool:
         """Return True if a merge with ``other`` takes ``at_ms`` from ``other``."""
         return self._lww_order() < other._lww_order()
-
-    def revoked(self) -> "Expiry":
-        """Return a "never expires" that wins over this expiry. Every node derives the same one.
-
-        Suppose that a client removed a set's TTL, and GC has since dropped the row that stored the removal. A
-        stale peer then sends the old expiry (``model/gc/outdated_expiry.py``). The returned expiry stands
-        in for the lost removal. Its timestamp is only one tick above the old expiry's, so any TTL that was
-        set after the real removal still wins.
-        """
-        stamp = Stamp(min(self.stamp + 1, STAMP_MAX))
-        revoked = self._replace(stamp=stamp, at_ms=NO_TTL)
-        if not self.ttl_history:
-            return revoked
-        # The current period must lose its end too, or a later TTL would leave a gap after it.
-        unending = self.ttl_periods()[-1]._replace(last_stamp=stamp, at_ms=NO_TTL)
-        return self.merge(revoked._replace(ttl_history=(unending,)))
 
     def _lww_order(self) -> tuple[Stamp, Dot, int]:
         return (self.stamp, self.dot, self.at_ms)

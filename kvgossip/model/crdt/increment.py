@@ -5,11 +5,19 @@ writer, and an expiry for all shards. A TTL that has run out at noon hides the w
 noon, its *cutoff*. An increment takes three steps:
 
 1. Settle the TTL. A new counter gets the requested one, and an existing value keeps its own.
-2. Choose a timestamp with which the increment expires on time.
+2. Choose the timestamp. This is that of the write, unless clocks are skewed (see below).
 3. Add the amount to this writer's shard. If its earlier increments have expired, they no longer count.
 
 With ``write.use_ttl_history``, step 3 keeps a snapshot of the expired total, in case another node has renewed
 the TTL in time. Otherwise that total is discarded, because the format of release 0.4.0 cannot store it.
+
+Suppose that the counter expires at noon. It is 11:59 here on node A, but node B's fast clock has pulled A's
+timestamps to 12:01. There are two cases:
+
+* B has not written to the counter after its own noon. A backdates its increment to just before noon, so that
+  the whole counter expires.
+* B has already seen the counter expire, and has started counting again. A's increment keeps 12:01 and joins
+  the new count. Only A's earlier increments are to expire at noon.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
@@ -34,11 +42,7 @@ def increment_counter(
     cutoff = _cutoff_at(expiries, write.wall_ms)
     stamp = _choose_stamp(counter, expiries, cutoff, write)
     if write.use_ttl_history:
-        # A shard has only the timestamp of its latest increment. If that becomes 12:01 while it is 11:59, the
-        # earlier increments would escape a noon expiry. Take their snapshot now, so that it expires at noon.
-        # Without snapshots, this would discard them a minute early.
-        cutoff_at_stamp = _cutoff_at(expiries, stamp_ms(stamp))
-        cutoff = max(cutoff, cutoff_at_stamp)
+        cutoff = _snapshot_cutoff(expiries, cutoff, stamp, write.wall_ms)
     shards = with_increment(
         counter.shards, write.dot, stamp, amount, cutoff=cutoff, keep_expired=write.use_ttl_history
     )
@@ -70,12 +74,7 @@ def _cutoff_at(expiries: list[Expiry], time_ms: int) -> Stamp:
 
 
 def _choose_stamp(counter: CounterEntry, expiries: list[Expiry], cutoff: Stamp, write: WriteEvent) -> Stamp:
-    """Return the write's timestamp, backdated if it would otherwise escape an upcoming expiry.
-
-    Suppose that it is 11:59, but a peer's fast clock has pulled this node's timestamps to 12:01. The
-    increment is then dated just before a noon expiry. The exception is a counter that already has an
-    increment or a cutoff later than noon. Such a counter outlives the expiry, so the timestamp stays 12:01.
-    """
+    """Backdate the write to before an upcoming expiry, unless a shard or ``cutoff`` is already past it."""
     # A reset shard holds only increments that have been canceled, for example by a PUT or DELETE.
     shard_stamps = [shard.stamp for shard in counter.shards if not shard.is_reset]
     latest_existing = max([cutoff, *shard_stamps])
@@ -83,3 +82,14 @@ def _choose_stamp(counter: CounterEntry, expiries: list[Expiry], cutoff: Stamp, 
     for expiry in expiries:
         stamp = stamp_before_expiry(expiry, stamp, replaced=latest_existing, wall_ms=write.wall_ms)
     return stamp
+
+
+def _snapshot_cutoff(expiries: list[Expiry], cutoff: Stamp, stamp: Stamp, wall_ms: int) -> Stamp:
+    """Return the timestamp below which this writer's earlier increments move into a snapshot.
+
+    This differs from ``cutoff`` only in the second case at the top. A shard has just the timestamp of its
+    latest increment, so 12:01 would carry A's earlier increments past noon. A snapshot keeps their own
+    timestamp, and they count until noon. Without snapshots, this cutoff would discard them a minute early.
+    """
+    written_ms = stamp_ms(stamp)
+    return _cutoff_at(expiries, written_ms) if written_ms > wall_ms else cutoff

@@ -2,17 +2,17 @@
 
 After "PUT 10 until noon" and an increment by 3, all of the 13 must expire at noon. A counter stores the PUT
 and its TTL in a *register*, while the increments of all nodes have a separate TTL, the *shared expiry*.
-Before each increment, the register's TTL is therefore merged into the shared expiry.
+Before each increment, the register's TTL is therefore merged into the shared expiry (last write wins).
 
-The TTL keeps the timestamp of the write that set it. With the increment's timestamp, it would wrongly win
-over a concurrent *touch* (a change of the TTL alone, like Redis's EXPIRE).
+The TTL normally keeps the timestamp of the write that set it. With that of the increment, it would wrongly
+win over a concurrent *touch* (a change of the TTL alone, like Redis's EXPIRE).
 """
 
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import CounterEntry, as_counter
 from kvgossip.model.crdt.counter_ttl import merge_put_ttl
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
-from kvgossip.model.crdt.touch import explicit_expiry, has_overruled_touch, touch_entry
+from kvgossip.model.crdt.touch import has_overruled_touch, merged_ttl, touch_entry
 from kvgossip.model.crdt.ttl_history import TtlPeriod
 from kvgossip.model.crdt.write_event import WriteEvent
 
@@ -20,11 +20,9 @@ from kvgossip.model.crdt.write_event import WriteEvent
 def inherit_key_ttl(counter: CounterEntry, visible_expires_ms: int, write: WriteEvent) -> CounterEntry:
     """Prepare a live ``kv`` key for an increment. ``visible_expires_ms`` is what reads report now."""
     if counter.expiry is not None and has_overruled_touch(counter):
-        # The shared expiry stems from a touch that lost to a concurrent PUT. It has had no effect so far, but
-        # it is the later TTL and would win the merge. Overwrite it, with the lowest timestamp that does so.
-        backdated = write._replace(stamp=Stamp(counter.expiry.stamp + 1))
-        return as_counter(touch_entry(counter, visible_expires_ms, backdated))
-    later_of_both_ttls = explicit_expiry(counter, write)
+        return _replace_overruled_touch(counter, counter.expiry.stamp, visible_expires_ms, write)
+    # If all nodes can read it, "no TTL" is recorded too, so that it wins over an older TTL that arrives late.
+    later_of_both_ttls = merged_ttl(counter, record_no_ttl=write.use_ttl_history)
     return CounterEntry(counter.register, counter.shards, later_of_both_ttls)
 
 
@@ -40,6 +38,23 @@ def inherit_field_ttl(counter: CounterEntry, write: WriteEvent) -> CounterEntry:
     if old is not None and new is not None and new != old:
         # Suppose that earlier increments expired at 12:00, and another node's PUT lasts until 13:00. Moving
         # the shared expiry to 13:00 could bring them back, so delete them for good. No delayed touch can
-        # have renewed them, because fields do not support touches.
+        # have renewed them, because fields do not support touches. (A ``kv`` key needs no such step: its
+        # reads already use the merged TTL, so storing that reveals nothing new.)
         new = new.with_permanent_cutoff(old.read_cutoff(write.wall_ms))
     return CounterEntry(counter.register, counter.shards, new)
+
+
+def _replace_overruled_touch(
+    counter: CounterEntry, touch_stamp: Stamp, expires_ms: int, write: WriteEvent
+) -> CounterEntry:
+    """Overwrite a shared expiry that was meant for an older value. For example:
+
+        11:00   Node A puts 7, until 12:00.
+        11:01   Node B has not seen the 7, and touches the value before it, until 15:00.
+
+    After replication, the register is "7 until 12:00", which clients see, but the shared expiry is 15:00.
+    Last-write-wins would pick 15:00, and the increment would change the key's TTL. So 12:00 is written again,
+    with the lowest timestamp that beats B's.
+    """
+    backdated = write._replace(stamp=Stamp(touch_stamp + 1))
+    return as_counter(touch_entry(counter, expires_ms, backdated))

@@ -2,7 +2,7 @@
 
 Usually the entry is a register, and the write simply replaces its value. An entry that has been incremented
 is a ``CounterEntry``: a register, a shard of increments per writer, and one expiry that the shards share.
-Overwriting it affects all three:
+A PUT affects all three, and a DELETE the first two:
 
                      register          shards   shared expiry   a read returns
     before           10, until 12:00   +3       12:00           13

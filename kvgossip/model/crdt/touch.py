@@ -31,15 +31,16 @@ def touch_entry(
         is_counter = isinstance(entry, CounterEntry)
         if not is_counter and parse_integer(value) is None:
             return register
-    old_expiry = explicit_expiry(counter, write)
+    old_expiry = merged_ttl(counter, record_no_ttl=write.use_ttl_history)
     return CounterEntry(register, counter.shards, write.set_ttl(old_expiry, expires_ms))
 
 
-def explicit_expiry(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
-    """Return the counter's TTL. If it has none, spell that out as "no TTL since the last PUT or DELETE".
+def merged_ttl(counter: CounterEntry, *, record_no_ttl: bool) -> Expiry | None:
+    """Merge the TTL of a ``kv`` register with the shared expiry. The one that was written last wins.
 
-    This goes into the expiry's history of past TTLs, if one is kept, from which a merge works out whether
-    the counter ever expired. Suppose that two nodes are partitioned:
+    If there is neither, ``record_no_ttl`` yields "no TTL since the last PUT or DELETE" instead of None. That
+    goes into the expiry's history of past TTLs, from which a merge works out whether the counter ever
+    expired. Suppose that two nodes are partitioned:
 
         11:00   A creates the counter, until 12:00.
         11:30   B puts 7 without a TTL, which supersedes A's TTL.
@@ -48,7 +49,7 @@ def explicit_expiry(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
     If B's history began only at 12:30, the merge would conclude that everything expired at 12:00, even the 7.
     """
     register, expiry = counter.register, counter.effective_expiry()
-    if expiry is None and isinstance(register, LwwRegister) and write.use_ttl_history:
+    if expiry is None and isinstance(register, LwwRegister) and record_no_ttl:
         return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)
     return expiry
 

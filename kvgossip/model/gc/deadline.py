@@ -9,7 +9,8 @@ ranges, which are scanned separately::
     TOMBSTONE_BIT       a tombstone was written           the GC horizon
 
 The GC horizon is the cluster's agreement on what every member has seen (``horizon.py``). A *shared* expiry
-must wait for it because it covers the writes of many nodes (``model/crdt/expiry.py``).
+is one TTL for the writes of all nodes. It must wait for the horizon because another node may have renewed it
+in time, and that renewal must still find the data when it arrives.
 """
 
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
@@ -71,18 +72,28 @@ def _earliest_sibling_expiry(register: MvRegister) -> int:
 
 
 def _counter_deadline(counter: CounterEntry) -> int:
-    """A counter is the value of its last PUT plus increments. If that value exists, it is due first."""
-    last_put = counter.effective_register()
+    """A counter is the value of its last PUT plus increments.
+
+    The row cannot be removed while it holds that value, so the value's deadline applies, even ``NEVER``. Once
+    the value has become a tombstone, the row gets the deadline of its increments.
+    """
+    last_put = counter.effective_register()  # with the TTL that reads apply, normally the whole counter's
     if last_put is not None and not last_put.is_tombstone:
         return gc_deadline_of(last_put)
     return NEVER if counter.expiry is None else _increments_deadline(counter, counter.expiry)
 
 
 def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
-    """The deadline depends on where the last increment falls on the counter's timeline.
+    """Return the deadline of the last increment, which is the last one to expire.
 
-    deleted      |   expired, unless a renewal arrives   |   will expire   |   outlives the TTL
-          permanent_cutoff                    previously_emptied_at      at_ms
+    Take a counter whose writes before 10:00 are gone for good (``permanent_cutoff``). It then expired at
+    12:00 (``previously_emptied_at``), and later got a new TTL until 14:00 (``at_ms``):
+
+        last increment   state                                  deadline
+        09:00            gone                                   that of a tombstone
+        11:00            expired, unless a renewal arrives      12:00
+        13:00            expires with the current TTL           14:00
+        15:00            written after the TTL had run out      never
     """
     # Each shard holds one writer's increments, and is *reset* once a PUT or DELETE has canceled them all. The
     # counter is not a tombstone, so some shard is not reset.

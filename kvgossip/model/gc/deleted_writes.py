@@ -5,7 +5,8 @@ peer that was restored from a backup sends a value with the dot (write ID) A:7. 
 the local entry neither contains nor supersedes that write. It must have been deleted and garbage-collected.
 
 The same test applies to each sibling of a multi-value register, and to each part of a counter: the register
-with its last PUT, and one *shard*, a running total, per writer. Writes that only changed a TTL are ignored.
+with its last PUT, and one *shard*, a running total, per writer. Writes that only changed a TTL are ignored
+here; ``outdated_expiry.py`` checks the TTLs of counters, sets and maps.
 
 A row that was lost to a disk fault looks deleted too. The caller must rule that out
 (``node/replication/stale_policy.py``).
@@ -31,7 +32,8 @@ def find_deleted_dots(
     """Return the writes in ``remote`` that this node has already deleted and garbage-collected.
 
     ``has_seen`` tests a dot against the node clock. A shard is *partly deleted* if, say, it sums increments
-    1 (``first_dot``) to 6 (``dot``), and this node has deleted only 1 to 5.
+    1 (``first_dot``) to 6 (``dot``), and this node has deleted only 1 to 5. Merging it would restore all
+    six, so the caller must skip it or subtract the deleted total (``node/gc/counter_resets.py``).
     """
     if isinstance(remote, LwwRegister) and (local is None or isinstance(local, LwwRegister)):
         return _deleted_lww_dots(local, remote, has_seen)

@@ -1,4 +1,4 @@
-"""Recognizes a peer's copy of a TTL that this node has already garbage-collected.
+"""Recognizes and revokes a peer's copy of a TTL that this node has already garbage-collected.
 
 1. A set is due to expire at noon, and a client removes that TTL.
 2. Garbage collection (GC) drops the row that stored the removal.
@@ -6,12 +6,15 @@
 
 Such a TTL of a counter, set or map is *outdated*: this node has applied it before, as its dot (write ID)
 shows, and yet a merge would put it into effect again. Without GC, merging a write twice changes nothing.
+
+An ``Expiry`` holds the current TTL and a short history with one *period* per TTL, from when it was set until
+it runs out. A gap between two periods means that the data expired, so an earlier TTL can do harm too.
 """
 
 from collections.abc import Callable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry
 
 
@@ -21,9 +24,35 @@ def is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], 
         return False
     if local is None or local.loses_to(remote):
         return True  # it would become the current TTL
-    # Besides the current TTL, an ``Expiry`` keeps a short history of earlier ones.
     was_collected = all(period.dot != remote.dot for period in local.ttl_periods())
     return was_collected and _would_expire_retroactively(local, remote)
+
+
+def split_by_period(expiry: Expiry) -> list[Expiry]:
+    """Return each earlier TTL as an expiry of its own, and then ``expiry``, to be checked one by one."""
+    earlier = [
+        Expiry(
+            period.dot, period.last_stamp, period.at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(period,)
+        )
+        for period in expiry.ttl_periods()[:-1]
+    ]
+    return [*earlier, expiry]
+
+
+def revocation_of(ttl: Expiry) -> Expiry:
+    """Return a "never expires" that wins over ``ttl``, and stands in for the removal that GC has dropped.
+
+    Every node derives the same one. Its timestamp is only one tick above that of ``ttl``, so any TTL that was
+    set after the real removal still wins.
+    """
+    stamp = Stamp(min(ttl.stamp + 1, STAMP_MAX))
+    never = ttl._replace(stamp=stamp, at_ms=NO_TTL)
+    if not ttl.ttl_history:
+        return never
+    # The current period must lose its end too, or a later TTL would leave a gap after it. As with a renewal,
+    # the merge replaces that period with its newer version and keeps the earlier periods.
+    unending = ttl.ttl_periods()[-1]._replace(last_stamp=stamp, at_ms=NO_TTL)
+    return ttl.merge(never._replace(ttl_history=(unending,)))
 
 
 def _would_expire_retroactively(local: Expiry, older: Expiry) -> bool:

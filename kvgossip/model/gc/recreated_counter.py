@@ -19,7 +19,7 @@ from kvgossip.model.crdt.entry import Entry, live_values
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry, merge_expiries
 from kvgossip.model.gc.deleted_writes import counter_or_empty
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.gc.outdated_expiry import is_outdated
+from kvgossip.model.gc.outdated_expiry import is_outdated, revocation_of, split_by_period
 
 
 def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon: GcHorizon) -> CounterEntry:
@@ -27,7 +27,7 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
     if remote.expiry is None:
         return remote
     counter = counter_or_empty(local)
-    for ttl in remote.expiry.split_by_period():  # the current TTL, and the earlier ones that it remembers
+    for ttl in split_by_period(remote.expiry):  # the current TTL, and the earlier ones that it remembers
         if not _was_collected(counter, ttl, gc_horizon):
             continue
         if _threatens_increments(counter, ttl) or _threatens_put_value(counter, ttl, gc_horizon):
@@ -72,4 +72,4 @@ def _revoke(local: CounterEntry, remote: CounterEntry, ttl: Expiry, gc_horizon: 
         shard if shard.writer in local_writers else shard.reset_before(expired_before)
         for shard in remote.shards
     )
-    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, ttl.revoked()))
+    return CounterEntry(remote.register, shards, merge_expiries(remote.expiry, revocation_of(ttl)))

@@ -22,7 +22,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.gc.deleted_writes import counter_or_empty
 from kvgossip.model.gc.horizon import GcHorizon
-from kvgossip.model.gc.outdated_expiry import is_outdated
+from kvgossip.model.gc.outdated_expiry import is_outdated, revocation_of, split_by_period
 from kvgossip.model.ids import (
     Key,
     collection_of,
@@ -41,7 +41,7 @@ def find_canceled_ttls(
 ) -> frozenset[Dot]:
     """Return the dots (write IDs) of the TTLs in a peer's row that were canceled and collected here."""
     local_ttl = local.expiry if isinstance(local, CollectionExpiry) else None
-    ttls = remote.expiry.split_by_period()  # the current TTL, and the earlier ones that the row remembers
+    ttls = split_by_period(remote.expiry)  # the current TTL, and the earlier ones that the row remembers
 
     def has_seen(dot: Dot) -> bool:
         return group_commit.has_applied((dot,))
@@ -56,9 +56,9 @@ def find_canceled_ttls(
 
 def revoke_ttls(row: CollectionExpiry, canceled: frozenset[Dot]) -> CollectionExpiry:
     """Override each canceled TTL with a "never expires", which serves as its tombstone."""
-    for ttl in row.expiry.split_by_period():
+    for ttl in split_by_period(row.expiry):
         if ttl.dot in canceled:
-            row = row.merge(CollectionExpiry(ttl.revoked()))
+            row = row.merge(CollectionExpiry(revocation_of(ttl)))
     return row
 
 

@@ -282,8 +282,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         name="the-old-end-of-a-counter-comes-back",
         path="model/gc/recreated_counter.py",
         old="    return CounterEntry(remote.register, shards,"
-        " merge_expiries(remote.expiry, ttl.revoked()))\n",
-        new="    return remote\n",
+        " merge_expiries(remote.expiry, revocation_of(ttl)))\n",
+        new="return remote\n",
         invariant="Comebacks",
         experiment="comebacks",
         first_seed=1,
