@@ -283,7 +283,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         path="model/gc/recreated_counter.py",
         old="    return CounterEntry(remote.register, shards,"
         " merge_expiries(remote.expiry, revocation_of(ttl)))\n",
-        new="return remote\n",
+        new="    return remote\n",
         invariant="Comebacks",
         experiment="comebacks",
         first_seed=1,
