@@ -39,7 +39,8 @@ class ReaderThread:
 
     @property
     def should_run(self) -> bool:
-        # Unlike a native thread, a green one survives a fork. Its copy in the child has to stop by itself.
+        # Unlike a native thread, a green one survives a fork. Its copy in the child has to stop by itself
+        # (see also ``client/http/transport.py``).
         return not self._should_stop and not self.is_inherited
 
     def start(self, read: Callable[["ReaderThread"], None]) -> None:

@@ -5,7 +5,8 @@ they cover. Concurrent requests return tokens that do not cover each other. The 
 all, sends them together, and gets one merged token back.
 
 If a node dies before it has replicated a write, no other node can ever satisfy the session. The client then
-probes the other nodes. If none is up to date, it starts a new session instead of failing on every key.
+probes the other nodes. If none is up to date, it *abandons* the session: it starts over without tokens,
+instead of failing on every key. A strict session returns the node's error instead.
 
 There is no lock, because a signal handler or a forked process could deadlock on it. Within a session, a token
 is removed only by a request that has sent it, after that request has added the token that covers it.
@@ -43,11 +44,23 @@ _PROBE_TARGET = "/v1/kv?keys&limit=1&max-wait=0"
 
 _Tokens = dict[object, str]
 """Each token has a unique key, so that a request removes exactly the tokens that it has sent."""
-SessionSnapshot = tuple[str, _Tokens, _Tokens]
-"""A session at the start of a request: ``(header, sent_tokens, live_tokens)``.
 
-``sent_tokens`` is a copy of the tokens in the header. ``live_tokens`` is the session's own dictionary, which
-is replaced only when a new session starts. This is a plain tuple because every request builds one.
+
+@dataclass(slots=True)
+class _Generation:
+    """The tokens collected since the session last started over.
+
+    Abandoning a session replaces this object in one atomic assignment. Each request remembers the generation
+    in which it began, so that a slow request cannot abandon the next generation too.
+    """
+
+    tokens: _Tokens
+
+
+SessionSnapshot = tuple[str, _Tokens, _Generation]
+"""A session at the start of a request: the header to send, a copy of the tokens, and their generation.
+
+This is a plain tuple because every request builds one.
 """
 
 
@@ -70,7 +83,7 @@ class Session:
         abandoned.
         """
         parts = [part.strip() for part in (token or "").split(",")]
-        self._tokens: _Tokens = {object(): part for part in parts if _TOKEN.fullmatch(part)}
+        self._generation = _Generation({object(): part for part in parts if _TOKEN.fullmatch(part)})
         self._is_enabled = token is not None
         self._is_strict = is_strict
         self._abandoned = _AbandonedSessions()
@@ -79,22 +92,24 @@ class Session:
         """Return another session of the same client."""
         resumed = Session(token, is_strict=self._is_strict)
         resumed._abandoned = self._abandoned
-        resumed._tokens = {
-            key: value for key, value in resumed._tokens.items() if value not in self._abandoned.tokens
+        resumed._generation.tokens = {
+            key: value
+            for key, value in resumed._generation.tokens.items()
+            if value not in self._abandoned.tokens
         }
         return resumed
 
     @property
     def text(self) -> str:
         """The serialized session, which ``Session(text)`` continues. Empty before the first response."""
-        return ", ".join(_distinct(self._tokens.copy()))
+        return ", ".join(_distinct(self._generation.tokens.copy()))
 
     def snapshot(self) -> SessionSnapshot:
         """Capture the tokens to send with a request that starts now."""
-        live_tokens = self._tokens
-        sent = live_tokens.copy()
+        generation = self._generation
+        sent = generation.tokens.copy()
         header = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
-        return (header or NEW_SESSION) if self._is_enabled else "", sent, live_tokens
+        return (header or NEW_SESSION) if self._is_enabled else "", sent, generation
 
     def update(self, snapshot: SessionSnapshot, response: HttpResponse) -> None:
         """Replace the tokens in ``snapshot`` with the token from the request's final response."""
@@ -111,16 +126,19 @@ class Session:
         timeout_s: float,
         first_attempt_state: tuple[SessionSnapshot, Sequence[NodeUrl]] | None = None,
     ) -> Attempts:
-        """Send a request like ``failover.send_with_failover``, as part of this session.
+        """Decide which nodes get a request, and with which tokens, until one of them serves it.
 
-        A caller that has already made the first attempt passes the snapshot and the node order that it used
-        as ``first_attempt_state``. The generator then starts by yielding that same attempt, regardless of
-        what other requests have changed since, and the caller feeds back the result that it already has.
+        This generator does no I/O. It yields an ``Attempt`` (a node and a request), the connection pool
+        performs it and sends back the result, and so on until the generator returns the final response.
+
+        For speed, the pool may make the first attempt on its own, and come here only if that fails. It then
+        passes the snapshot and the list of nodes that it used as ``first_attempt_state``. This makes the
+        first yielded attempt match the result that the pool already has, whatever other threads did since.
         """
         snapshot, urls = first_attempt_state or (self.snapshot(), None)
         has_switched_node = False
         while True:
-            header, sent, live_tokens = snapshot
+            header, sent, generation = snapshot
             if urls is None:
                 response = yield from send_with_failover(node_order, request.with_session(header), timeout_s)
             else:
@@ -133,8 +151,8 @@ class Session:
             # The node cannot serve this session. Remove the cause, and then retry.
             if is_bad_token:
                 self._drop_rejected(sent)
-            elif self._has_restarted_since(snapshot):
-                pass  # another request has already given up on the missing writes
+            elif generation is not self._generation:
+                pass  # another request has already abandoned the session
             elif not has_switched_node and (
                 yield from _prefer_up_to_date_node(node_order, header, timeout_s)
             ):
@@ -142,16 +160,12 @@ class Session:
             elif self._is_strict:
                 return response
             else:
-                self._abandon(live_tokens)
+                self._abandon(generation)
             snapshot, urls = self.snapshot(), None
 
     def abandon(self) -> None:
         """Start a new session, because no node has the writes of this one."""
-        self._abandon(self._tokens)
-
-    def _has_restarted_since(self, snapshot: SessionSnapshot) -> bool:
-        _, _, live_tokens = snapshot
-        return self._tokens is not live_tokens
+        self._abandon(self._generation)
 
     def _drop_rejected(self, sent: _Tokens) -> None:
         """Keep only the latest of several rejected tokens, or drop the only one.
@@ -167,18 +181,19 @@ class Session:
         if token:
             if self._abandoned.tokens:
                 self._abandoned.tokens.discard(token)
-            self._tokens[object()] = token
+            self._generation.tokens[object()] = token
         for key in sent:
-            self._tokens.pop(key, None)
+            self._generation.tokens.pop(key, None)
 
-    def _abandon(self, tokens: _Tokens) -> None:
-        """Drop all ``tokens``, including any added since this request began, as each would cause a wait."""
-        if self._tokens is tokens:
-            self._tokens = {}
+    def _abandon(self, generation: _Generation) -> None:
+        """Drop all its tokens, including any added since this request began, as each would cause a wait."""
+        successor = _Generation({})
+        if self._generation is generation:  # otherwise another request has already replaced it
+            self._generation = successor
         abandoned, now_s = self._abandoned, time.monotonic()
         if len(abandoned.tokens) >= ABANDONED_TOKENS_MAX:
             abandoned.tokens.clear()
-        abandoned.tokens.update(tokens.copy().values())
+        abandoned.tokens.update(generation.tokens.copy().values())
         if now_s - abandoned.warned_at_s >= WARNING_INTERVAL_S:
             abandoned.warned_at_s = now_s
             _log.warning(
