@@ -1,13 +1,13 @@
 """Keeps the results of release 0.4.0 for flat files, which it read as .env whatever their extension.
 
-``import`` and ``diff`` parse such a file both as .env and in the format of its extension. They use the .env
-result unless it misreads that format::
+A *flat* file has only simple assignments, without nesting. ``import`` and ``diff`` parse it both as .env and
+in the format of its extension. They use the .env result unless it misreads that format::
 
     app.yaml    port: 80     the text 80    both parsers find the same value
     app.toml    A=x          the text x     invalid TOML, but a valid .env file
     app.yaml    a: &b x      the text x     YAML's result, because .env would keep the anchor
 
-``apply``, ``--typed`` and ``--input-format`` did not exist in 0.4.0, and bypass this module.
+``--typed``, ``--input-format`` and ``apply`` (without ``--untyped``) are newer, and bypass this module.
 """
 
 import re
@@ -33,7 +33,7 @@ _TIME = re.compile(r"(?:[0-9-]{10}[T ])?[0-9]{2}:[0-9:.Z+-]+", re.IGNORECASE)
 _TOML_COLLECTION = re.compile(r"^[^=#\n]++=[ \t]*+[\[{]", re.MULTILINE)
 
 
-def read_flat_file(
+def try_read_as_env(
     text: str, file_format: str, parse: Callable[[ReadOptions], ParsedFile]
 ) -> ParsedFile | None:
     """Return the .env result, or None if it would be wrong. ``parse`` reads ``text`` as ``file_format``."""

@@ -1,10 +1,16 @@
-"""Chooses the parser for a file that is not a kvgossip export.
+"""Chooses the parser for a settings file that is given to ``kvgossip import``, ``apply`` or ``diff``.
 
-JSON and Kubernetes manifests are recognized under any name. Otherwise ``--input-format`` or the extension
-decides. Without either, as on stdin, the content does: sections mean INI or TOML, nesting means YAML, and
-plain assignments mean .env. If two formats are plausible and give different values, the file is rejected.
-For example, ``host = "db1"`` in a section includes the quotes in INI, but not in TOML.
-``flat_files.py`` makes an exception for files that are also valid as .env.
+The first rule that applies decides:
+
+1. Text that starts like JSON is read as JSON. If that fails, it may still be YAML, such as ``{a: 1}``.
+2. ``--input-format`` names the format.
+3. A Kubernetes manifest is read as YAML, whatever the file's name.
+4. The extension names the format, unless the file is really a list of .env assignments.
+5. Without a known extension, as on stdin, the content decides: nesting means YAML, sections mean INI or TOML,
+   and plain assignments mean .env.
+
+Rules 4 and 5 reject a file if two formats are equally plausible and give different values. For example,
+``host = "db1"`` in a section includes the quotes in INI, but not in TOML.
 """
 
 import re
@@ -12,7 +18,7 @@ from functools import partial
 
 from kvgossip.cli.data.formats.env_detection import has_shell_style, is_env_file, survey_env_file
 from kvgossip.cli.data.formats.env_file import read_env_file
-from kvgossip.cli.data.formats.flat_files import read_flat_file
+from kvgossip.cli.data.formats.flat_files import try_read_as_env
 from kvgossip.cli.data.formats.ini_file import read_ini
 from kvgossip.cli.data.formats.json_file import JsonSyntaxError, read_json
 from kvgossip.cli.data.formats.options import FORMATS, ReadOptions
@@ -72,28 +78,34 @@ def _is_yaml_manifest(text: str, first_line: str) -> bool:
 
 
 def _starts_like_json(text: str, first_line: str, file_format: str | None) -> bool:
+    """Tell JSON from other formats, of which INI and TOML can also start with a bracket."""
     if _LIST_OF_OBJECTS.match(text):
         return True
-    opens_section = (
-        SECTION_HEADER.fullmatch(first_line) and first_line != text.strip()
-    )  # a lone ["a"] is JSON
-    if opens_section or (first_line.startswith("[") and file_format in ("ini", "toml")):
+    if first_line.startswith("[") and file_format in ("ini", "toml"):
         return False
-    return text.lstrip().startswith(("{", "[")) or (
-        file_format is None and first_line.startswith(("//", "/*"))
-    )
+    is_only_line = first_line == text.strip()
+    if SECTION_HEADER.fullmatch(first_line) and not is_only_line:  # a lone ["a"] is a JSON list
+        return False
+    if file_format is None and first_line.startswith(("//", "/*")):  # probably JSON with comments
+        return True
+    return text.lstrip().startswith(("{", "["))
 
 
 def _read_by_extension(extension_format: str, text: str, first_line: str, options: ReadOptions) -> ParsedFile:
+    """Read a file in the format of its extension, or as .env if it has only simple assignments.
+
+    Release 0.4.0 read such files as .env, so ``port: 80`` in ``app.yaml`` gave the text ``80``. That result
+    is kept, unless the user wants numbers and booleans to keep their types (``options.typed``).
+    """
     if not options.typed and is_env_file(text, first_line):
-        flat = read_flat_file(text, extension_format, partial(_read_as, extension_format, text))
-        if flat is not None:
-            return flat
+        as_env = try_read_as_env(text, extension_format, partial(_read_as, extension_format, text))
+        if as_env is not None:  # otherwise .env would misread the file, for example a YAML list
+            return as_env
     return _read_as(_correct_extension(extension_format, text, first_line), text, options)
 
 
 def _correct_extension(extension_format: str, text: str, first_line: str) -> str:
-    """Return the format to use, given that of the extension. Raise if the content suggests another one."""
+    """Return ``env`` for a misnamed .env file, and otherwise ``extension_format``. Raise if in doubt."""
     if extension_format in ("json", "yaml") and _SHELL_ASSIGNMENT.match(first_line):
         return "env" if survey_env_file(text).is_plain_env else extension_format
     if extension_format == "env" and (section := survey_env_file(text).section):
@@ -125,6 +137,7 @@ def _read_as(file_format: str, text: str, options: ReadOptions) -> ParsedFile:
 
 
 def _read_by_content(text: str, first_line: str, options: ReadOptions) -> ParsedFile:
+    """Guess the format. The survey gives the first line, if any, with each kind of non-.env syntax."""
     survey = survey_env_file(text)
     is_env = is_env_file(text, first_line)
     if _YAML.match(first_line) and (survey.nesting or not is_env):
