@@ -14,6 +14,8 @@ the next loop iteration. A PUT takes these steps:
 A long transaction is staged over several loop iterations. It is *suspended* in between, and later writes wait
 for it.
 
+``node/interface/effects.py`` defines all effects.
+
 An exception in one input or effect is logged and counted, and does not affect the others.
 """
 

@@ -1,4 +1,4 @@
-"""Runs a node's connections, and records in the peer table how each attempt and each link ends.
+"""Keeps a node connected to its peers, by handling each connection that opens, fails or closes.
 
 A *link* is an authenticated connection, and a *dial* is an outbound attempt to open one. Each connection is
 one task, which takes these steps:
@@ -11,6 +11,9 @@ one task, which takes these steps:
 Peers are identified by the address that they advertise. Any other address that was dialed to reach a peer
 becomes an *alias* for it: if the seed ``10.0.0.5:7701`` turns out to advertise ``n1:7701``, frames for both
 addresses use one link.
+
+An *address conflict* means that two nodes advertise the same address, as when containers on two hosts are
+both ``172.17.0.2:7701``. The handshake fails, and a node that chose its address automatically may change it.
 """
 
 import asyncio
@@ -172,18 +175,19 @@ class Connector:
 
     def _handle_dial_rejected(self, peer: PeerState, error: HandshakeError, started_s: float) -> None:
         self._log.secret_mismatch.record_rejection(peer.address, error)
-        if isinstance(error, AddressConflictError):  # either node may change its address automatically
-            peer.failed_definitely = False
+        if isinstance(error, AddressConflictError):  # this may resolve itself, so retry soon
+            peer.is_worth_waiting_for = True
             delay_s = RETRY_S
             self._handlers.handle_address_conflict()
         else:
-            peer.failed_definitely = True
+            peer.is_worth_waiting_for = False
             delay_s = REJECTED_RETRY_S
         self._handle_dial_failed(peer, started_s, delay_s, SeedState.REFUSED, describe_rejection(error))
         self._handlers.handle_rejected(peer.address)
 
     def _handle_connect_error(self, peer: PeerState, error: Exception, started_s: float) -> None:
-        peer.failed_definitely = not isinstance(error, TimeoutError)  # a silent peer may just be slow
+        # A starting node keeps waiting for a seed that may be slow, but not for one that refuses connections.
+        peer.is_worth_waiting_for = isinstance(error, TimeoutError)
         # Suggest that the peer listens only on loopback, unless it is local or was reached before.
         is_exposed = is_loopback_address(peer.address) or self.dial_results.get(peer.address).was_reached
         reason = connect_failure_reason(error, hint_if_running="" if is_exposed else MAY_BE_ON_LOOPBACK)
@@ -194,7 +198,7 @@ class Connector:
         reached = self._peers.get(advertised) if advertised is not None else None
         if reached is None or reached.link is None:  # that link has closed in the meantime
             peer.schedule_dial(self._rng, since_s=started_s, delay_s=RETRY_S)
-        elif reached is not peer and self._peers.get(peer.address) is peer:
+        elif reached is not peer and not self._peers.was_removed(peer):
             self._add_alias(peer.address, reached)
 
     def _handle_self_connection(self, peer: PeerState) -> None:
@@ -207,19 +211,19 @@ class Connector:
     def _handle_dial_failed(
         self, peer: PeerState, started_s: float, delay_s: float, state: SeedState, reason: str
     ) -> None:
-        if peer.link is not None or self._peers.get(peer.address) is not peer:
-            return  # the peer has connected, or the address has become an alias
+        if peer.link is not None or self._peers.was_removed(peer):
+            return  # during this dial, another connection reached the peer or made its address an alias
         peer.schedule_dial(self._rng, since_s=started_s, delay_s=delay_s)
         self.mark_failed(peer, state, reason)
 
     def mark_failed(self, peer: PeerState, state: SeedState, reason: str) -> None:
         """Drop queued and future frames for ``peer`` until a link opens, and log the reason if it is new."""
-        peer.has_failed = True
+        peer.drops_frames = True
         self.dial_results.record(peer.address, state, reason)
         self._drop_queue(peer)
-        is_refused = state is SeedState.REFUSED
-        if peer.record_failure(reason, is_definitive=is_refused):
-            self._log.write("peer-refused" if is_refused else "peer-unreachable", peer.address, reason)
+        is_rejection = state is SeedState.REFUSED
+        if peer.record_failure(reason, is_rejection=is_rejection):
+            self._log.write("peer-refused" if is_rejection else "peer-unreachable", peer.address, reason)
 
     def _drop_queue(self, peer: PeerState) -> None:
         peer.waiting_since_s = None
@@ -251,8 +255,10 @@ class Connector:
         is_routine = isinstance(error, DuplicateLinkError) or error.peer in self._peers.local_addresses
         if is_conflict or not is_routine:
             self._log.record_inbound_rejection(peer_label(error.peer, remote_ip), error)
-        if is_conflict and error.peer == self.address and not error.is_from_peer:
-            # The peer advertises this node's address. The address that it dialed may be a better one.
+        was_detected_locally = not error.is_from_peer  # as opposed to a rejection that the peer sent
+        peer_claims_our_address = error.peer == self.address
+        if is_conflict and was_detected_locally and peer_claims_our_address:
+            # The address that the peer dialed evidently leads here, so this node could advertise it instead.
             self._handlers.handle_address_conflict()
             self._handlers.handle_reached_at(sock.dialed_address)
 
@@ -263,8 +269,9 @@ class Connector:
         if remote.address == self.address:  # this node adopted that address during the handshake
             sock.abort()
             raise HandshakeError(address_conflict_reason(remote.address), peer=remote.address)
-        self._peers.local_addresses.discard(remote.address)  # the address may lead elsewhere from other hosts
-        # The peer's new address may have been an alias of its old one.
+        # The address now belongs to this peer. Forget any earlier finding that it leads to this node (a
+        # private address can mean different nodes on different hosts), or that it is only an alias.
+        self._peers.local_addresses.discard(remote.address)
         self._peers.aliases.pop(remote.address, None)
         peer = self._peers.get_or_create(remote.address)
         if peer is None:
@@ -310,7 +317,7 @@ class Connector:
     def _mark_connected(self, peer: PeerState, link: Link) -> None:
         """Clear the peer's failures, and announce its new link."""
         self._log.warn_if_unencrypted(link)
-        if peer.has_failed:  # a partition may have healed
+        if peer.drops_frames:  # a failed peer is back, so a partition may have healed for others too
             round_trip_s = link.round_trip_s or 0.0
             self._loop.call_soon(self.dial_scheduler.redial_unreachable, self._peers.values(), round_trip_s)
         peer.clear_failure()
@@ -354,11 +361,16 @@ class Connector:
         self._on_link_closed()
         # Redial immediately, but avoid a tight loop with a peer that keeps disconnecting.
         peer.next_dial_s = max(self._loop.time(), link.opened_s + RETRY_S)
-        # If the link broke while in use, report lost frames. If the peer had also gone silent, drop new
-        # frames until it is reached again. After an orderly close, queued frames wait for the next link.
-        was_silent = link.keepalive.is_awaiting_response
-        if link.is_lost and (was_silent or peer.queue):
-            peer.has_failed = was_silent
+
+        ended_abruptly = link.is_lost
+        if ended_abruptly and link.keepalive.is_awaiting_response:
+            # The peer had stopped responding, so drop new frames too, until it is reached again.
+            peer.drops_frames = True
+            self._dropped.record(peer.queue.clear(), *addresses)
+        elif ended_abruptly and peer.queue:
+            # The link broke while in use. Report the loss, but let new frames wait for the next link.
+            peer.drops_frames = False
             self._dropped.record(peer.queue.clear(), *addresses)
         elif peer.queue:
+            # An orderly close loses nothing, so the queued frames wait for the next link.
             peer.waiting_since_s = self._loop.time()

@@ -119,7 +119,7 @@ class DialScheduler:
 
     def _is_unreachable(self, peer: PeerState) -> bool:
         """Return True if the link timed out or a dial failed, other than by a rejected handshake."""
-        is_failed = peer.link is None and peer.has_failed
+        is_failed = peer.link is None and peer.drops_frames
         return is_failed and self._results.get(peer.address).state is not SeedState.REFUSED
 
     def _are_dials_hung(self, peer: PeerState) -> bool:

@@ -29,8 +29,8 @@ class TransportHandlers:
 class DroppedFrames:
     """Counts dropped frames, and reports their destinations in the next loop iteration.
 
-    The report is deferred because the handler must not run inside ``Transport.send``, and because one report
-    per address and loop iteration is enough.
+    The report is deferred because the handler must not run inside ``Transport.send``, whose caller may be
+    performing the replica's effects, and because one report per address and loop iteration is enough.
     """
 
     def __init__(self, handle_send_failed: Callable[[Address], None]) -> None:

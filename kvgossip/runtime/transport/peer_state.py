@@ -40,10 +40,13 @@ class PeerState:
     """When the most recent dial started."""
     waiting_since_s: float | None = None
     """When frames started waiting for a link, or None if none are waiting."""
-    has_failed: bool = False
-    """True after a failed dial, a queue timeout or a silent link. Frames are dropped until a link opens."""
-    failed_definitely: bool = False
-    """True if the last dial failed with an error other than a timeout, such as a refused connection."""
+    drops_frames: bool = False
+    """True from a failed dial, a queue timeout or the loss of a silent link, until a link opens."""
+    is_worth_waiting_for: bool = True
+    """Whether a starting node should still expect a response from this peer, if it is a seed.
+
+    A refused connection or a rejected handshake rules that out, but a timeout or address conflict does not.
+    """
     logged_error: str = ""
     """The most recently logged error, or empty if the peer is healthy."""
     last_error: str = ""
@@ -55,15 +58,15 @@ class PeerState:
     def is_dialing(self) -> bool:
         return self.dials_in_flight > 0
 
-    def record_failure(self, reason: str, *, is_definitive: bool) -> bool:
+    def record_failure(self, reason: str, *, is_rejection: bool) -> bool:
         """Record a failed dial. Return True if ``reason`` should be logged.
 
         Dials to an unreachable peer fail with varying errors. The first error is logged, but a different
-        error only if it repeats, or if ``is_definitive``, which the caller sets for a rejected handshake.
+        error only if it repeats, or if it is a rejected handshake (``is_rejection``).
         """
         self.error_repeats = self.error_repeats + 1 if reason == self.last_error else 1
         self.last_error = reason
-        is_stable = is_definitive or not self.logged_error or self.error_repeats >= ERROR_REPEATS_TO_LOG
+        is_stable = is_rejection or not self.logged_error or self.error_repeats >= ERROR_REPEATS_TO_LOG
         if reason == self.logged_error or not is_stable:
             return False
         self.logged_error = reason
@@ -71,7 +74,7 @@ class PeerState:
 
     def clear_failure(self) -> None:
         """Accept frames again and cancel the queue timeout, because a link has opened."""
-        self.has_failed = False
+        self.drops_frames = False
         self.last_error = ""
         self.waiting_since_s = None
 
@@ -145,6 +148,10 @@ class PeerTable(dict[Address, PeerState]):
             self[address] = peer
             self._on_added()
         return peer
+
+    def was_removed(self, peer: PeerState) -> bool:
+        """Return True if ``peer`` has left the table, for example because its address became an alias."""
+        return self.get(peer.address) is not peer
 
     def link_to(self, address: Address) -> Link | None:
         peer = self.get(address)

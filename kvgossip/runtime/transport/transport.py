@@ -9,7 +9,7 @@ while in use. Delivery is at most once. What ``send`` does with a frame depends 
 * **Failed:** the frame is dropped. The peer is still redialed, and is connected again once a link opens.
 
 Frames that overflow a queue are dropped too. Drops are reported through ``handle_send_failed``, and
-anti-entropy repairs the loss.
+anti-entropy repairs the loss. A pub/sub frame that cannot be queued is not reported: pub/sub retransmits it.
 
 ``connector.py`` opens the links and moves peers between these states. A periodic tick in this module checks
 the timeouts, and triggers the redials.
@@ -34,14 +34,10 @@ from kvgossip.runtime.transport.connection_log import ConnectionLog
 from kvgossip.runtime.transport.connector import Connector
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.handlers import DroppedFrames, TransportHandlers
-from kvgossip.runtime.transport.handshake import (
-    PeerHello,
-)
+from kvgossip.runtime.transport.handshake import PeerHello
 from kvgossip.runtime.transport.keepalive import KeepaliveAction
 from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S, LinkState, PeerState, PeerTable
-from kvgossip.runtime.transport.rejection_messages import (
-    self_address_reason,
-)
+from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.remote_lookup import RemoteNameLookup
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket_server import PeerListener
@@ -147,7 +143,7 @@ class Transport:
                 peer.link.keepalive.record_sent(now_s)
             return
         is_queued = False
-        if peer.link is not None or not peer.has_failed:
+        if peer.link is not None or not peer.drops_frames:
             is_queued = peer.queue.push(data, lane)
         if not is_queued:
             if lane is not Lane.PUBSUB:  # pub/sub retransmits by itself, and replication has lost nothing
@@ -194,7 +190,7 @@ class Transport:
         peer = self._peers.get(self._peers.resolve(address))
         if peer is None:
             return not self.is_self(address)
-        return peer.link is not None or self._connector.is_in_handshake(peer) or not peer.failed_definitely
+        return peer.link is not None or self._connector.is_in_handshake(peer) or peer.is_worth_waiting_for
 
     def last_dial_result(self, address: Address) -> DialResult:
         return (

@@ -53,13 +53,13 @@ def test_released_address_can_be_used_by_another_node() -> None:
 def test_changed_dial_error_is_logged_once_it_repeats() -> None:
     peer = PeerState(Address("n2:7701"), SendQueue(ByteBudget()), next_dial_s=0)
 
-    def lines(*reasons: str, is_definitive: bool = False) -> list[str]:
-        return [reason for reason in reasons if peer.record_failure(reason, is_definitive=is_definitive)]
+    def lines(*reasons: str, is_rejection: bool = False) -> list[str]:
+        return [reason for reason in reasons if peer.record_failure(reason, is_rejection=is_rejection)]
 
     assert lines("no answer", "no way", "no answer", "no way") == ["no answer"]
     assert lines(*["bad certificate"] * (2 * ERROR_REPEATS_TO_LOG)) == ["bad certificate"]
     assert lines("no answer") == []
-    assert lines("refused", "refused", is_definitive=True) == ["refused"]
+    assert lines("refused", "refused", is_rejection=True) == ["refused"]
 
 
 def test_an_old_member_whose_address_this_node_has_taken_can_be_forgotten() -> None:
