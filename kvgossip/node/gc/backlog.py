@@ -1,7 +1,7 @@
-"""Tells whether this node has anything that is waiting for a new GC horizon.
+"""Tells whether garbage collection (GC) has work waiting, so that an idle cluster can skip its GC rounds.
 
-The GC horizon is the cluster's agreement on which tombstones and expired counters, sets and maps may be
-removed (``model/gc/horizon.py``). Agreeing on one takes a round of messages, which an idle cluster avoids.
+In a round, the members agree on a *GC horizon*: a version vector of the writes that all of them have applied,
+and the times up to which tombstones and expired counters, sets and maps may be removed.
 
 The store indexes rows by *GC deadline*: a time, tagged with the kind of garbage (``model/gc/deadline.py``).
 A question such as "is there a tombstone from the last minute?" thus reads at most one row of that index.
@@ -46,8 +46,9 @@ class GcBacklog:
         * This node is *behind*: it lacks some writes of the latest horizon. Usually anti-entropy delivers
           them before this node starts a round. If all nodes that had them are permanently gone, only a new
           horizon without those writes lets this node catch up.
-        * Many new writers (the IDs under which nodes issue dots) have appeared. Watch and session tokens list
-          every writer that the horizon lacks, so a new horizon makes them shorter.
+        * Many nodes have joined or restarted. Clients hold version vectors, as tokens with which they resume
+          a watch or read their own writes. A token is encoded as its difference from the horizon, so it grows
+          with each new writer until there is a new horizon.
         """
         return (
             self._store.tombstone_count > 0
@@ -66,10 +67,10 @@ class GcBacklog:
         return self._has_collectable_expiry(stamp_ms(stamp), wall_ms)
 
     def _new_dot_interval_count(self) -> int:
-        """Return how many more intervals the node clock has than the GC horizon.
+        """Return how many more intervals this node's version vector has than the horizon's.
 
-        Both store each writer's dots as intervals of consecutive counters. A node adds one interval when it
-        first writes after a start, so the result approximates the number of new writers and restarts.
+        Both list each writer's write numbers (dots) as intervals, such as 1-40 and 1000-1007. A node begins a
+        new interval when it first writes after a start, so the result approximates the joins and restarts.
         """
         local = self._group_commit.committed_clock.ranges.values()
         agreed = self._horizon_state.effective.seen.ranges.values()

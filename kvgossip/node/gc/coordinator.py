@@ -7,6 +7,8 @@ The horizon lists the writes that every member has applied. It advances in three
    only others have, and confirms that it has them all (``protocol/gc_agreement.py``).
 3. The leader turns the result into the next horizon, and broadcasts it (``react``).
 
+A horizon becomes *effective* on a node once that node has all its writes. Until then, the node is *behind*.
+
 A horizon also has three times (``model/gc/horizon.py``). For one that is agreed at 12:10, they might be::
 
     stable_stamp  12:10   All future writes will be later, so older tombstones may go.
@@ -210,7 +212,10 @@ class GcCoordinator:
         return not peer.is_live or has_disk_problem(peer) or address in self.agreement.unresponsive
 
     def _build_horizon(self, agreed: AgreedHorizon) -> GcHorizon:
-        """Build the GC horizon from the result of a round, adding ``expired_ms``."""
+        """Build the GC horizon from the result of a round, adding ``expired_ms``.
+
+        A counter, set or map that had expired by then can no longer have its TTL extended by any node.
+        """
         number, seen, stable_stamp, cleared_ms = agreed
         expired_ms = self._horizon_state.effective.expired_ms
         if self._group_commit.formats.has_extended_types:  # this node has stored a counter, set or map

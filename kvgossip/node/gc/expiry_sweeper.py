@@ -11,7 +11,8 @@ with a grace period of 5 minutes, the sweep at 12:10 replaces the values that ha
 Sweeps follow *cluster time*, the median of the nodes' wall clocks, so that one fast clock cannot destroy live
 values. Cluster time can lag or be unavailable, for example after a restart, and the node then misses a sweep
 that its peers have run. A periodic check detects that by the node's own clock. That clock is not safe for
-removing data, so the node only requests anti-entropy, which fetches the peers' tombstones.
+removing data, so the node only requests anti-entropy, which fetches the peers' tombstones. A peer that has
+already collected such a tombstone recreates it (``LATE_ROW_DELAY_MS`` in ``tombstone_collector.py``).
 """
 
 from collections.abc import Callable

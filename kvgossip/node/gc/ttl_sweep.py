@@ -4,8 +4,8 @@ An expired integer is a special case. Another node may have incremented it concu
 must expire too when it arrives. ``sweep_entry`` therefore turns the integer into an empty counter row that
 remembers the TTL.
 
-That row stores the TTL as *TTL periods*, the periods during which the key existed (``model/crdt/expiry.py``).
-Release 0.4.0 cannot read them. While some member may run that release, the integer becomes a plain tombstone
+That row stores a *TTL history*: the periods during which the key existed (``model/crdt/expiry.py``).
+Release 0.4.0 cannot read it. While some member may run that release, the integer becomes a plain tombstone
 instead, as it does on that member.
 """
 

@@ -9,8 +9,8 @@ These modules connect the protocols in ``protocol/gossip/``, ``protocol/anti_ent
 * ``merger.py``: tracks a message from a peer until its entries are fetched and merged.
 * ``entry_stager.py``, ``duplicate_rumors.py``, ``row_merge.py``: merge the new entries into the staged state.
 * ``merge_history.py``: saves the values that lose those merges to the history.
-* ``stale_filter.py``, ``stale_policy.py``, ``stale_collections.py``: keep those entries from resurrecting
-  garbage-collected data.
+* ``stale_filter.py``, ``stale_policy.py``, ``deleted_write_filter.py``, ``stale_collections.py``: keep those
+  entries from resurrecting garbage-collected data.
 * ``anti_entropy.py``: runs both sides of the Merkle tree exchange.
 * ``exchange_gate.py``, ``exchange_merges.py``: admit an exchange, and store what it delivers.
 * ``transfer_arbiter.py``: keeps exchanges from transferring the same entries twice.

@@ -123,7 +123,6 @@ class ExchangeManager:
         arbiter = TransferArbiter(
             self.scheduler,
             self._responder,
-            self.zone_router,
             store=store,
             limits=limits,
             read_local_address=lambda: self._local_address,

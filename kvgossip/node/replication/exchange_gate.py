@@ -59,8 +59,8 @@ class ExchangeGate:
         """As responder, accept an exchange, or tell the initiator to retry later."""
         root = self._store.tree.root
         roots_match = (root.sum, root.row_count) == (request.root, request.row_count)
-        # With equal roots no data flows, so the route does not matter.
-        if not roots_match and self._arbiter.has_better_route(sender, request.row_count, now_ms):
+        # With equal roots no data flows, so there is no transfer to approve.
+        if not roots_match and not self._approve_transfer(sender, request.row_count, now_ms):
             self._decline(sender, request)
         elif self._has_newer_horizon(request):
             self._request_horizon(sender, now_ms)
@@ -89,7 +89,9 @@ class ExchangeGate:
             return
         # Size the Merkle tree for the rows that may arrive.
         self._store.tree.expect(response.row_count)
-        may_receive = self._arbiter.may_receive_as_initiator(sender, response.row_count, now_ms)
+        may_start = self._arbiter.may_start_repair(sender, response.row_count, now_ms)
+        # Another transfer with the peer's zone may have begun since this exchange opened.
+        may_receive = may_start and self._zone_router.may_continue(sender, now_ms)
         exchange.handle_opened(response, now_ms, may_receive=may_receive, link=self._limits.link_to(sender))
         if exchange.is_peer_behind:
             # The peer is about to learn of deletes that its own horizon lacks. It needs the horizon that has
@@ -97,6 +99,16 @@ class ExchangeGate:
             self._outbox.send(sender, messages.FrontierShare(self._horizon_state.latest.encode()))
         if exchange.is_receiving:
             self._zone_router.handle_difference(sender, now_ms)
+
+    def _approve_transfer(self, sender: Address, sender_row_count: int, now_ms: int) -> bool:
+        """Approve a transfer with ``sender``, unless the same entries will travel another way.
+
+        Data should cross between two zones only once, normally through one node of each, its *gateway*.
+        If the router refuses a sender from another zone, it may ask this zone's gateway to sync instead.
+        """
+        if self._arbiter.is_log_delivering_to(sender, sender_row_count, now_ms):
+            return False
+        return self._zone_router.approve_incoming(sender, now_ms)
 
     def _accept(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
         self._responder.handle_open(

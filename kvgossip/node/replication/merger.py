@@ -14,9 +14,11 @@ If an entry cannot be stored, anti-entropy counts it as rejected and continues. 
 left unacknowledged, so that its sender treats it as lost::
 
     problem                                       is the push acknowledged?
-    the disk is full (only deletes are merged)    no
+    the disk is full                              only if it needs to store nothing but deletes
     a transfer failed                             no
     the sender overwrote the offered version      only if the push is from another zone
+
+A full disk still accepts deletes, since they free space. Anti-entropy delivers the rest once there is room.
 """
 
 from kvgossip.errors import CorruptRowError

@@ -1,39 +1,27 @@
-"""Removes data from a peer's entry that this node has already deleted and garbage-collected.
+"""Keeps deleted and expired data from returning when a peer sends an old copy of it.
 
-Tombstones are collected once the *GC horizon*, the set of writes that all members have seen, covers them. A
-delayed message or a peer that was away could then resurrect the data. Before a merge, ``apply`` takes out:
+Tombstones are garbage-collected once the *GC horizon*, the set of writes that all members have seen, covers
+them. A delayed message or a peer that was away could then resurrect the data. Before a peer's entry is
+merged, ``apply`` therefore takes out:
 
-1. Deleted writes: those that this node has applied, but no longer stores.
+1. Writes that were deleted here (``deleted_write_filter.py``).
 2. A value that has expired and was collected here.
 3. The totals and the TTL of an earlier counter with the same key.
 4. An element of a set or map that has expired.
 
-The sender must drop its copy too. The ``StalePolicy`` for that depends on how the entry came::
-
-    from a peer that has not reached this node's horizon
-        this node fetched it            PUSH_TOMBSTONES    recreate the tombstones, and send them back
-        the peer pushed it (a Give)     REPORT_TO_SENDER   respond with ROW_DELETED or ROW_REPLACED
-    from a peer that has reached it     ACCEPT             no delete was missed, so this repairs a lost row
-    unknown, as with gossip             *_AND_SYNC         skip the entry, and let anti-entropy decide
-
-``ROW_DELETED`` means "drop your row", and ``ROW_REPLACED`` means "fetch mine instead". The ``MergeJob`` of
-the message collects those verdicts.
+The filter neither stores nor sends anything. Its caller, ``entry_stager.py``, stores the corrected entry, and
+anti-entropy takes it to the peer. If this node fetched the entry, it pushes the correction back. If the peer
+pushed it (a ``GiveOrigin``), the response can mark it ``ROW_REPLACED``, which asks the peer to fetch the row.
 """
 
 from collections.abc import Callable
 
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.counter import CounterEntry, Register
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
-from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.gc.deleted_writes import find_deleted_dots
 from kvgossip.model.gc.recreated_counter import revoke_outdated_expiry
 from kvgossip.model.gc.resurrection import (
-    ROW_DELETED,
     ROW_REPLACED,
-    with_tombstones,
-    without_deleted,
 )
 from kvgossip.model.ids import (
     Address,
@@ -43,9 +31,8 @@ from kvgossip.model.ids import (
 from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
+from kvgossip.node.replication.deleted_write_filter import DeletedWriteFilter, read_local_entry
 from kvgossip.node.replication.stale_collections import (
-    find_canceled_ttls,
-    revoke_ttls,
     without_expired_element,
 )
 from kvgossip.node.replication.stale_policy import StalePolicy, choose_policy
@@ -78,6 +65,7 @@ class StaleFilter:
         self.swept_until_ms = swept_until_ms
         self._peers_to_sync: list[Address] = []
         """The peers that sent writes which this node considers deleted and garbage-collected."""
+        self._deletes = DeletedWriteFilter(group_commit, horizon_state, sync_with=self._request_sync)
 
     def may_be_stale(self, origin: Origin) -> bool:
         """Return True if even a plain LWW value from ``origin`` may have been deleted and collected.
@@ -94,29 +82,39 @@ class StaleFilter:
     def apply(
         self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: Entry, now: Now
     ) -> tuple[Entry | None, Entry | None]:
-        """Filter the item ``index`` of ``job``, and return ``(filtered, local)``.
+        """Filter ``remote``, the item ``index`` of the peer's message that ``job`` tracks.
 
-        ``summary`` describes the local row, if there is one. ``filtered`` is ``remote`` itself if nothing is
-        stale, and None if nothing is left to merge. ``local`` is the decoded local entry if the filter read
-        it for a counter, so that the merge can reuse it. Raises ``CorruptRowError`` or ``EncodingError``.
+        ``summary`` describes the local row, if there is one. Returns a plain tuple, since this runs per row:
+
+        * The entry to merge. It is ``remote`` itself if nothing is stale, and None if nothing is left.
+        * The local entry if step 3 has decoded it, so that the merge need not do so again, or else None.
+
+        Raises ``CorruptRowError`` or ``EncodingError``.
         """
-        if isinstance(remote, CollectionExpiry):
-            return self._without_canceled_ttls(job, index, key, summary, remote), None
+        if isinstance(remote, CollectionExpiry):  # the TTL row of a set or map needs only step 1
+            return self._deletes.without_canceled_ttls(job, index, key, summary, remote), None
         if summary is None and self._horizon_state.can_collect(remote):
             return None, None  # a tombstone that has nothing to delete here, and is already due for GC
 
+        # 1. Deleted writes.
         policy = choose_policy(job.origin, remote, self._horizon_state.effective.id)
         filtered: Entry | None = remote
-        if policy is not StalePolicy.ACCEPT:
-            filtered = self._without_deleted_writes(job, index, key, summary, remote, policy)
+        if policy is not StalePolicy.ACCEPT:  # the peer may have missed a delete
+            filtered = self._deletes.without_deleted_writes(job, index, key, summary, remote, policy)
         if filtered is None:
             return None, None
+
+        # 2. An expired value.
         if summary is None:
             filtered = self._tombstone_if_expired(job, index, filtered, now)
+
+        # 3. An earlier counter.
         local = None
         if isinstance(filtered, CounterEntry):
-            local = self._read_local(key, summary)
+            local = read_local_entry(self._group_commit, key, summary)
             filtered = self._without_earlier_counter(job, index, key, local, filtered)
+
+        # 4. An expired element.
         is_set_or_map = key[0] > _LAST_REGISTER_KIND
         if is_set_or_map:
             filtered = without_expired_element(
@@ -136,67 +134,8 @@ class StaleFilter:
     def check_invariants(self) -> None:
         assert not self._peers_to_sync, "anti-entropy with a stale sender was not requested"
 
-    def _without_deleted_writes(
-        self,
-        job: MergeJob,
-        index: int,
-        key: Key,
-        summary: RowSummary | None,
-        remote: Register | CounterEntry,
-        policy: StalePolicy,
-    ) -> Entry | None:
-        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
-        deleted = find_deleted_dots(
-            self._read_local(key, summary),
-            remote,
-            has_seen=lambda dot: self._group_commit.has_applied((dot,)),
-            # Gossip leaves a partly deleted counter total to anti-entropy, which corrects it in step 3.
-            include_partly_deleted=policy is StalePolicy.SKIP_AND_SYNC,
-        )
-        if not deleted:
-            return remote
-        if policy is StalePolicy.PUSH_TOMBSTONES:
-            return with_tombstones(remote, deleted)
-        if policy is StalePolicy.REPORT_TO_SENDER:
-            surviving = without_deleted(remote, deleted)
-            is_row_gone = summary is None and surviving is None
-            job.stale_results[index] = ROW_DELETED if is_row_gone else ROW_REPLACED
-            return surviving
-        self._request_sync(job, policy)
-        return None
-
-    def _without_canceled_ttls(
-        self, job: MergeJob, index: int, key: Key, summary: RowSummary | None, remote: CollectionExpiry
-    ) -> Entry | None:
-        """Do step 1 for the row with the TTL of a set or map. The other steps do not apply to that row.
-
-        For example, the peer sends "expires at noon", but a client has removed that TTL. *Revoking* it writes
-        a "never expires" over it, which acts as its tombstone.
-        """
-        horizon = self._horizon_state.effective
-        policy = choose_policy(job.origin, remote, horizon.id)
-        canceled: frozenset[Dot] = frozenset()
-        if policy is not StalePolicy.ACCEPT:
-            local = self._read_local(key, summary)
-            canceled = find_canceled_ttls(self._group_commit, horizon, key, local, remote)
-        if not canceled:
-            is_garbage = summary is None and horizon.can_collect(remote)
-            return None if is_garbage else remote
-        if policy is StalePolicy.PUSH_TOMBSTONES:
-            return revoke_ttls(remote, canceled)
-        if policy is StalePolicy.REPORT_TO_SENDER:
-            is_row_gone = summary is None and remote.expiry.dot in canceled
-            job.stale_results[index] = ROW_DELETED if is_row_gone else ROW_REPLACED
-            # The sender merges a replacement into its own row, so only a revocation removes the TTL there.
-            return None if is_row_gone else revoke_ttls(remote, canceled)
-        self._request_sync(job, policy)
-        return None
-
-    def _request_sync(self, job: MergeJob, policy: StalePolicy) -> None:
-        """Let a new exchange find out whether the sender missed a delete, or this node has lost the row."""
-        self._peers_to_sync.append(job.sender)
-        if policy is StalePolicy.REJECT_AND_SYNC:
-            job.rejected_count += 1  # tells the running exchange that its repair is incomplete
+    def _request_sync(self, peer: Address) -> None:
+        self._peers_to_sync.append(peer)
 
     def _tombstone_if_expired(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
         """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
@@ -212,7 +151,7 @@ class StaleFilter:
         if tombstone is remote or not self._horizon_state.can_collect(tombstone):
             return remote
         if isinstance(job.origin, GiveOrigin):
-            job.stale_results[index] = ROW_REPLACED
+            job.stale_results[index] = ROW_REPLACED  # by the tombstone, which the caller is about to store
         return tombstone
 
     def _without_earlier_counter(
@@ -230,7 +169,3 @@ class StaleFilter:
         if corrected is not remote and isinstance(job.origin, GiveOrigin) and job.origin.is_sender_behind:
             job.stale_results[index] = ROW_REPLACED
         return corrected
-
-    def _read_local(self, key: Key, summary: RowSummary | None) -> Entry | None:
-        data = None if summary is None else self._group_commit.find(key)
-        return None if data is None else decode_entry(key, data)

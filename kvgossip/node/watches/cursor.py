@@ -4,8 +4,8 @@ The node calls ``notify`` for each changed key, and the client's connection call
 of events (a *step*, built by ``delivery.py``). Rows are read only in ``take``, so a slow client skips
 intermediate states of a key.
 
-Each step carries a token, with which the client can resume on any node. If the node cannot tell what has
-changed since that token, it *resets* the client, which discards its state and receives all keys again. ::
+Steps carry tokens, with which the client can resume on any node. If the node cannot tell what has
+changed since a token, it *resets* the client, which discards its state and receives all keys again. ::
 
     from        to          when
     (start)     Streaming   the client has no state

@@ -1,8 +1,13 @@
-"""Lists the keys that a reconnecting watch client may have missed, to avoid a scan of all watched keys.
+"""Lists the keys that a client may have missed while its watch (a change feed) was disconnected.
 
-A key changes by a write or by an expiry. Writes are looked up in the in-memory log of recent changes, and
-expiries in the store's index of expiry times. If either is incomplete, there is no list, and the watch must
-scan.
+The client's ``ResumePoint`` says which writes it has seen, and at what time. Suppose that it left at 12:00
+and returns at 12:10. It has missed:
+
+* The keys written since. They are looked up in the in-memory log of recent changes.
+* The keys that expired between 12:00 and 12:10. An expiry writes nothing, so they are looked up in the
+  store's index of expiry times.
+
+If the list could lack a change, or would be too long, the watch must scan all its keys instead.
 """
 
 from collections.abc import Sequence
@@ -23,8 +28,8 @@ def find_missed_keys(
     expired, expiry_reason = _find_expired_keys(source, target, resume_point)
     if written is None:
         return None  # the log does not reach back far enough
-    if resume_point.awaits_expiry and not source.expiry_index.is_complete:
-        return None  # the index is still being built
+    if resume_point.may_hold_live_ttl_value and not source.expiry_index.is_complete:
+        return None  # the index is still being built, so the client might never learn of that expiry
     if len(written) + len(expired) > keys_max:
         return None
     changed = dict.fromkeys(written, ChangeReason.MAYBE_CHANGED) | dict.fromkeys(expired, expiry_reason)
@@ -40,9 +45,12 @@ def _find_expired_keys(
     source: WatchSource, target: WatchTarget, resume_point: ResumePoint
 ) -> tuple[Sequence[Key], ChangeReason]:
     """Return the keys that may have expired, and the reason with which to queue them."""
-    if not resume_point.has_ttls:
+    if not resume_point.has_received_ttl_value:
         return (), ChangeReason.EXPIRED
-    after_ms, until_ms = resume_point.uncertain_period(source.expiries_notified_until_ms)
+    # Search between the client's time and this node's, even if all of the client's values had expired when it
+    # left. Its previous node may have had a fast clock, so that some of them are still live here.
+    local_ms = source.expiries_notified_until_ms
+    after_ms, until_ms = resume_point.disputed_expiry_period(local_ms)
     has_multi_value_keys = any(kind_of(prefix) is Kind.MV for prefix in target.prefixes)
     if not has_multi_value_keys:
         expired = source.expiry_index.find_expired(after_ms, until_ms, ExpirySearch.EXACT)

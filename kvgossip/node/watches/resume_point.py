@@ -35,9 +35,9 @@ class ResumePoint:
         self.interrupted_at = token.after
         """Where the client's initial scan of the existing keys stopped, or None if that scan finished."""
         last_expiry_ms = token.expires_ms
-        self.has_ttls = last_expiry_ms != NO_TTL
+        self.has_received_ttl_value = last_expiry_ms != NO_TTL
         """True if the client has received a value with a TTL."""
-        self.awaits_expiry = self._known_until_ms < last_expiry_ms
+        self.may_hold_live_ttl_value = self._known_until_ms < last_expiry_ms
         """True if the client may still consider such a value live."""
 
     def was_delivered(self, key: Key) -> bool:
@@ -48,7 +48,7 @@ class ResumePoint:
         has_seen_all_writes = self.seen_writes.covers_all(self._relevant_writes(entry))
         return not has_seen_all_writes or self._may_have_unseen_expiry(entry, wall_ms)
 
-    def uncertain_period(self, local_ms: int) -> tuple[int, int]:
+    def disputed_expiry_period(self, local_ms: int) -> tuple[int, int]:
         """Return the period in which the client and this node may disagree about what has expired.
 
         At 12:10, for a token from 12:00, it runs from just before 12:00 to 12:10. If a node with a fast clock
@@ -59,7 +59,7 @@ class ResumePoint:
         return after_ms, until_ms
 
     def _may_have_unseen_expiry(self, entry: Entry, wall_ms: int) -> bool:
-        after_ms, until_ms = self.uncertain_period(wall_ms)
+        after_ms, until_ms = self.disputed_expiry_period(wall_ms)
         return any(after_ms < expires_ms <= until_ms for expires_ms in expiries(entry))
 
     def _relevant_writes(self, entry: Entry) -> tuple[Dot, ...]:
