@@ -2,8 +2,7 @@
 
 In a small cluster, a node pushes its own writes to every peer from an in-memory *replication log*, and
 *replays* the missed ones to a peer that returns. A member's ``peer`` is its address, and ``features`` is its
-*feature level*, a number that says which protocol extensions its release supports. ``BACKLOG_SINCE`` is the
-level that introduced both of the extensions below.
+*feature level*, a number that says which protocol extensions its release supports.
 """
 
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from kvgossip.model.member import Member
 from kvgossip.protocol.gossip.log_cursor import LogPeer
 from kvgossip.protocol.swim.member_table import MemberTable
 
+# One feature level introduced both of these extensions.
 WAIT_HINTS_SINCE = BACKLOG_SINCE
 """From this feature level on, a peer understands a replay push that says when the next one is due."""
 PARALLEL_FETCHES_SINCE = BACKLOG_SINCE

@@ -1,6 +1,6 @@
 """Saves the values that lose a merge to their key's history, unless they are already recorded there.
 
-The merger calls ``read_inputs`` before it merges the entries of a message, and ``save_discarded`` afterwards.
+``entry_stager.py`` calls ``read_inputs`` before it merges a message, and ``save_discarded`` afterwards.
 ``node/history/backfill.py`` compares each input with the merge result, and writes the missing records.
 
 Normally the node that accepts a write also writes its history record. A value lacks one here if it predates

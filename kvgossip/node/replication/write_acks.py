@@ -4,8 +4,10 @@ A write is identified by its *dot*: a writer ID and that writer's sequence numbe
 sends the dot to the members (``WriteAsk``, or ``RangeAsk`` for consecutive writes). Each checks the dot
 against its committed node clock (the set of dots on its disk), and responds with ``WriteTold``. The write
 itself travels by ordinary replication. A member that is missing the write delays its response until the write
-arrives. A query's *goal* is the number of replicas to wait for. A query without a goal only reports the
-current state, so members respond to it immediately.
+arrives or the wait times out.
+
+A query's *goal* is the number of replicas to wait for. A query without a goal only reports the current state,
+so members respond to it immediately.
 
 A goal of a few replicas does not need a response from every member of a large cluster. A query with a goal
 therefore goes to at most ``INITIAL_FANOUT`` members at first, and to the others after ``RETRY_MS``.

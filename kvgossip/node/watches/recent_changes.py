@@ -1,4 +1,4 @@
-"""An index of recently changed keys, so that a watch can resume without a full scan.
+"""An index of recently changed keys, so that a watch (a change feed) can resume without a full scan.
 
 Changes are numbered in this node's commit order, and periodic *checkpoints* record the node clock (the set of
 writes applied so far). A resuming client presents a node clock of the writes that it has seen. If that clock

@@ -1,4 +1,4 @@
-"""Finds the watches that follow a changed key, without testing every watch.
+"""Finds the watches (clients' change feeds) that follow a changed key, without testing every watch.
 
 Watches are indexed by key or by prefix, and a change needs one lookup per distinct prefix length. With
 watches on ``a/``, ``b/`` and ``app/``, the key ``app/x`` is looked up as the prefixes ``ap`` and ``app/``.
