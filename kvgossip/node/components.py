@@ -551,7 +551,7 @@ class Components:
                     self.bootstrap,
                     self.bootstrap.next_deadline_ms,
                     react=_with_monotonic_ms(self.bootstrap.advance),
-                    stage=self.bootstrap.stage_records,
+                    stage=self.bootstrap.stage_metadata,
                 ),
                 ComponentHooks(self.last_backup, stage=self.last_backup.stage),
                 # Ends the search for a cluster to join once this node has data and peers, and all seeds have

@@ -62,7 +62,11 @@ class ClockOffsets:
         self._agreed_offset_ms = 0
         """The offset of the agreed time at the last reading, in the states that use the agreed time."""
         self._jump_correction_ms = 0
-        """In the state ``JUMPED``, the correction that undoes all jumps so far."""
+        """In the state ``JUMPED``, the agreed offset as it was right after the last jump.
+
+        After a jump forward by 60 s, both are -60 s. If the only peer's offset then drifts to -59 s, the
+        agreed offset follows it, while this value stays. The peer is followed if it is close to either.
+        """
         self.correction_ms = 0
         """The offset of the time in use, as of the last ``update``. A negligible offset is reported as 0."""
 
@@ -77,7 +81,7 @@ class ClockOffsets:
         if self._state is _State.RESTARTED:
             return self._saved_correction_ms
         if self._state is _State.JUMPED and self._jump_correction_ms != 0:
-            return self._jump_correction_ms
+            return self._jump_correction_ms  # ``correction_ms`` lacks the jump until the next ``update``
         return self.correction_ms
 
     def record_sample(

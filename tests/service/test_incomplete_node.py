@@ -40,7 +40,7 @@ def interrupted(data_dir, **settings):
         stage_meta = port.node.replica._group_commit.stage_meta
         redis = port.connect()
         redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
-        port.http.loop.call_soon_threadsafe(stage_meta, bootstrap.META_BOOTSTRAP, bootstrap._RECORD_COPYING)
+        port.http.loop.call_soon_threadsafe(stage_meta, bootstrap.META_BOOTSTRAP, bootstrap._STORED_COPYING)
         assert redis("SET k 1") == "OK"
     with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
         silent.bind(("127.0.0.1", 0))

@@ -8,11 +8,13 @@ This module moves no data. It requests ordinary anti-entropy exchanges, and fini
 *source*, a peer that has a complete copy. The phase is persisted, so a restart resumes the bootstrap.
 
 For example, an empty node starts in ``DISCOVERING``. Its seed's Hello (the handshake message) says that the
-cluster has data, so it enters ``COPYING``. After an exchange with that seed it is ``COMPLETE``, and serves.
+cluster has data, so the node *joins*: it adopts that cluster's ID, and enters ``COPYING``. After an exchange
+with the seed it is ``COMPLETE``, and serves.
 
     phase         serves   ends when                                          next phase
-    DISCOVERING   no       a peer announces data                              COPYING
+    DISCOVERING   no       it joins, or a peer has data                       COPYING
                            the seeds are silent, or have no data              ALONE
+                           it has synced with a source without data           ALONE
     ALONE         yes      a live peer appears                                CONFIRMING
     CONFIRMING    yes      the peers have had time to announce data           COMPLETE
     COPYING       no       it has synced with a source                        COMPLETE
@@ -53,9 +55,9 @@ META_RESTORED = "restored"
 META_BOOTSTRAP = "first-copy"
 """The metadata key that persists the phase. It exists on a node with seeds until the node is complete.
 
-Its value is ``_RECORD_DISCOVERING`` at first, and ``_RECORD_COPYING`` once a peer has announced data.
+Its value is ``_STORED_DISCOVERING`` at first, and ``_STORED_COPYING`` once a peer has announced data.
 """
-_RECORD_DISCOVERING, _RECORD_COPYING = b"\x00", b"\x01"
+_STORED_DISCOVERING, _STORED_COPYING = b"\x00", b"\x01"
 _SYNCED_REASON = "an anti-entropy round with another node has completed"
 
 
@@ -162,7 +164,7 @@ class Bootstrap:
         # The key is absent both after a bootstrap and at a first start. Rows or peers tell them apart.
         if stored is None and (self._store.tree.root.row_count or self._table.peers):
             return BootstrapPhase.COMPLETE
-        return BootstrapPhase.COPYING if stored == _RECORD_COPYING else BootstrapPhase.ALONE
+        return BootstrapPhase.COPYING if stored == _STORED_COPYING else BootstrapPhase.ALONE
 
     # -- queries
 
@@ -229,9 +231,9 @@ class Bootstrap:
             case BootstrapPhase.DISCOVERING:
                 return self._seed_wait.next_check_ms(started_ms=self._phase_started_ms)
             case BootstrapPhase.CONFIRMING if not self._sources.has_bootstrapping_peer:
-                return self._records_due_ms
+                return self._announcements_due_ms
             case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._peers_with_old_records:
-                return self._records_due_ms
+                return self._announcements_due_ms
             case BootstrapPhase.COPYING if not self._sources.has_source:
                 return self._source_wait.next_step_ms()
         return None
@@ -243,7 +245,7 @@ class Bootstrap:
         should_wait = self._peers.has_seeds() or self._seed_wait.is_requested_by_operator
         if self.phase is BootstrapPhase.ALONE and should_wait:
             self.phase = BootstrapPhase.DISCOVERING
-            self.stage_records()
+            self.stage_metadata()
         self.announce()
         self.advance(now_ms)
 
@@ -258,6 +260,7 @@ class Bootstrap:
             return
         is_first = sender not in self._peers.hellos
         if not self._peers.hellos:
+            # Clients may have written since startup, so check again on meeting the first peer.
             self._has_own_data = self._store.tree.root.row_count > 0
         self._sources.handle_hello(sender, hello, now_ms)
         if is_first and hello.has_data and self._must_copy():
@@ -288,6 +291,7 @@ class Bootstrap:
         """Record that this node has everything that ``peer`` had at ``at_ms``, and finish if possible."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
+        # While this node is switching to another cluster ID, no peer counts as part of its cluster.
         is_same_cluster = not self._cluster.is_changing and self._peers.has_same_cluster_id(peer)
         if self.is_incomplete and not is_same_cluster:
             self._sources.handle_synced_across_clusters(peer)
@@ -299,6 +303,7 @@ class Bootstrap:
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 # A serving peer has nothing that this node lacks, so discovery can end early.
+                # With a live peer, ``advance`` moves straight on from ``ALONE`` to ``CONFIRMING``.
                 if peer_was_complete and not self._seed_wait.must_wait():
                     self._enter(BootstrapPhase.ALONE, self._now_ms)
             case BootstrapPhase.COPYING:
@@ -318,10 +323,10 @@ class Bootstrap:
             self._handle_join(self._cluster.take_join(), now_ms)
         if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
             self._request_missing_hellos(now_ms)
-        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._records_due_ms:
+        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._announcements_due_ms:
             self._advance_discovery(now_ms)
         # Current member records have had time to arrive. Repeat the exchanges that did not count so far.
-        if self._peers_with_old_records and now_ms >= self._records_due_ms:
+        if self._peers_with_old_records and now_ms >= self._announcements_due_ms:
             self._peers_with_old_records = frozenset()
             self._scheduler.request_each(now_ms)
         match self.phase:
@@ -346,13 +351,13 @@ class Bootstrap:
         if health_problems != local.troubles:
             self._table.set_local_member(replace(local, troubles=health_problems))
 
-    def stage_records(self) -> None:
+    def stage_metadata(self) -> None:
         """Add to the next commit the metadata that resumes the bootstrap after a restart, or delete it."""
         match self.phase:
             case BootstrapPhase.DISCOVERING:
-                self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_DISCOVERING)
+                self._group_commit.stage_meta(META_BOOTSTRAP, _STORED_DISCOVERING)
             case BootstrapPhase.COPYING:
-                self._group_commit.stage_meta(META_BOOTSTRAP, _RECORD_COPYING)
+                self._group_commit.stage_meta(META_BOOTSTRAP, _STORED_COPYING)
                 record = None
                 if self._introducer is not None:
                     record = IntroducerRecord(self._introducer, self._serves_while_copying).encode()
@@ -393,7 +398,7 @@ class Bootstrap:
     def _advance_confirming(self, now_ms: int) -> None:
         """Finish once peers have been live for a while, and none has given this node a reason to copy."""
         # A peer that is bootstrapping may know of data elsewhere.
-        if now_ms >= self._records_due_ms and not self._sources.has_bootstrapping_peer:
+        if now_ms >= self._announcements_due_ms and not self._sources.has_bootstrapping_peer:
             self._finish(reason=None)
 
     def _must_copy(self) -> bool:
@@ -439,9 +444,10 @@ class Bootstrap:
         self._enter(BootstrapPhase.COPYING, now_ms)
         self._source_wait.restart(now_ms)
         if self._cluster.has_adopted_identity_with_data:
-            # The peers met so far may have joined along with this node, and be just as incomplete.
+            # This node has entered a cluster with data since startup. The peers met so far may have joined
+            # along with it, and be just as incomplete.
             self._peers_with_old_records = frozenset(self._peers.hellos)
-        self.stage_records()
+        self.stage_metadata()
         self.handle_members(now_ms)
         # A node that serves while it copies cannot yet tell an absent key from one that it has not copied.
         deferred_action = "serve clients" if self.is_bootstrapping else "report keys as absent only"
@@ -490,7 +496,7 @@ class Bootstrap:
         Suppose that the only source is lost for good while B and C are copying. Each would wait forever for
         the other to become complete, although together they hold all the data that still exists.
         """
-        are_member_records_in_flight = at_ms < self._records_due_ms
+        are_member_records_in_flight = at_ms < self._announcements_due_ms
         if are_member_records_in_flight or self._partial_copies.may_complete_copy_exist(self._introducer):
             self._partial_copies.discard_syncs()
             return
@@ -508,7 +514,7 @@ class Bootstrap:
         self._serves_while_copying = False
         self._partial_copies.handle_bootstrap_finished()
         self._peers.handle_bootstrap_finished()
-        self.stage_records()
+        self.stage_metadata()
         if reason:
             self._effects.log("caught-up", reason=reason)
 
@@ -522,6 +528,6 @@ class Bootstrap:
         self.announce()
 
     @property
-    def _records_due_ms(self) -> int:
+    def _announcements_due_ms(self) -> int:
         """When the Hellos and member records from the start of this phase have had time to arrive."""
         return self._phase_started_ms + DISCOVERY_MS

@@ -9,8 +9,11 @@ Peers compare identities in the Hello, the handshake message. If the IDs differ,
 2. Whose identity survives (``identity_precedence.py``)? A node with data beats an empty one, a settled node
    beats an unsettled one, and in a tie the older ID wins.
 
-A node is *settled* once its seeds can no longer lead it into another cluster. It settles when it joins a
-cluster with data, or when it has data and peers and all of its seeds have responded.
+A node is *settled* once it has joined a cluster with data, or has data and peers and has heard from all of
+its seeds. Its seeds can then no longer lead it into another cluster.
+
+There are two exceptions. A node that knows no members yet always follows the peer from which it took its
+identity. And a node keeps its identity against a non-member if its cluster is both older and much larger.
 
 For example, an empty node A contacts its seed B, which has data. They may merge, and B's identity wins. A
 plans to adopt it, and does not admit B yet. Once the identity is on disk (``local_cluster.py``), A repeats
@@ -78,10 +81,14 @@ class ClusterCheck:
         """Return ``hello`` with the fields that describe this node's cluster filled in.
 
         ``admitted_replica`` is the replica that this node has admitted at ``to``, if any.
+
+        The peer may know no reason to merge, so this node proposes a merge to any peer that it has admitted.
+        To a known member, a join target or a peer with which a merge must continue, the proposal is
+        *unconditional*: it holds even if both nodes are settled.
         """
         identity, member = self.local_cluster.identity, self._table.local_member
-        # A known member or a join target must merge with this node even if both are settled.
-        is_unconditional = self._rules.is_unconditional(to, admitted_replica, hello.receiver_start)
+        peer_process = hello.receiver_start
+        is_unconditional = self._rules.is_unconditional(to, admitted_replica, peer_process)
         has_partial_copy = DATA_INCOMPLETE in member.troubles
         return replace(
             hello,
@@ -125,12 +132,7 @@ class ClusterCheck:
         elif self._is_only_link_to_cluster(replica):
             must_adopt = True
         elif self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled):
-            must_adopt = remote.beats(local)
-            if remote.has_data and not is_member:
-                self._log_cluster_merge(sender, remote.identity)
-                if must_adopt and self._is_older_and_much_larger(local, remote, hello.entry_count):
-                    self._settle_to_keep_identity(hello.sender.start_number)
-                    must_adopt = False
+            must_adopt = self._resolve_merge(sender, hello, local=local, remote=remote)
         else:
             self.foreign_nodes.record(sender, remote.identity.id, now_ms)
             return False
@@ -141,14 +143,27 @@ class ClusterCheck:
             self.local_cluster.plan_adoption(remote.identity, introducer, has_data=remote.has_data)
         self.seed_discovery.record_member(sender)  # if it is a seed, this node no longer waits for it
 
-        # No new peer is admitted during an adoption, so that this node never belongs to two clusters.
+        # From planning an adoption until it is on disk, no new peer is admitted, so
+        # that this node never belongs to two clusters.
         if self.local_cluster.is_changing:
             self.local_cluster.notify_after_adoption([sender])
             if not is_member:
                 return False
-        # Merkle trees are comparable only under the same hash key. A peer that has yet to adopt this node's
-        # key is admitted on a later Hello.
+        # The IDs are equal or about to be. But Merkle trees are comparable only under the same hash key, so a
+        # peer that has yet to adopt this node's key is admitted on a later Hello.
         return hello.digest_seed == self._store.digest_seed
+
+    def _resolve_merge(self, sender: Address, hello: Hello, *, local: Contender, remote: Contender) -> bool:
+        """Return True if this node must adopt the peer's identity in a merge that is allowed."""
+        is_separate_cluster = remote.has_data and hello.sender.replica not in self._table.peers
+        if is_separate_cluster:
+            self._log_cluster_merge(sender, remote.identity)
+        if not remote.beats(local):
+            return False
+        if is_separate_cluster and self._is_older_and_much_larger(local, remote, hello.entry_count):
+            self._settle_to_keep_identity(hello.sender.start_number)
+            return False
+        return True
 
     def _is_only_link_to_cluster(self, replica: ReplicaId) -> bool:
         """Return True if this node took its identity from ``replica`` and knows no members yet.

@@ -15,6 +15,9 @@ For example, a new node A contacts its seed B, whose cluster has data:
 Because B's cluster has data, step 2 has two more effects. Node A *settles*: its other seeds can
 no longer lead it into a different cluster. It also records a ``Join``, which makes it copy the data
 (``node/lifecycle/bootstrap.py``).
+
+A node can also settle without an adoption: once it has data and peers and all of its seeds have responded, or
+to keep its identity in a merge with a much smaller cluster.
 """
 
 from collections.abc import Iterable
@@ -84,7 +87,7 @@ class LocalCluster:
         self.has_joined = False
         """True if there has been a ``Join`` since startup."""
         self.has_adopted_identity_with_data = False
-        """Like ``has_joined``, but also True if only the hash key changed, as it can after a restore."""
+        """True if this node has adopted the ID, or the hash key, of a cluster with data since startup."""
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
         stored = store.get_meta(META_CLUSTER)
         if stored is not None:
@@ -194,10 +197,12 @@ class LocalCluster:
 
     def _record_join(self, adopted: ClusterIdentity) -> None:
         assert self._introducer is not None
+        # Two copying nodes must not wait for each other's copy, so note whether the introducer was in the
+        # cluster before this node.
         introducer = self._introducer._replace(joined_first=not self._is_returning_to(adopted))
-        # An unsettled node that joins an older cluster is a newcomer, even if it has accepted some writes.
-        is_newcomer = not self._discovery.is_settled and not is_older(self.identity, than=adopted)
-        may_have_clients = self._discovery.has_ever_had_data and not is_newcomer
+        # Data alone proves little, because even a node that has just started may have accepted some writes.
+        is_established = self._discovery.is_settled or is_older(self.identity, than=adopted)
+        may_have_clients = self._discovery.has_ever_had_data and is_established
         self.unhandled_join = Join(introducer, may_have_clients)
         self.has_joined = True
         if not self._discovery.is_settled:
@@ -210,7 +215,7 @@ class LocalCluster:
         wins. That can lead a node back:
 
         1. B joins A, so both have A's ID X. Neither has settled.
-        2. A meets a settled cluster, and adopts its younger ID Y. B settles on X.
+        2. A meets a settled cluster, and adopts its younger ID Y. B gains data, and settles on X.
         3. The two clusters merge. The older X wins, and B introduces A to it.
 
         One former ID is enough, because a settled node moves only to older IDs.

@@ -1,20 +1,21 @@
 """Decides when this node may write TTL histories, a format that release 0.4.0 cannot read.
 
-A *TTL period* is a period during which a counter, set or map was kept alive by an unbroken series of TTLs
-(``model/crdt/ttl_history.py``). Storing these periods lets a renewal that arrives late undo an expiry.
-Suppose that B sees a set expire at 12:00 and recreates it at 12:05, while A, across a partition, has renewed
-it until 13:00. The merged TTL periods have no gap, so the set never expired.
+A *TTL history* lists the periods during which TTLs kept a counter, set or map alive
+(``model/crdt/ttl_history.py``). It lets a renewal that arrives late undo an expiry. Suppose that B sees a set
+expire at 12:00 and recreates it at 12:05, while A, across a partition, has renewed it until 13:00. The merged
+history has no gap, so the set never expired.
 
-A member can read TTL periods if its ``features`` (protocol level) is at least ``TTL_HISTORY_SINCE``. There is
-no coordinated upgrade step: the cluster *switches* when any node first writes a row in the new format.
+Each node chooses the format of its own writes, by the first rule that applies:
 
-All members must support the format, and the member table must be complete. For example, two new nodes in a
-new site find each other before they reach their seeds. Those seeds may run 0.4.0, so both nodes keep the
-older format (``model/crdt/expiry.py``) until they know the member at every seed address. Only a new data
-directory waits for its seeds, so a seed that is retired later has no effect.
+1. If a member's protocol level (``features``) is too low, use the older format (``model/crdt/expiry.py``).
+2. If this node has ever stored a TTL history, the cluster has *switched*: use TTL histories.
+3. With a new data directory, use them once the member at every seed address is known. Two new nodes may find
+   each other before they reach their seeds, which may run 0.4.0. This wait happens only once, so a seed that
+   is retired later has no effect.
+4. Otherwise, use them if this node has a peer.
 
 An older node that joins after the switch is logged, but stays connected. It rejects the rows with TTL
-periods, so its bootstrap never completes and it stays unready. If it were disconnected, it would conclude
+histories, so its bootstrap never completes and it stays unready. If it were disconnected, it would conclude
 that it is alone, and serve an empty store.
 """
 
@@ -58,13 +59,15 @@ class TtlFormat:
         return any(peer.member.features < TTL_HISTORY_SINCE for peer in self._table.known())
 
     def can_use_ttl_history(self) -> bool:
-        """Return True unless a member, or a node that this one has yet to meet, may run an older release."""
+        """Return True if local writes may use TTL histories, by the four rules above."""
         if self.has_outdated_member:
             return False
         # A node without any peer cannot rule out that it is about to join an older cluster.
-        knows_all_members = self._has_reached_seeds() if self._awaits_seeds else bool(self._table.peers)
-        # Once rows with TTL periods exist, an unknown older node is already unable to copy all the data.
-        return knows_all_members or self._has_cluster_switched()
+        has_met_cluster = self._has_reached_seeds() if self._awaits_seeds else bool(self._table.peers)
+        if has_met_cluster:
+            return True
+        # Once TTL histories exist, an unknown older node is already unable to copy all the data.
+        return self._has_cluster_switched()
 
     def handle_members(self) -> None:
         """Stop waiting for the seeds once all of them are members."""
@@ -83,7 +86,7 @@ class TtlFormat:
         self._group_commit.stage_meta(META_AWAITS_SEEDS, b"\1" if self._awaits_seeds else None)
 
     def _has_cluster_switched(self) -> bool:
-        """Return True if this store has ever held a row with TTL periods, whichever node wrote it.
+        """Return True if this store has ever held a row with TTL histories, whichever node wrote it.
 
         The write path sets ``META_TTL_HISTORY`` (in ``FormatMarkers.mark_extended_types``) when it stores the
         first such row, whether from a local write or from replication.
@@ -100,7 +103,7 @@ class TtlFormat:
         return not self._seed_discovery.seeds_other_than(addresses)
 
     def _log_outdated_members(self) -> None:
-        """Log each member that cannot read TTL periods, once each time that it comes up."""
+        """Log each member that cannot read TTL histories, once each time that it comes up."""
         outdated = [peer.member for peer in self._table.live() if peer.member.features < TTL_HISTORY_SINCE]
         # Until the switch, an older member can read every row, as in any rolling upgrade.
         if outdated and not self._has_cluster_switched():
