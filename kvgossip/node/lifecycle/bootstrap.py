@@ -136,7 +136,7 @@ class Bootstrap:
             table, cluster_check.seed_discovery, self._peers, self._source_wait, is_resumed=is_resumed
         )
         self._introducer: Introducer | None = None
-        """The peer that told this node that the cluster has data."""
+        """The peer that told this node that the cluster has data. It may still be copying that data."""
         self._serves_while_copying = False
         """True if two clusters merged, and this node stays ready for the clients that it already had."""
         if is_resumed and (stored := store.get_meta(META_BOOTSTRAP_SOURCE)) is not None:

@@ -221,7 +221,7 @@ class GracefulLeave:
            are replicated.
         3. No staying member responds. Allow ``GRACE_MS`` for one to come back. Then leave if earlier
            exchanges show that the writes are replicated, or if all members have been down throughout.
-        4. Only seeds are known. Leave once a send to each has failed.
+        4. Only seeds are known. Leave once a send to each has failed. The grace period is only for members.
         """
         is_grace_over = now_ms >= leave.started_ms + GRACE_MS
         if not targets:  # case 1

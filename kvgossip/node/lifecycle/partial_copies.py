@@ -12,6 +12,9 @@ That is safe only once no node can have more, including nodes that are unreachab
     any other peer                       it is removed or replaced, or is known to be empty or bootstrapping
     after a restart, also each seed      it has responded, or is a known member
 
+A live introducer that may have joined after this node counts as any other peer. A restarted node also waits
+until no complete peer has been reachable for 30 seconds.
+
 After that, ``bootstrap.py`` calls ``record_sync`` for each sync, and finishes when no peer is left to sync
 with. If a reason to wait reappears, it calls ``discard_syncs`` and starts over.
 """

@@ -10,7 +10,7 @@ Peers compare identities in the Hello, the handshake message. If the IDs differ,
    beats an unsettled one, and in a tie the older ID wins.
 
 A node is *settled* once it has joined a cluster with data, or has data and peers and has heard from all of
-its seeds. Its seeds can then no longer lead it into another cluster.
+its seeds. Its seeds can then no longer lead it into another cluster, but a member or ``kvgossip join`` can.
 
 There are two exceptions. A node that knows no members yet always follows the peer from which it took its
 identity. And a node keeps its identity against a non-member if its cluster is both older and much larger.

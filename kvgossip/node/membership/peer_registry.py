@@ -10,6 +10,8 @@
 For example, gossip about a new member goes through ``receive`` to SWIM, which adds the member to its table.
 ``take_changes`` then logs the new member and *stages* it, that is, adds it to the next disk commit, so that
 a restarted node still knows its members.
+
+A frame counts as a sign of life only for the replica that sent a Hello from its address.
 """
 
 from collections.abc import Sequence
