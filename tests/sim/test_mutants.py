@@ -13,10 +13,11 @@ from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_target_text_of_a_mutant_occurs_exactly_once(mutant: Mutant) -> None:
+def test_a_mutant_applies_exactly_once_and_compiles(mutant: Mutant) -> None:
     """If a line was changed that a mutant replaces, change the mutant in ``kvgossip/sim/mutants.py``, too."""
     assert mutant.old != mutant.new
     assert mutant.new in mutant.source()
+    compile(mutant.source(), mutant.path, "exec")
 
 
 def test_every_checker_has_a_mutant() -> None:
