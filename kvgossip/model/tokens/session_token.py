@@ -39,7 +39,7 @@ SESSION_FORMAT = 1
 BODY_BYTES_MAX = 1_500
 """With the MAC and base64 encoding, a body of this size makes a token of 2,022 characters."""
 INTERVALS_MAX = 16
-"""The number of intervals per writer above which they are coalesced."""
+"""The limit per writer. Above it, intervals are joined where possible, and otherwise dropped."""
 _LABEL = b"session:"
 
 DotSpans = dict[ReplicaId, tuple[int, int]]
@@ -72,24 +72,25 @@ class Session:
         observed = dict(self.observed.ranges)
         for writer, counters in new.items():
             intervals = union(observed.pop(writer, ()), [(counter, counter) for counter in sorted(counters)])
-            observed[writer] = _coalesce(intervals, clock.ranges.get(writer, ()))
+            if len(intervals) > INTERVALS_MAX:
+                intervals = _bridge_gaps(intervals, clock.ranges.get(writer, ()))
+            observed[writer] = intervals[-INTERVALS_MAX:]
         return Session(NodeClock(observed), max(horizon_id, self.gc_horizon_id))
 
     def with_spans(self, spans: DotSpans, clock: NodeClock) -> "Session":
-        """Return the session after a read from the index of a set or map, which keeps only ``spans`` of dots.
+        """Return the session after a read of a set or map whose dots are known only as ``spans``.
 
-        A span of 3-9 says that the result reflects writes 3 and 9 for certain, and perhaps some of 4-8. To be
-        safe, the session also requires those of 4-8 that the responding node has applied (``clock``). They
-        may belong to other keys, so they are the first to be dropped if there are too many intervals.
+        A span of 3-9 says that the result reflects writes 3 and 9 for certain, and possibly some of 4-8. To
+        be safe, the session also requires those of 4-8 that the responding node has applied (``clock``).
         """
         observed = dict(self.observed.ranges)
         for writer, (first, last) in spans.items():
             applied = clock.ranges.get(writer, ())
-            within = [
-                (max(low, first), min(high, last)) for low, high in applied if low <= last and first <= high
-            ]
             certain = union(observed.pop(writer, ()), [(first, first), (last, last)])
-            observed[writer] = _coalesce(union(certain, within), applied, preferred=certain)
+            intervals = union(certain, _intersect(applied, first, last))
+            if len(intervals) > INTERVALS_MAX:
+                intervals = _drop_excess(_bridge_gaps(intervals, applied), certain)
+            observed[writer] = intervals
         return Session(NodeClock(observed), self.gc_horizon_id)
 
     def join(self, other: "Session") -> "Session":
@@ -143,20 +144,20 @@ def decode_session(secret: ClusterSecret, text: str) -> Session:
     return Session(NodeClock(intervals), horizon_id)
 
 
-def _coalesce(intervals: Intervals, applied: Intervals, preferred: Intervals = ()) -> Intervals:
-    """Reduce ``intervals`` to ``INTERVALS_MAX`` by bridging the oldest gaps that ``applied`` covers.
+def _intersect(intervals: Intervals, first: int, last: int) -> list[tuple[int, int]]:
+    """Return the parts of ``intervals`` from ``first`` to ``last``."""
+    return [(max(low, first), min(high, last)) for low, high in intervals if low <= last and first <= high]
+
+
+def _bridge_gaps(intervals: Intervals, applied: Intervals) -> Intervals:
+    """Join neighboring intervals, oldest first, until ``INTERVALS_MAX`` remain or no more can be joined.
 
     ``applied`` has the counters of this writer that the responding node has applied. If it has 1-9, then 1-2
     and 5-6 can become 1-6. The next node must then have 3 and 4 too, so the client may wait longer, but never
     reads older data. A gap that ``applied`` does not cover must stay open: a restarted writer skips far
     ahead, and no node will ever have the skipped counters.
-
-    If too many intervals remain, the oldest are dropped, beginning with those that contain no ``preferred``
-    counter.
     """
     excess = len(intervals) - INTERVALS_MAX
-    if excess <= 0:
-        return intervals
     coalesced = [intervals[0]]
     for first, last in intervals[1:]:
         previous_first, _ = coalesced[-1]
@@ -166,7 +167,13 @@ def _coalesce(intervals: Intervals, applied: Intervals, preferred: Intervals = (
             excess -= 1
         else:
             coalesced.append((first, last))
-    if preferred:
-        # This stable sort moves the preferred intervals to the end, which is the part that is kept.
-        coalesced.sort(key=lambda interval: count_within(preferred, *interval) > 0)
-    return tuple(sorted(coalesced[-INTERVALS_MAX:]))
+    return tuple(coalesced)
+
+
+def _drop_excess(intervals: Intervals, certain: Intervals) -> Intervals:
+    """Keep at most ``INTERVALS_MAX`` intervals, preferring those that overlap ``certain``, then the newest.
+
+    The client has certainly observed those writes, whereas the others may belong to unrelated keys.
+    """
+    by_priority = sorted(intervals, key=lambda interval: (count_within(certain, *interval) > 0, interval))
+    return tuple(sorted(by_priority[-INTERVALS_MAX:]))
