@@ -42,9 +42,9 @@ class LogBacklog:
         is_nearly_consecutive = max(counters) - min(counters) < 2 * len(counters)
         if self._is_first_batch or is_nearly_consecutive:
             last_announced = announced.counter if announced is not None and announced.writer == writer else 0
-            self._estimate_from(
-                counters, last_announced=last_announced, last_received=clock.max_counter(writer)
-            )
+            log_end = _find_log_end(counters, announced=last_announced, received=clock.max_counter(writer))
+            if log_end is not None:
+                self._lower_to(_count_following(counters, log_end))
         self._is_first_batch = False
 
     def count_down(self, arrived_count: int) -> None:
@@ -55,14 +55,7 @@ class LogBacklog:
         if self.estimate <= 0:
             self.estimate = None  # unknown again: the replay may be over, or the estimate was too low
 
-    def _estimate_from(self, counters: list[int], *, last_announced: int, last_received: int) -> None:
-        """Update the estimate from a batch with these write numbers, if the peer's last write is known."""
-        remaining = _count_following(counters, log_end=max(last_announced, last_received))
-        is_handshake_outdated = last_announced < max(counters)
-        if is_handshake_outdated and remaining < len(counters):
-            # The highest write received is close to this batch, so it may just be part of the replay. Only
-            # one that is far ahead, such as a new write that came by gossip, shows where the log ends.
-            return
+    def _lower_to(self, remaining: int) -> None:
         if self.estimate is None or remaining < self.estimate:  # a backlog only shrinks
             self.estimate = remaining
 
@@ -81,6 +74,20 @@ def _last_counters(batch: Sequence[Sequence[Dot]], writer: ReplicaId) -> list[in
         if by_writer:
             counters.append(max(by_writer))
     return counters
+
+
+def _find_log_end(counters: list[int], *, announced: int, received: int) -> int | None:
+    """Return the number of the peer's last write, or None if it is unknown.
+
+    Suppose that the batch has writes 101 to 200. If the handshake ``announced`` write 1,000, the log reaches
+    at least that far. If it announced 50, it is outdated, and the only clue is the highest write ``received``
+    here. Write 1,000 would be a new one that came by gossip, but 210 may just be part of the replay.
+    """
+    log_end = max(announced, received)
+    if announced >= max(counters):
+        return log_end
+    is_a_batch_ahead = _count_following(counters, log_end) >= len(counters)
+    return log_end if is_a_batch_ahead else None
 
 
 def _count_following(counters: list[int], log_end: int) -> int:

@@ -60,7 +60,7 @@ class _SlowTransfers:
     def sample(self, running: Iterable[VersionId], now_ms: int) -> None:
         self.started_ms = {version: self.started_ms.get(version, now_ms) for version in running}
         if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self.started_ms.values()):
-            # Allow for a pause before the next transfer, and for that transfer to become slow itself.
+            # The next transfer may start after a pause (QUIET_MS), and takes OVERDUE_MS to count as slow.
             self.slow_until_ms = now_ms + OVERDUE_MS + QUIET_MS
 
 
@@ -86,11 +86,11 @@ class LagMeter:
         self._chunk_fetcher = chunk_fetcher
         self._read_bootstrap_phase = read_bootstrap_phase
         self._tuning = tuning
-        self._overdue_offset_ms: int | None = None
-        """Added to the monotonic time, it gives the wall time before which a write is overdue.
-
-        It allows for the largest clock skew of a peer. It is None while the meter is inactive.
-        """
+        self._is_active = False
+        self._wall_offset_ms = 0
+        """The wall time minus the monotonic time, as of the last sample."""
+        self._overdue_age_ms = OVERDUE_MS
+        """The age at which a write is overdue, allowing for the largest clock skew of a peer."""
         self._sources = LagSources(store, group_commit, self._members)
         self._exchange_row_count = 0
         """The highest entry count that a peer reported when opening anti-entropy during the bootstrap."""
@@ -103,8 +103,9 @@ class LagMeter:
     def sample(self, now: Now) -> None:
         """Take the periodic sample, every ``SAMPLE_INTERVAL_MS``."""
         now_ms = now.monotonic_ms
-        skew_ms = self._largest_skew_ms()
-        self._overdue_offset_ms = self._clock.wall_ms(now) - now_ms - OVERDUE_MS - skew_ms
+        self._is_active = True
+        self._overdue_age_ms = OVERDUE_MS + self._largest_skew_ms()
+        self._wall_offset_ms = self._clock.wall_ms(now) - now_ms
         self._transfers.sample(self._chunk_fetcher.missing_bytes(), now_ms)
         announced, local_count = self._announced_count(), self._store.tree.root.row_count
         self._deficit.sample(announced=announced, local_count=local_count, now_ms=now_ms)
@@ -116,8 +117,7 @@ class LagMeter:
             self._progress = CatchUpProgress(now_ms)
 
     def on_hello(self, sender: Address, hello: messages.Hello) -> None:
-        is_active = self._overdue_offset_ms is not None
-        if is_active:
+        if self._is_active:
             # A Hello (the handshake message) names its sender's latest write, which bounds its backlog.
             self._sources.record_last_write(sender, Dot(hello.sender.replica, hello.sender.counter))
 
@@ -136,17 +136,20 @@ class LagMeter:
     def on_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
         """Record the entries that a peer's message changed (``job.updates``, as key and digest).
 
-        ``rows`` is the batch in which they became durable.
+        ``rows`` is the batch in which they became durable. Missed writes arrive by one of the two
+        ``CATCH_UP_ROUTES``: ``REPAIR`` (anti-entropy) or ``REPLAY`` (from the peer's replication log). The
+        other routes carry new writes, which count only if they are overdue.
         """
-        if self._overdue_offset_ms is None or not job.updates:
+        if not self._is_active or not job.updates:
             return
         route = route_of(job)
-        overdue_ms = now_ms + self._overdue_offset_ms
+        wall_ms = now_ms + self._wall_offset_ms
+        overdue_before_ms = wall_ms - self._overdue_age_ms
         first_key, _ = job.updates[0]
-        if route not in CATCH_UP_ROUTES and not _is_older(rows.get(first_key), overdue_ms):
+        if route not in CATCH_UP_ROUTES and not _is_older(rows.get(first_key), overdue_before_ms):
             return  # the hot path: new writes that arrived on time
         merged = [rows[key] for key, _ in job.updates if key in rows]
-        overdue_fraction = _fraction_older(merged, overdue_ms)
+        overdue_fraction = _fraction_older(merged, overdue_before_ms)
         sizes = [len(row.key) + len(row.data or b"") for row in merged]
         byte_count = inline_bytes(route, sizes, self._tuning)  # ``on_chunk`` has counted the rest
         self._progress.add(entry_count=len(job.updates), byte_count=byte_count, now_ms=now_ms)
@@ -181,7 +184,7 @@ class LagMeter:
         sources = list(self._sources.active(now_ms).values())
         if reason is LagReason.REPLICATION:
             # Ignore small or brief catch-ups, which occur even in a healthy cluster.
-            sources = [source for source in sources if source.is_significant(now_ms)]
+            sources = [source for source in sources if source.is_worth_reporting(now_ms)]
         is_deficit_overdue = deficit > 0 and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms)
         return LagSignals(
             reason=reason,

@@ -20,7 +20,6 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member
 from kvgossip.node.lag.hash_coverage import HashCoverage
 from kvgossip.node.lag.log_backlog import LogBacklog
-from kvgossip.node.lag.progress import WINDOW_MS
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.staged_row import StagedRow
 from kvgossip.store.interface import Store
@@ -32,8 +31,10 @@ BRIEF_MS = 1_000
 """A catch-up that is over within this time is not reported."""
 QUIET_MS = 2_000
 """The shortest silence after which a source counts as quiet."""
-_REPAIR_QUIET_MS = WINDOW_MS
-"""The longer silence allowed during a repair, whose batches can be seconds apart on a slow link."""
+_REPAIR_QUIET_MS = 15_000
+"""The longer silence allowed during a repair. It is about two batches at 256 kbit/s."""
+_SUPERSEDED_AFTER_MS = 15_000
+"""After this much silence from a source, a sync with any peer in its zone counts as a sync with it."""
 
 
 @dataclass(slots=True)
@@ -54,9 +55,11 @@ class LagSource:
 
     @property
     def is_large(self) -> bool:
+        """True for a real catch-up, as opposed to the few late entries of a healthy cluster."""
         return self.overdue_count > FEW_ENTRIES or self.overdue_bytes > FEW_BYTES
 
-    def is_significant(self, now_ms: int) -> bool:
+    def is_worth_reporting(self, now_ms: int) -> bool:
+        """Return True if the catch-up is large and long enough to show as lag in normal operation."""
         return self.is_large and now_ms - self.started_ms >= BRIEF_MS
 
     def is_quiet(self, now_ms: int) -> bool:
@@ -106,17 +109,10 @@ class LagSources:
         )
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``.
-
-        That finishes ``peer``, and also the other sources whose entries it has probably delivered.
-        """
+        """Record that anti-entropy has delivered everything that ``peer`` had at ``at_ms``."""
         if not self._sources:
             return
-        synced = self._sources.pop(peer, None)
-        finished = self._silent_sources_in_zone_of(peer, at_ms)
-        if synced is not None and synced.is_repairing and synced.is_large:
-            # The other repairs were presumably sending the same entries.
-            finished |= {address for address, source in self._sources.items() if source.is_repairing}
+        finished = {peer} | self._parallel_repairs(peer) | self._superseded_by(peer, at_ms)
         self._set_sources(
             {address: source for address, source in self._sources.items() if address not in finished}
         )
@@ -157,13 +153,20 @@ class LagSources:
         is_merely_stalled = source.is_large and bool(self.backlog_of(source))
         return not is_merely_stalled
 
-    def _silent_sources_in_zone_of(self, peer: Address, at_ms: int) -> set[Address]:
-        """Return the long-silent sources whose entries ``peer``, being in their zone, probably had too."""
+    def _parallel_repairs(self, peer: Address) -> set[Address]:
+        """If ``peer`` sent a large repair, return all repairing sources, which presumably sent the same."""
+        synced = self._sources.get(peer)
+        if synced is not None and synced.is_repairing and synced.is_large:
+            return {address for address, source in self._sources.items() if source.is_repairing}
+        return set()
+
+    def _superseded_by(self, peer: Address, at_ms: int) -> set[Address]:
+        """Return the stalled sources in the zone of ``peer``, which probably had their entries too."""
         zones = {address: member.zone for address, member in self._read_members().items()}
         return {
             address
             for address, source in self._sources.items()
-            if at_ms - source.last_ms >= _REPAIR_QUIET_MS and zones.get(address) == zones.get(peer)
+            if at_ms - source.last_ms >= _SUPERSEDED_AFTER_MS and zones.get(address) == zones.get(peer)
         }
 
     def _set_sources(self, sources: dict[Address, LagSource]) -> None:
