@@ -2,7 +2,8 @@
 
 The node calls ``notify`` for each changed key, and the client's connection calls ``take`` for the next batch
 of events (a *step*, built by ``delivery.py``). Rows are read only in ``take``, so a slow client skips
-intermediate states of a key.
+intermediate states of a key. Changed keys are sent in *rounds*: a key that changes during one round waits for
+the next.
 
 Steps carry tokens, with which the client can resume on any node. If the node cannot tell what has
 changed since a token, it *resets* the client, which discards its state and receives all keys again. ::
@@ -177,22 +178,24 @@ class Watch:
     def _check_collection_expiry(self, wall_ms: int) -> None:
         """Tell the client if a TTL from another node has revived or expired elements of its set or map.
 
-        The rows of those elements have not changed, so ``notify`` is not called for them.
+        Elements count as expired if they were written before the collection's *cutoff* time. A TTL that
+        arrives late can move the cutoff without changing their rows, so ``notify`` is not called for them.
         """
         collection, position = self.target.collection, self._position
         change, position.cutoff = compare_cutoff(self._source, collection, position.cutoff, wall_ms)
-        client_has_elements = position.reached is not None
+        client_has_elements = position.last_token is not None
         if change is CutoffChange.EXPIRY_UNDONE:
             self._restart(RESET_EXPIRY_UNDONE)  # only a new scan finds the revived elements
         elif change is CutoffChange.EXPIRY_REVEALED and client_has_elements:
-            self._delivery.add_to_this_round(collection, ChangeReason.EXPIRED)  # one event for all of them
+            # Some of them expired under a TTL of which the client never heard. One event covers them all.
+            self._delivery.add_to_this_round(collection, ChangeReason.EXPIRED)
 
     def _handle_overflow(self) -> None:
         """Stop queuing for a slow client, and proceed as if it had reconnected with its last token."""
-        if self._position.reached is None:  # the client has no token yet
+        if self._position.last_token is None:
             self._restart(reset_reason="")
         else:
-            self._state = Resuming(self._position.reached)
+            self._state = Resuming(self._position.last_token)
 
     def _restart(self, reset_reason: str) -> None:
         """Scan the target from the beginning. A nonempty ``reset_reason`` is sent to the client."""

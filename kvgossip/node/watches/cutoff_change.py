@@ -22,10 +22,11 @@ class CutoffChange(Enum):
     The client was told that a set expired at 12:00. Then a renewal arrives that another node made at 11:30.
     """
     EXPIRY_REVEALED = auto()
-    """The cutoff has moved forward, because of an earlier TTL of which the client never heard.
+    """Elements have expired under an earlier TTL of which the client never heard.
 
     A set is due to expire at 14:00, by a TTL that was set at 12:30. Then an older TTL arrives, which ran out
-    at 12:00. The set still expires at 14:00, but the members from before 12:00 are already gone.
+    at 12:00. The set still expires at 14:00, but the members from before 12:00 are already gone. Its
+    ``previously_emptied_at`` and its cutoff both become 12:00, while the client's cutoff is still zero.
     """
 
 
@@ -50,9 +51,11 @@ def compare_cutoff(
     cutoff = expiry.read_cutoff(wall_ms)
     if cutoff < client_cutoff and not _is_garbage_collected(source, client_cutoff):
         return CutoffComparison(CutoffChange.EXPIRY_UNDONE, cutoff)
-    # A collection was previously emptied either by an earlier TTL or by a delete. Only the former is news,
-    # because the watch reports a delete like any other write.
-    if expiry.previously_emptied_at > client_cutoff and not expiry.is_delete:
+    if expiry.is_delete:  # the latest write deleted the collection, which is reported like any other write
+        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, cutoff)
+    # Comparing ``cutoff`` would also match when the current TTL runs out (at 14:00 in the example), which the
+    # expiry timer already reports. ``previously_emptied_at`` is the cutoff without the current TTL.
+    if expiry.previously_emptied_at > client_cutoff:
         return CutoffComparison(CutoffChange.EXPIRY_REVEALED, cutoff)
     return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, cutoff)
 

@@ -120,10 +120,11 @@ class Delivery:
         if self._may_set_goal() and self.has_more:
             self._start_round(self._next_round)
         phase = self._phase()
+        # Taking keys removes them from the round or advances the scan, which may end this phase.
         if phase is _Phase.ROUND:
-            changes = self._reader.read_queued(self._this_round, wall_ms)
+            changes = self._reader.take_queued(self._this_round, wall_ms)
         elif phase in (_Phase.RESCAN, _Phase.SCAN):
-            changes = self._reader.read_page(self._scan, wall_ms)
+            changes = self._reader.take_page(self._scan, wall_ms)
         elif self._owes_final_step:
             changes = []
         else:
@@ -144,6 +145,7 @@ class Delivery:
         assert is_in_target, "a watch has queued keys outside its target"
 
     def _phase(self) -> _Phase:
+        """Derive the phase from the keys that are left in the round and the scan."""
         if self._this_round:
             return _Phase.ROUND
         if not self._scan.is_running:
@@ -163,6 +165,7 @@ class Delivery:
         previous_token = self._position.token() if len(changes) > 1 else None
         self._try_advance_position()
         token = self._position.token()
+        # This is False after the last page, when the token is for all keys, or if a corrupt row held it back.
         is_token_at_scan_position = token is not None and token.after == self._scan.next_key
         is_caught_up = self._phase() is _Phase.CAUGHT_UP
         if is_caught_up:

@@ -7,6 +7,9 @@ and returns at 12:10. It has missed:
 * The keys that expired between 12:00 and 12:10. An expiry writes nothing, so they are looked up in the
   store's index of expiry times.
 
+Clock skew can reverse the second case. If the client's previous node had a fast clock that showed 12:30, the
+values that expire between 12:10 and 12:30 are gone for the client but live here. They are listed too.
+
 If the list could lack a change, or would be too long, the watch must scan all its keys instead.
 """
 
@@ -29,7 +32,7 @@ def find_missed_keys(
     if written is None:
         return None  # the log does not reach back far enough
     if resume_point.may_hold_live_ttl_value and not source.expiry_index.is_complete:
-        return None  # the index is still being built, so the client might never learn of that expiry
+        return None  # a value of the client may have expired, and the unfinished index may not list it
     if len(written) + len(expired) > keys_max:
         return None
     changed = dict.fromkeys(written, ChangeReason.MAYBE_CHANGED) | dict.fromkeys(expired, expiry_reason)
@@ -47,8 +50,8 @@ def _find_expired_keys(
     """Return the keys that may have expired, and the reason with which to queue them."""
     if not resume_point.has_received_ttl_value:
         return (), ChangeReason.EXPIRED
-    # Search between the client's time and this node's, even if all of the client's values had expired when it
-    # left. Its previous node may have had a fast clock, so that some of them are still live here.
+    # Any value with a TTL matters here, not only one that the client considers live: a fast clock may have
+    # expired it too early. The disputed period lies between the client's time and this node's.
     local_ms = source.expiries_notified_until_ms
     after_ms, until_ms = resume_point.disputed_expiry_period(local_ms)
     has_multi_value_keys = any(kind_of(prefix) is Kind.MV for prefix in target.prefixes)

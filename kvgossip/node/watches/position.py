@@ -28,8 +28,8 @@ class ClientPosition:
         self._scope = target.scope
         self._goal_clock = NodeClock()
         self._goal_wall_ms = 0
-        self.reached: WatchToken | None = None
-        """None until the client has something to resume from."""
+        self.last_token: WatchToken | None = None
+        """The position reached, or None until the client has something to resume from."""
         self._last_value_expiry_ms = NO_TTL
         """When the last of the client's values with a TTL expires, which is usually in the future.
 
@@ -40,11 +40,11 @@ class ClientPosition:
 
     def restart(self) -> None:
         """Assume from now on that the client has no values."""
-        self.reached = None
+        self.last_token = None
         self._last_value_expiry_ms = NO_TTL
 
     def resume_from(self, token: WatchToken) -> None:
-        self.reached = token
+        self.last_token = token
         self._last_value_expiry_ms = token.expires_ms
         self.cutoff = token.cutoff
 
@@ -60,7 +60,7 @@ class ClientPosition:
 
     def reach_goal(self, *, for_keys_below: Key | None) -> None:
         """Record that the client has reached the goal for the keys scanned so far, or with None for all."""
-        self.reached = WatchToken(
+        self.last_token = WatchToken(
             scope=self._scope,
             clock=self._goal_clock,
             wall_ms=self._goal_wall_ms,
@@ -76,6 +76,6 @@ class ClientPosition:
         A node without those writes would send it older values.
         """
         clock = self._source.group_commit.committed_clock
-        if self.reached is None or self.reached.clock is clock:
-            return self.reached  # there is no position, or no write since
-        return replace(self.reached, required=clock)
+        if self.last_token is None or self.last_token.clock is clock:
+            return self.last_token  # there is no position, or no write since
+        return replace(self.last_token, required=clock)

@@ -49,6 +49,12 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
+        """The two callbacks decide about a *reset*, in which a client discards its state and reloads it.
+
+        ``swept_until_ms(wall_ms)`` returns the time up to which GC may have removed expired values. A client
+        that has missed such an expiry needs a reset. ``may_reset()`` returns False while resets must wait,
+        because this node is still copying the cluster's data.
+        """
         expiry_index = ExpiryIndex(store, group_commit)
         self._expiries = ExpiryPoller(expiry_index, self._notify)
         self._group_commit = group_commit
@@ -66,7 +72,7 @@ class WatchRegistry:
             expiry_index=expiry_index,
             expiry_poller=self._expiries,
             horizon_state=horizon_state,
-            latest_collected_expiry_ms=swept_until_ms,
+            swept_until_ms=swept_until_ms,
         )
         """The parts of the node that the watches read."""
         self._index = WatchIndex()
@@ -94,7 +100,7 @@ class WatchRegistry:
         """Create a ``Watch`` with these arguments. ``on_update`` must not raise or call the replica.
 
         ``token`` is the position from which the client resumes. If the client sent an unusable one,
-        ``reset_reason`` says why, and the watch begins with a *reset*: the client reloads its entire state.
+        ``reset_reason`` says why, and the watch begins with a reset.
         """
         if not self._watches:
             # Nothing was polled while there were no watches.
@@ -115,8 +121,9 @@ class WatchRegistry:
     def handle_committed(self, committed: PendingBatch) -> None:
         """Notify the watches of the rows in a batch that has become readable.
 
-        A long transaction, such as a Lua script, may have so many rows that this would stall the node. The
-        caller must pass those to ``notify_rows`` a few at a time, and then call ``finish_notifying``.
+        If ``committed.has_long_transaction`` (a large Lua script, for example), doing so at once could stall
+        the node. The caller must then pass the rows to ``notify_rows`` a few at a time, and finally call
+        ``finish_notifying``.
         """
         rows, previous_clock = committed.rows, self._node_clock
         self._node_clock = self._group_commit.committed_clock

@@ -55,5 +55,5 @@ def _may_have_missed_collected_expiry(source: WatchSource, token: WatchToken, no
     """
     known_until_ms = token.wall_ms - source.drift_ms_max  # the issuing node's clock may have been ahead
     last_client_expiry_ms = token.expires_ms
-    last_collected_expiry_ms = source.latest_collected_expiry_ms(source.clock.wall_ms(now))
+    last_collected_expiry_ms = source.swept_until_ms(source.clock.wall_ms(now))
     return known_until_ms < last_client_expiry_ms and known_until_ms < last_collected_expiry_ms

@@ -42,7 +42,7 @@ class WatchSource:
     # Garbage collection (GC), which may remove a row before a disconnected client learns of its change.
     horizon_state: GcHorizonState
     """Supplies the GC horizon: the writes that all nodes have seen, whose tombstones may be gone."""
-    latest_collected_expiry_ms: Callable[[int], int]
+    swept_until_ms: Callable[[int], int]
     """Given the wall time, returns the latest expiry time of a value that GC may have removed."""
 
     # The progress of notifications. A token must not cover a change that no watch has heard of yet.

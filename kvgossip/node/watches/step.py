@@ -46,33 +46,32 @@ class WatchStep(NamedTuple):
         self,
         secret: ClusterSecret,
         gc_horizon: GcHorizon,
-        last_token: str,
+        client_token: str,
         checkpoints: Checkpoints | None = None,
     ) -> tuple[list[str], str]:
         """Return the encoded token for each change, and the token after the whole step.
 
-        A client may disconnect after any change, so each change needs a token that is safe to resume from. If
-        the changes are in key order, each token says "scanned up to this key". Otherwise only the last change
-        carries the new position, so an interrupted step is repeated.
+        A client may disconnect after any change, so each change needs a token that is safe to resume from.
 
-        ``last_token`` is the encoded token that the client already has, and stands in for a
-        ``previous_token`` or ``token`` of None. ``gc_horizon`` and ``checkpoints`` only shorten the encoding:
-        they supply node clocks that a token can refer to by ID.
+        ``client_token`` is the one that the client already has. ``gc_horizon`` and ``checkpoints`` only
+        shorten the encoding: they supply node clocks that a token can refer to by ID.
         """
-        interim = (
-            last_token
-            if self.previous_token is None
-            else encode_token(secret, self.previous_token, gc_horizon, checkpoints)
-        )
-        per_change = [interim] * len(self.changes)
-        if self.token is None:
-            return per_change, last_token
+        initial = client_token
+        if self.previous_token is not None:
+            initial = encode_token(secret, self.previous_token, gc_horizon, checkpoints)
+        if self.token is None:  # there is no new position
+            return [initial] * len(self.changes), client_token
+
         final = encode_token(secret, self.token, gc_horizon, checkpoints)
         if self.can_resume_mid_step:
-            # Sign one token for the start of the scan (the empty key), and append each key to it.
+            # Each token says "scanned up to this key". Sign one for the empty key, and append each key to it.
             # The key needs no signature: a client that alters it only moves its own scan position.
             base = encode_token(secret, replace(self.token, after=Key(b"")), gc_horizon, checkpoints)
             per_change = [token_at(base, change.key) for change in self.changes]
-        elif per_change:
+            return per_change, final
+
+        # Only the last change carries the new position, so an interrupted step is repeated.
+        per_change = [initial] * len(self.changes)
+        if per_change:
             per_change[-1] = final
         return per_change, final

@@ -56,7 +56,7 @@ class UpdateReader:
         """Return True if the client has resumed, and its initial scan had already passed ``key``."""
         return self._resume_point is not None and self._resume_point.was_delivered(key)
 
-    def read_queued(self, queue: dict[Key, ChangeReason], wall_ms: int) -> list[KeyUpdate]:
+    def take_queued(self, queue: dict[Key, ChangeReason], wall_ms: int) -> list[KeyUpdate]:
         """Remove one step's worth of keys from ``queue``, and return the updates to send."""
         changes: list[KeyUpdate] = []
         size = 0
@@ -84,7 +84,7 @@ class UpdateReader:
         self._batch_rows = READ_BATCH_ROWS if size < STEP_BYTES else min(len(changes), READ_BATCH_ROWS)
         return changes
 
-    def read_page(self, scan: KeyScan, wall_ms: int) -> list[KeyUpdate]:
+    def take_page(self, scan: KeyScan, wall_ms: int) -> list[KeyUpdate]:
         """Advance ``scan`` by one page of its current prefix, and return the updates to send."""
         is_rescan = self.was_delivered(scan.next_key)
         interrupted_at = None if self._resume_point is None else self._resume_point.interrupted_at
