@@ -7,7 +7,7 @@ command name, with -N for at least N. Its last argument gives the key positions 
 An *incomplete* node has not finished copying the data of its cluster, so a key that it lacks may still exist
 (``service/completeness.py``). On such a node, ``require_known`` rejects a key without a local value, and
 ``require_no_collection`` rejects a hash or set, which could be deleted only in part. These checks and the
-permission check ``require_write`` come before the first write, because there is no rollback.
+permission check ``require_writable`` come before the first write, because there is no rollback.
 """
 
 from collections.abc import Sequence
