@@ -1,25 +1,20 @@
-"""Finds a key's value at an earlier time, if increments or TTL renewals have changed it since its PUT.
+"""Answers a point-in-time read of a key whose TTL was being renewed at the read time.
 
-The version history does not record these frequent operations one by one. It later saves their combined
-result as one *snapshot*, which is dated at the last of them:
+The version history records each PUT, but TTL renewals and increments are too frequent for that. Their
+combined result is saved afterward, as one *cumulative snapshot* with the timestamp of the last of them:
 
-    10:00           PUT 10 with a TTL of a minute         recorded
-    until 12:00     heartbeats renew the TTL              not recorded
-    10:30           increment by 2                        not recorded
-    12:00           12, expires at 12:01                  the snapshot
+    10:00           PUT "up", expires at 10:01      recorded
+    until 12:00     the client renews the TTL       not recorded
+    12:00           "up", expires at 12:01          the snapshot
 
-A read as of 11:00 returns the snapshot, because only renewals came between the two. The PUT's record would
-wrongly say that the value was 10, and expired at 10:01.
+For a read as of 11:00, the PUT would wrongly say that the key had expired. The snapshot is the right answer,
+provided that only renewals came between the read time and the snapshot.
 
-Other changes of the TTL normally have their own records, but not on a node that runs release 0.4.0, or has
-not yet learned that the key keeps a history. To detect those, the snapshot is compared with the PUT:
-
-    the snapshot's body     its TTL                 the answer
-    the same                renewed                 the snapshot
-    the same                anything else           the PUT; unknown if records since the PUT may be missing
-    incremented or erased   shortened or added      unknown
-    incremented or erased   anything else           the snapshot
+That must be checked, by comparing the snapshot with the PUT: a node that runs release 0.4.0, or has not yet
+learned that the key keeps a history, also leaves other TTL changes unrecorded.
 """
+
+from enum import Enum, auto
 
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.value import Value
@@ -27,38 +22,49 @@ from kvgossip.model.history.record import Record
 from kvgossip.model.history.unknown_reason import UnknownReason
 
 
+class _TtlChange(Enum):
+    KEPT_OR_RENEWED = auto()
+    ADDED_OR_SHORTENED = auto()
+    REMOVED = auto()
+
+
 def read_before_snapshot(
     recorded: list[Record], snapshot: Record, complete_since: Stamp
 ) -> list[Record] | UnknownReason:
-    """Return the version as of 11:00 in the example. ``recorded`` holds the PUT, or is empty without one.
+    """Return the version at the read time, in a list of one, or the reason why it is unknown.
 
-    The caller has already answered "unknown" if the snapshot lists an increment after 11:00. Records from
-    before ``complete_since`` may be missing.
+    ``recorded`` holds the last record before the read time (the PUT), if any. The increments that
+    ``snapshot`` reports must all precede the read time. Records before ``complete_since`` may be missing.
     """
-    old = recorded[0].value if recorded else None
-    new = snapshot.value
+    put = recorded[0] if recorded else None
     if snapshot.has_increments or snapshot.is_purged:
-        # The PUT is no fallback here: its body lacks the increments, or an operator has erased (purged) it.
-        return UnknownReason.RECORD_MISSING if _expires_sooner(new, old) else [snapshot]
-    if old is None or new is None or new.body != old.body:
-        # Only increments change the body. Release 0.4.0 does not list them, so they may be after 11:00.
+        # The PUT cannot be the answer: its body lacks the increments, or an operator has purged (erased) it.
+        return _snapshot_or_unknown(put, snapshot)
+    if put is None or put.value is None or snapshot.value is None or snapshot.value.body != put.value.body:
+        # The body must come from increments, at unknown times: a snapshot by release 0.4.0 reports none.
         return UnknownReason.INCREMENTED
-    if new.content_type == old.content_type and _is_ttl_kept_or_renewed(new, old):
-        return [snapshot]
-    # The TTL was added, shortened or removed. With a complete history, that is taken to be the operation at
-    # 12:00, so the PUT still applied at 11:00.
-    may_lack_earlier_change = recorded[0].id.stamp < complete_since
-    return UnknownReason.RECORD_MISSING if may_lack_earlier_change else recorded
+    has_same_type = snapshot.value.content_type == put.value.content_type
+    if has_same_type and _ttl_change(put.value, snapshot.value) is _TtlChange.KEPT_OR_RENEWED:
+        return [snapshot]  # the normal case: nothing but renewals
+    # Something else changed. Was that before or after the read time?
+    if put.id.stamp < complete_since:
+        return UnknownReason.RECORD_MISSING  # possibly before, in a record that is gone
+    return recorded  # after: no earlier record shows the change, so it is dated at the snapshot
 
 
-def _is_ttl_kept_or_renewed(new: Value, old: Value) -> bool:
-    if not old.expires_ms:  # no TTL
-        return not new.expires_ms
-    return new.expires_ms >= old.expires_ms
+def _snapshot_or_unknown(put: Record | None, snapshot: Record) -> list[Record] | UnknownReason:
+    if put is None or put.value is None or snapshot.value is None:
+        return [snapshot]  # there is no TTL to compare
+    if _ttl_change(put.value, snapshot.value) is _TtlChange.ADDED_OR_SHORTENED:
+        # If that came after the read time, the snapshot expires sooner than the value of that time did.
+        return UnknownReason.RECORD_MISSING
+    return [snapshot]
 
 
-def _expires_sooner(new: Value | None, old: Value | None) -> bool:
-    """True if the TTL was shortened or newly set between ``old`` and ``new``, which no renewal does."""
-    if new is None or old is None or not new.expires_ms:
-        return False
-    return not old.expires_ms or new.expires_ms < old.expires_ms
+def _ttl_change(old: Value, new: Value) -> _TtlChange:
+    had_ttl, has_ttl = bool(old.expires_ms), bool(new.expires_ms)
+    if had_ttl and not has_ttl:
+        return _TtlChange.REMOVED
+    if (has_ttl and not had_ttl) or new.expires_ms < old.expires_ms:
+        return _TtlChange.ADDED_OR_SHORTENED
+    return _TtlChange.KEPT_OR_RENEWED

@@ -44,12 +44,12 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
     return is_seen
 
 
-def value_ends_ms(record: Record) -> int:
-    """Return the time at which this version deleted the key or expires, or 0 for never."""
+def value_ends_ms(record: Record) -> int | None:
+    """Return the time at which this version deleted the key or expires, or None if it has no TTL."""
     written_ms = stamp_ms(record.id.stamp)
     if record.value is None:
         return written_ms
-    return max(record.value.expires_ms, written_ms) if record.value.expires_ms else 0
+    return max(record.value.expires_ms, written_ms) if record.value.expires_ms else None
 
 
 def initial_expiry_ms(record: Record) -> int:

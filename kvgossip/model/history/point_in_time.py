@@ -3,25 +3,32 @@
 The result is the merge of all writes with an HLC timestamp up to that time, on whichever node they were made.
 If the history is inconclusive, the result is "unknown", so that a revert never changes data on a guess.
 
-A history *record* holds a PUT, a DELETE or a *snapshot*: the value that increments or TTL changes produced.
-It names the versions that it replaced as its *parents*.
+Each PUT and DELETE has a history *record*, which names the versions that it replaced as its *parents*.
+Increments and TTL changes are recorded as a *snapshot* of the resulting value. Most are not saved one by one,
+but as one *cumulative* snapshot when the value is replaced or expires.
 
-The comments below follow a read as of 11:00 (``until``), of a key that was PUT at 10:00. That PUT is normally
-the answer, but a record after 11:00 may reveal a change in between. The records are first sorted into a
-``Timeline``:
+For a read as of 11:00 of a key that was PUT at 10:00, the first row that applies decides:
 
-    current     the records of the versions in effect at 11:00: here, the PUT
-    missing     versions in effect at 11:00 that have no record, and are known only as parents
-    later       the records after 11:00, oldest first
+       the records after 11:00 show                         the answer
+    1. increments that went on past 11:00                   unknown
+    2. a parent, PUT at 10:30, whose record is gone         unknown
+    3. a cumulative snapshot as the next record             normally that snapshot, which has the renewed TTL
+    4. an increment at 10:30, in some other snapshot        unknown
+    5. none of these                                        the PUT, unless the history may have a gap
 """
 
 from collections.abc import Mapping
 
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.history.cumulative_snapshot import read_before_snapshot
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.history.timeline import Timeline, lww_timeline, multi_value_timeline
 from kvgossip.model.history.unknown_reason import UnknownReason
+from kvgossip.model.history.unrecorded_increments import (
+    current_lacks_increment,
+    is_counter_created_next,
+    was_still_counting,
+)
 
 
 def versions_at(
@@ -41,54 +48,28 @@ def versions_at(
     timeline = divide(_without_losing_snapshots(records), until, is_trimmed=is_trimmed)
     if timeline is None:  # too many records are gone
         return UnknownReason.RECORD_MISSING
-    return _check_against_later_records(timeline, until, complete_since)
-
-
-def _check_against_later_records(
-    timeline: Timeline, until: Stamp, complete_since: Stamp
-) -> list[Record] | UnknownReason:
-    snapshot = _next_snapshot(timeline)
-    if snapshot is not None and snapshot.last_increment_stamp > until:
-        # The snapshot has the total as of, say, 11:30, but not how much of that was added by 11:00.
+    # The timeline has the records in effect at ``until`` (``current``), and those after it (``later``).
+    if was_still_counting(timeline, until):  # row 1
         return UnknownReason.INCREMENTED
-    if any(version.had_value for version in timeline.missing):
-        # Another PUT took over at 10:30, and its value is lost. A missing DELETE is no obstacle: for a
-        # last-write-wins key, ``current`` is then empty, which correctly means "absent".
+    if any(parent.had_value for parent in timeline.missing):  # row 2; a missing DELETE just means "absent"
         return UnknownReason.RECORD_MISSING
-    if snapshot is not None and snapshot.sums_up_unrecorded_changes:
-        # If heartbeats renewed the TTL until 12:00, only their snapshot shows a live value at 11:00.
-        return read_before_snapshot(timeline.current, snapshot, complete_since)
-    if _has_hidden_increment(timeline, until):
+    if timeline.later and timeline.later[0].is_cumulative_snapshot:  # row 3
+        return read_before_snapshot(timeline.current, timeline.later[0], complete_since)
+    if current_lacks_increment(timeline, until):  # row 4
         return UnknownReason.INCREMENTED
-    if _is_proven(timeline, is_history_complete=until >= complete_since):
-        return timeline.current
-    return UnknownReason.RECORD_MISSING
+    if _may_have_gap(timeline, is_history_complete=until >= complete_since):  # row 5
+        return UnknownReason.RECORD_MISSING
+    return timeline.current
 
 
-def _is_proven(timeline: Timeline, *, is_history_complete: bool) -> bool:
-    """True if there is evidence that ``timeline.current`` overlooks no write."""
+def _may_have_gap(timeline: Timeline, *, is_history_complete: bool) -> bool:
+    """True if a write that left no trace may have been in effect at the read time."""
     if timeline.has_parent_link_across:
-        return True  # a write after 11:00 directly replaced one from before, so nothing came between them
+        return False  # a write after the read time directly replaced one from before it
+    if not is_history_complete:
+        return True
     # Without a current version, the key is known to have been absent only if the next record created it.
-    return is_history_complete and (bool(timeline.current) or _is_created_next(timeline))
-
-
-def _next_snapshot(timeline: Timeline) -> Record | None:
-    """Return the next record, if it is a snapshot of a value that already existed."""
-    if not timeline.later:
-        return None
-    successor = timeline.later[0]
-    return successor if successor.is_snapshot and not _is_new_counter(successor, timeline.current) else None
-
-
-def _has_hidden_increment(timeline: Timeline, until: Stamp) -> bool:
-    """True if a later snapshot reveals an increment between the current version and ``until``.
-
-    For example, one node increments at 10:30, and another overwrites the key at 11:30 without having seen
-    that. The second node saves no snapshot, so only a record after its write shows the increment.
-    """
-    current_stamp = max((record.id.stamp for record in timeline.current), default=STAMP_ZERO)
-    return any(current_stamp < record.last_increment_stamp <= until for record in timeline.later)
+    return not timeline.current and not _is_created_next(timeline)
 
 
 def _is_created_next(timeline: Timeline) -> bool:
@@ -98,16 +79,7 @@ def _is_created_next(timeline: Timeline) -> bool:
     # An empty ``parents`` proves a creation only in a record that was committed with its write. One that was
     # reconstructed afterward has no parents because they are unknown.
     replaced_nothing = successor.source is Source.WRITE and not successor.parents
-    return replaced_nothing or _is_new_counter(successor, timeline.current)
-
-
-def _is_new_counter(successor: Record, current: list[Record]) -> bool:
-    """True if ``successor`` created a counter from nothing.
-
-    ``creates_counter`` says only that its own node saw no value. ``current`` has the writes of all nodes.
-    """
-    created_ms = stamp_ms(successor.id.stamp)
-    return successor.creates_counter and not any(record.is_live(created_ms) for record in current)
+    return replaced_nothing or is_counter_created_next(timeline)
 
 
 def _without_losing_snapshots(records: Mapping[VersionId, Record]) -> dict[VersionId, Record]:

@@ -46,7 +46,7 @@ class Source(IntEnum):
     any other increment                   when the value is replaced or expires     no
     restarting the same TTL (heartbeat)   when the value is replaced or expires     no
 
-    The last two are too frequent to record one by one, so a single snapshot holds their combined result.
+    The last two are too frequent to record one by one, so one *cumulative* snapshot holds their result.
     """
 
 
@@ -91,8 +91,8 @@ class Record(NamedTuple):
     """The write may also have replaced versions up to this timestamp that its node no longer knew about.
 
     A write to a ``kv`` key without a row cannot tell whether the key is new, or was deleted and its tombstone
-    garbage-collected. Only such a write sets this field. ``conflicts.py`` does not report such versions as
-    lost to a concurrent write.
+    garbage-collected. Only such a write sets this field. Without it, the forgotten version would be nobody's
+    parent, and so be shown to the user as having lost to a concurrent write.
     """
     record_count: int = 1
     """The approximate number of records that the key has had, including this one.
@@ -124,7 +124,7 @@ class Record(NamedTuple):
         return bool(self.node)
 
     @property
-    def sums_up_unrecorded_changes(self) -> bool:
+    def is_cumulative_snapshot(self) -> bool:
         """True for a snapshot that was made afterwards, from any number of increments and TTL changes."""
         return self.is_snapshot and not self.has_author
 

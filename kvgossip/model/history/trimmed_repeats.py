@@ -8,9 +8,14 @@ writes the value that the key already had, and its record also names the first w
     stored:     B1           ? <- B4 <- B5
     bridged:    B1 <------------- B4 <- B5
 
-A read as of the timestamp ``until`` takes a dictionary of records, and picks the one at the newest dictionary
-key up to ``until``. It would answer "unknown" because of B4's missing parent, although the value in the gap
-must have been B. Bridging prevents that.
+A read as of the timestamp ``until`` would answer "unknown" because of B4's missing parent, although the value
+in the gap must have been B. Bridging prevents that. Its result maps the version from which a record applies
+to that record:
+
+    ``until`` outside the gap:  {B1: B1's record, B4: B4's record, B5: B5's record}
+    ``until`` inside the gap:   {B1: B4's record, B4: B4's record, B5: B5's record}
+
+Inside the gap, B4's record stands in for B1's, which may be gone or show a TTL that was since renewed.
 """
 
 from collections.abc import Iterator, Mapping
@@ -33,9 +38,7 @@ def bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) ->
     for previous, repeat in _find_gaps(records):
         bridged[repeat.id] = repeat._replace(parents=(Parent(previous, had_value=repeat.value is not None),))
         if previous.stamp <= until < repeat.id.stamp:
-            # The read falls into the gap, so it will pick the dictionary key B1. B1's record may be gone, or
-            # show a TTL that the repeats have since renewed. Put B4's record there, with B1's parents. Its
-            # ``id`` field remains B4, which tells the caller from which row to load the value.
+            # The stand-in takes B1's parents. It keeps B4's ``id``, which locates the row with the value.
             parents = bridged[previous].parents if previous in bridged else ()
             bridged[previous] = repeat._replace(parents=parents)
     return bridged

@@ -8,12 +8,15 @@ when the version was overwritten or expired. Two things in a key's entry may hav
   value is saved when it is about to disappear.
 
 A local write saves what it replaces (``write_recorder.py``). This module covers the other ways to lose a
-value, so that a user can still restore it:
+value, so that a user can still *revert* the key to an earlier time:
 
-    old entry                            what happens at 13:00     records kept, counting from 13:00
-    PUT 10                               a peer's PUT wins         the 10
-    PUT 10, TTL renewed until 13:00      it expires                the 10, and a snapshot with the last TTL
-    PUT 10, incremented by 2             a peer's PUT wins         the 10, and a snapshot of the 12
+       old entry                          what happens at 13:00     records kept, counting from 13:00
+    1. PUT 10                             a peer's PUT wins         the 10
+    2. PUT 10, TTL renewed until 13:00    it expires                the 10, and a snapshot with the last TTL
+    3. PUT 10, incremented by 2           a peer's PUT wins         the 10, and a snapshot of the 12
+
+Data without a history, such as a set, gets only a *change marker* with the time of its last change. A revert
+uses that to report what it cannot restore.
 """
 
 from collections.abc import Callable
@@ -29,9 +32,6 @@ from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import RecordRows
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
-
-_LONG_AGO_MS = 0
-"""Stands in for an unknown end of a version. Its retention has then run out, so it is not saved."""
 
 
 class HistoryBackfill:
@@ -53,7 +53,10 @@ class HistoryBackfill:
         return self._table.policies.prefixes
 
     def on_replaced(self, key: Key, old: Entry, new: Entry, now: Now) -> None:
-        """Save the values of ``old`` that are missing from ``new``, the result of a merge or a TTL sweep."""
+        """Save the values of ``old`` that are missing from ``new``.
+
+        ``new`` results from a merge, or from the TTL sweep, which turns an expired PUT into a tombstone.
+        """
         retention = self._find_retention(key)
         if retention is None:
             return
@@ -63,17 +66,18 @@ class HistoryBackfill:
         now = self._correct_skew(now)
         discarded = [write for write in old_writes if write.value is not None and write not in new_writes]
         snapshot = snapshot_of(old, now.wall_ms, retention)
-        if snapshot is None:  # neither increments nor TTL changes
+        if snapshot is None:  # row 1
             for write in discarded:
                 self._save_if_unrecorded(key, write, _ended_ms(write, new), now)
-        elif _has_expired(old, new, now.wall_ms):
+        elif _has_expired(old, new, now.wall_ms):  # row 2
             self._retain_expired(key, discarded, snapshot, now)
-        else:  # a PUT or DELETE has won
+        else:  # row 3
+            # Unlike in row 1, the PUT's own TTL may be out of date, so only the time of the overwrite counts.
+            overwritten_ms = stamp_ms(max(old.last_stamp, new.last_stamp))
             if not _is_still_in_effect(snapshot, new, now.wall_ms):
                 discarded.append(snapshot)
-            replaced_ms = stamp_ms(max(old.last_stamp, new.last_stamp))
             for record in discarded:
-                self._save_if_unrecorded(key, record, replaced_ms, now)
+                self._save_if_unrecorded(key, record, overwritten_ms, now)
 
     def on_collected(self, key: Key, entry: Entry, now: Now) -> None:
         """Save what the history needs of a row that GC is removing.
@@ -88,7 +92,6 @@ class HistoryBackfill:
         if not self._markers.is_needed_for(key):
             self._save_collected(key, entry, now)
         elif self._group_commit.disk_full_reason is None:
-            # For data without a history, such as a set, only the time of the change is saved.
             self._markers.mark(key, stamp_ms(entry.last_stamp), now)
 
     def _save_collected(self, key: Key, entry: Entry, now: Now) -> None:
@@ -110,8 +113,10 @@ class HistoryBackfill:
             return None
         return policy.retention
 
-    def _save_if_unrecorded(self, key: Key, record: Record, ended_ms: int, now: Now) -> None:
+    def _save_if_unrecorded(self, key: Key, record: Record, ended_ms: int | None, now: Now) -> None:
         """Save a version that was current until ``ended_ms``, unless it has a record or that was trimmed."""
+        if ended_ms is None:
+            ended_ms = 0  # an unknown end counts as long ago, and ``save`` skips what is past its retention
         if not self._records.was_recorded(key, record):
             self._records.save(key, record, ended_ms + record.retention.keep_ms, now)
 
@@ -121,10 +126,10 @@ class HistoryBackfill:
         If a PUT was to expire at 12:00, the retention of its record counts from 12:00. If the snapshot shows
         that it was renewed until 13:00, the record must be kept an hour longer.
         """
-        expired_ms = value_ends_ms(snapshot)  # 0 if it has no TTL
-        if expired_ms:
+        expired_ms = value_ends_ms(snapshot)
+        if expired_ms is not None:
             for record in [*writes, snapshot]:
-                self._records.keep_until(key, record, expired_ms + snapshot.retention.keep_ms, now)
+                self._records.save_or_set_expiry(key, record, expired_ms + snapshot.retention.keep_ms, now)
 
 
 def _has_expired(old: Entry, new: Entry, wall_ms: int) -> bool:
@@ -140,9 +145,7 @@ def _is_still_in_effect(snapshot: Record, new: Entry, wall_ms: int) -> bool:
     return snapshot.id.dot in new.dots() and snapshot_of(new, wall_ms, snapshot.retention) is not None
 
 
-def _ended_ms(write: Record, successor: Entry) -> int:
-    """Return when ``write`` expired or was overwritten, whichever came first."""
-    ends_ms = [value_ends_ms(write)]  # 0 if it has no TTL
-    if successor.last_stamp > write.id.stamp:
-        ends_ms.append(stamp_ms(successor.last_stamp))
-    return min((end_ms for end_ms in ends_ms if end_ms), default=_LONG_AGO_MS)
+def _ended_ms(write: Record, successor: Entry) -> int | None:
+    """Return when ``write`` expired or was overwritten, whichever came first, or None if neither is known."""
+    overwritten_ms = stamp_ms(successor.last_stamp) if successor.last_stamp > write.id.stamp else None
+    return min(filter(None, (value_ends_ms(write), overwritten_ms)), default=None)

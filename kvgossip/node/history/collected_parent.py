@@ -35,7 +35,8 @@ class Ancestry(NamedTuple):
     unknown_parents_until: Stamp = STAMP_ZERO
     """The write may have further, unknown parents up to this timestamp.
 
-    Either their tombstones and records are both gone, or the search gave up before it reached them.
+    Either their tombstones and records are both gone, or the search gave up before it reached them. Versions
+    that old must not be reported as having lost to a concurrent write.
     """
     record_count: int = 0
     """The approximate number of records that the key had before the write. It tells when to trim them."""
@@ -51,8 +52,8 @@ class CollectedParentFinder:
     def find(self, key: Key, written: VersionId, policy: Policy, *, include_staged: bool) -> Ancestry:
         """Search the records of ``key`` backwards from the new version ``written``.
 
-        ``include_staged`` also searches the records that are waiting for the next commit. If GC's removal of
-        the key's row is still waiting, so is any record that GC has saved of that row.
+        Pass ``include_staged`` if GC has removed the key's row in the uncommitted batch. GC saves a missing
+        record as it removes a row, so the parent's record may be in that batch too.
         """
         start, _ = record_bounds(key)
         end = record_key(key, written, Source.WRITE)
@@ -73,6 +74,7 @@ class CollectedParentFinder:
     def _vanished_until(self, written: VersionId, policy: Policy) -> Stamp:
         """Return the timestamp up to which a version may have lost both its tombstone and its record."""
         tombstones_collected_until = self._horizon_state.latest.stable_stamp
+        # Before ``complete_since_ms``, history was disabled or its records may have expired.
         records_missing_until = stamp_at(policy.complete_since_ms(stamp_ms(written.stamp)))
         return min(tombstones_collected_until, records_missing_until)
 

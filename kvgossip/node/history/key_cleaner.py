@@ -17,7 +17,7 @@ from kvgossip.model.ids import Key
 from kvgossip.node.history.cleanup_cost import CleanupCost
 from kvgossip.node.history.history_rows import HistoryRow, HistoryRows
 from kvgossip.node.history.policy_table import PolicyTable
-from kvgossip.node.history.record_cleaner import KeyState, RecordCleaner
+from kvgossip.node.history.record_cleaner import RecordCleaner
 from kvgossip.node.history.record_lifecycle import (
     has_updated_ttl,
     is_tombstone,
@@ -86,21 +86,24 @@ class KeyCleaner:
         if not page:
             cursor.is_done = True
             return
-        state = self._record_cleaner.read_key_state(cursor.key)
+        client_key = self._record_cleaner.read_client_key(cursor.key)
         for row_key in page:
             cursor.end = row_key  # the scan runs backward, so the remaining range shrinks from its end
-            data = self._group_commit.find(row_key, page)  # includes uncommitted changes
-            if data is None or is_tombstone(data):
+            encoded_row = self._group_commit.find(row_key, page)  # includes uncommitted changes
+            if encoded_row is None or is_tombstone(encoded_row):
                 if cursor.may_stop_at_tombstone:
                     cursor.is_done = True
                     return
-            elif self._should_trim(row_key, cursor, state, page):
+                continue
+            is_within_limit = self._count_version(row_key, cursor, page)
+            # A current version, such as an old sibling of a multi-value key, is not removable.
+            if not is_within_limit and self._record_cleaner.is_removable(row_key, client_key.entry):
                 self._trim(self._rows.find(row_key, page), now)
-            elif state.was_purged or not has_updated_ttl(data):
+            elif client_key.was_purged or not has_updated_ttl(encoded_row):
                 # Once a record's TTL is set, only a purge changes it, so most records need no decoding.
                 row = self._rows.find(row_key, page)
                 self._record_cleaner.expire_or_purge(
-                    row, state, now, is_history_disabled=cursor.is_history_disabled
+                    row, client_key, now, is_history_disabled=cursor.is_history_disabled
                 )
 
     def _read_page(self, cursor: KeyCursor) -> dict[Key, bytes]:
@@ -111,8 +114,8 @@ class KeyCleaner:
         self._cost.add_bytes_read(sum([len(data) for _, data in rows]))
         return dict(rows)
 
-    def _should_trim(self, row_key: Key, cursor: KeyCursor, state: KeyState, page: PrefetchedRows) -> bool:
-        """Count the record's version toward the limit, and return True if there is no room for it."""
+    def _count_version(self, row_key: Key, cursor: KeyCursor, page: PrefetchedRows) -> bool:
+        """Count the record's version toward the limit, and return True if there is room for it."""
         if cursor.limit is None:
             self._read_limits(cursor, newest=self._rows.find(row_key, page))
         assert cursor.limit is not None
@@ -122,8 +125,7 @@ class KeyCleaner:
             # Rewriting the same value does not use up the limit. Only the original record shows that.
             original = self._records.find(cursor.key, version, Source.WRITE, page)
             cursor.limit.count(version, repeat_of=None if original is None else original.repeat_of)
-        # A version that is still current, such as an old sibling of a multi-value key, is never trimmed.
-        return not cursor.limit.keeps(version) and self._record_cleaner.is_superseded(row_key, state.entry)
+        return cursor.limit.keeps(version)
 
     def _read_limits(self, cursor: KeyCursor, newest: HistoryRow) -> None:
         """Set the cursor's version limit and ``is_history_disabled``.

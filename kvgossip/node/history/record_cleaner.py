@@ -5,7 +5,8 @@
   replaces the other, so the loser's record gets its TTL here.
 * Purge: if an operator has purged the key, say to remove a leaked secret, every older value is erased.
 
-Every expiry time in this module is that of a record's row, not of the client's value.
+``row.value.body`` encodes the ``Record``, and ``row.value.expires_ms`` is when the record expires. An
+``Entry`` is always the current data of the client's key.
 """
 
 from enum import Enum, auto
@@ -37,7 +38,7 @@ class FollowUp(Enum):
     """The record holds a value from before a purge, which must be erased."""
 
 
-class KeyState(NamedTuple):
+class ClientKey(NamedTuple):
     """The state of the client's key, by which its records are judged."""
 
     entry: Entry | None
@@ -57,21 +58,21 @@ class RecordCleaner:
         self._records = RecordRows(group_commit)
         self._cost = cost
 
-    def read_key_state(self, key: Key) -> KeyState:
-        return KeyState(self._current_entry(key), self._records.purged_before(key))
+    def read_client_key(self, key: Key) -> ClientKey:
+        return ClientKey(self._current_entry(key), self._records.purged_before(key))
 
     def expire_or_purge(
-        self, row: HistoryRow, state: KeyState, now: Now, *, is_history_disabled: bool
+        self, row: HistoryRow, client_key: ClientKey, now: Now, *, is_history_disabled: bool
     ) -> None:
         """Bring a record up to date. Once history is disabled, even the current version's record expires."""
         assert row.value is not None
         record = decode_record(row.key, row.value.body)
         self._cost.add_decode()
         expires_ms = row.value.expires_ms
-        should_expire = is_history_disabled or self.is_superseded(row.key, state.entry)
+        should_expire = is_history_disabled or self.is_removable(row.key, client_key.entry)
         if should_expire and not has_retention_begun(row, record):
-            expires_ms = self._expiry_if_retention_starts(row.value, record, state.entry, now)
-        if needs_purge(record, state.purged_before):
+            expires_ms = self._expiry_if_retention_starts(row.value, record, client_key.entry, now)
+        if needs_purge(record, client_key.purged_before):
             self._records.put(row, record.purged(), expires_ms, now)
             self._cost.add_write()
         elif expires_ms != row.value.expires_ms:
@@ -92,16 +93,16 @@ class RecordCleaner:
             return FollowUp.NONE  # another node has already set the TTL
         current = self._current_entry(key)
         expires_ms = self._expiry_if_retention_starts(row.value, record, current, now)
-        if self.is_superseded(row_key, current) and expires_ms != row.value.expires_ms:
+        if self.is_removable(row_key, current) and expires_ms != row.value.expires_ms:
             self._rows.expire_at(row, expires_ms, now)
             return FollowUp.TRIM
         return FollowUp.NONE
 
-    def is_superseded(self, row_key: Key, current: Entry | None) -> bool:
+    def is_removable(self, row_key: Key, current: Entry | None) -> bool:
         """Return True if the record is a snapshot, or its write is no longer current.
 
-        A *snapshot* holds the result of increments or TTL changes. Even the latest one counts as superseded:
-        removing it loses nothing, because the current value can still be read from the key's own row.
+        A *snapshot* holds the result of increments or TTL changes. Even the latest one is removable,
+        because the current value can still be read from the key's own row.
 
         A record can arrive before its write. Until this node has applied that write (``is_seen``), the write
         counts as superseded only if it would lose a merge with ``current``.

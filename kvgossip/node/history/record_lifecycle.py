@@ -36,10 +36,12 @@ def has_retention_begun(row: HistoryRow, record: Record) -> bool:
 
     That is normally set by a TTL update, which leaves a flag in the row. The flag is absent if the whole row
     was written after the version had been replaced: because it had no record until then, or by a purge. Such
-    a row is recognized by its expiry, which is capped at ``STAMP_MS_MAX``.
+    a row is recognized by an expiry that differs from the initial one.
     """
     assert row.value is not None
-    return has_updated_ttl(row.data) or row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)
+    if has_updated_ttl(row.data):
+        return True
+    return row.value.expires_ms != min(initial_expiry_ms(record), STAMP_MS_MAX)  # stored expiries are capped
 
 
 def has_updated_ttl(encoded_row: bytes) -> bool:

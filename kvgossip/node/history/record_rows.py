@@ -59,7 +59,7 @@ class RecordRows:
                 record = record.purged()
             self.put(row, record, expires_ms, now)
 
-    def keep_until(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
+    def save_or_set_expiry(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
         """Set the expiry of a version's stored record. If there is none, save ``record``."""
         row = self.find_live_row(key, record, now)
         if row is None:

@@ -83,7 +83,7 @@ class SnapshotRecorder:
             retention,
             self._node,
             parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
-            last_increment_stamp=parents[-1].last_increment_stamp,
+            last_increment_stamp=parents[-1].last_increment_stamp,  # when the value became 12
         )
         self._insert(touch.key, after_touch, keep_until_ms, now)
 
@@ -102,8 +102,9 @@ class SnapshotRecorder:
 
     def _upsert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
         """Store the snapshot of earlier operations. If it is already stored, update its value and expiry."""
+        # A stored copy lacks any older increment that has arrived late from a peer.
         self._records.update_for_late_increments(key, snapshot, keep_until_ms, now)
-        self._records.keep_until(key, snapshot, keep_until_ms, now)
+        self._records.save_or_set_expiry(key, snapshot, keep_until_ms, now)
 
     def _insert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
         """Store the snapshot of the operation that was just staged."""

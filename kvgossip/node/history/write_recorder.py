@@ -7,8 +7,8 @@ Each version of a key is described by a ``Record``, in a row of its own. When a 
 3. If the key now has too many records, the background cleaner is asked to trim the oldest. Each record
    carries an approximate running ``record_count``, which saves counting rows.
 
-Parents are found in the overwritten entry or, if GC has already removed A from there, in the history. Either
-search returns an ``Ancestry``: the parents, and the running count so far.
+Parents are found in the overwritten entry or, if GC has already collected A, in the history. If that goes
+back only to Monday, B's record notes that it may have older parents (``unknown_parents_until``).
 
 If A was incremented or given another TTL after its PUT, the resulting value is a further version, a
 *snapshot*. B then has both as parents.
@@ -21,7 +21,7 @@ from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.entry_versions import initial_expiry_ms, writes_in
 from kvgossip.model.history.policy import Policy
-from kvgossip.model.history.record import Record, Retention, Source, VersionId, record_key
+from kvgossip.model.history.record import Parent, Record, Retention, Source, VersionId, record_key
 from kvgossip.model.history.renewal import is_renewal
 from kvgossip.model.history.snapshot import snapshot_of
 from kvgossip.model.ids import Key, Kind
@@ -61,21 +61,19 @@ class WriteRecorder:
         saved the parent's record along with it, so the search must then include uncommitted records.
         """
         replaced = self._replaced_writes(key, old, new.retention)
-        has_only_increments = key[0] == Kind.KV and not replaced
-        in_history = Ancestry()
-        if old is None or has_only_increments:
-            # GC may have removed an earlier PUT or DELETE.
-            in_history = self._collected_parents.find(key, new.id, policy, include_staged=has_staged_removal)
+        collected = Ancestry()
+        if old is None or (key[0] == Kind.KV and not replaced):
+            # The key is absent or consists of increments alone, so GC may have collected a PUT or DELETE.
+            collected = self._collected_parents.find(key, new.id, policy, include_staged=has_staged_removal)
         snapshot = snapshot_of(old, now.wall_ms, new.retention)
-        in_entry = retire_versions(self._records, key, replaced, snapshot, now, successor=new)
+        record_count = retire_versions(self._records, key, replaced, snapshot, now, successor=new)
         new = new._replace(
-            parents=in_history.parents + in_entry.parents,
-            # Up to this time, a parent may be gone from the history too.
-            unknown_parents_until=in_history.unknown_parents_until,
+            parents=collected.parents + _as_parents(replaced, snapshot, now.wall_ms),
+            unknown_parents_until=collected.unknown_parents_until,
         )
         if snapshot is None:  # otherwise the value has changed since its PUT, so ``new`` is no mere repeat
             new = new._replace(repeat_of=self._find_repeated(key, new, replaced))
-        self._append(key, new, now, old_count=max(in_history.record_count, in_entry.record_count))
+        self._append(key, new, now, old_count=max(collected.record_count, record_count))
 
     def _replaced_writes(self, key: Key, old: Entry | None, retention: Retention) -> list[Record]:
         """Reconstruct the PUTs and DELETEs in ``old`` that the write just staged has replaced."""
@@ -120,6 +118,13 @@ class WriteRecorder:
         self._effects.count("history_records")
         if _is_trim_due(old_count, new_count, new.retention.versions_max):
             self._request_cleanup(key)
+
+
+def _as_parents(writes: list[Record], snapshot: Record | None, wall_ms: int) -> tuple[Parent, ...]:
+    if snapshot is None:
+        return tuple([Parent(write.id, had_value=write.is_live(wall_ms)) for write in writes])
+    is_live = snapshot.is_live(wall_ms)  # the TTL may have changed since the PUT
+    return tuple(Parent(old.id, had_value=is_live and old.value is not None) for old in [*writes, snapshot])
 
 
 def _is_trim_due(old_count: int, new_count: int, versions_max: int) -> bool:

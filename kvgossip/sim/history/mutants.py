@@ -25,8 +25,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "retention-counts-from-the-write",
         "node/history/retirement.py",
-        "overwritten_ms if was_live",
-        "stamp_ms(version.id.stamp) if was_live",
+        "return overwritten_ms",
+        "return stamp_ms(version.id.stamp)",
         "HistoryIsComplete",
     ),
     _mutant(
@@ -70,8 +70,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "write-after-a-collected-tombstone-has-no-parent",
         "node/history/write_recorder.py",
-        "in_history.parents + in_entry.parents",
-        "in_entry.parents",
+        "collected.parents + _as_parents(",
+        "_as_parents(",
         "ConflictsAreExact",
         first_seed=1,
     ),
