@@ -6,7 +6,8 @@ The types, in reading order:
 * ``lww_register``: the last-write-wins register (``kv`` keys).
 * ``mv_register``: the multi-value register (``mv`` keys), after Almeida et al. (2014).
 * ``ttl_history``, ``expiry``: the TTL shared by all writes to a counter, set or map.
-* ``counter_shards``, ``counter``, ``counter_ttl``: a counter with per-writer shards and observed resets.
+* ``counter_shards``, ``counter``: a counter with per-writer shards and observed resets.
+* ``counter_ttl``, ``counter_base``: which TTL applies to its increments, and which to its last PUT.
 * ``entry``: the union of these types, and the generic merge.
 
 The operations on them:
@@ -15,7 +16,7 @@ The operations on them:
 * ``write_event``, ``backdating``: the ID and timestamp of a local write.
 * ``mutations``, ``mv_writes``: PUT and DELETE.
 * ``touch``, ``expiry_writes``: changing a TTL.
-* ``increment``, ``counter_creation``, ``increment_ttl``: an increment, and the TTL that it gets.
+* ``increment``, ``counter_creation``, ``increment_ttl``, ``increment_timing``: an increment and its TTL.
 
 The add-wins (observed-remove) set and the map have no class of their own. Each member or field is a separate
 row (see the key layout in ``model/ids.py``) that holds an ``MvRegister``, or a ``CounterEntry`` once a field

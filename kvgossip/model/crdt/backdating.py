@@ -8,14 +8,16 @@ The lower timestamp cannot make the write lose a merge, because increments, set 
 by causality and not by timestamp.
 """
 
-from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.crdt.expiry import NO_TTL, Expiry
 
 
-def stamp_before_expiry(expiry: Expiry | None, stamp: Stamp, *, replaced: Stamp, wall_ms: int) -> Stamp:
+def stamp_before_expiry(
+    expiry: Expiry | None, stamp: Stamp, *, replaced: Stamp = STAMP_ZERO, wall_ms: int
+) -> Stamp:
     """Return ``stamp``, lowered if necessary so that an upcoming expiry removes the write.
 
-    ``replaced`` is the timestamp of the data that the write replaces or adds to.
+    ``replaced`` is the timestamp of the data that the write replaces, if any.
     """
     if expiry is None or expiry.at_ms == NO_TTL or expiry.at_ms <= wall_ms:
         return stamp

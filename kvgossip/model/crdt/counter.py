@@ -5,22 +5,29 @@ A ``CounterEntry`` has three components that merge independently:
 * ``register``: the value and TTL of the last PUT, or the tombstone of a DELETE.
 * ``shards``: one running total of increments per writer (``counter_shards.py``). A PUT or DELETE *resets*
   them, which cancels the increments that it has observed.
-* ``expiry``: the TTL that all shards share (``expiry.py``). It yields a *cutoff*, the HLC timestamp below
-  which increments have expired. It also keeps a history of earlier TTLs, so that a renewal that another node
-  made in time can undo an expiry when it arrives. Reads therefore only hide expired shards.
+* ``expiry``: the TTL that all shards share (``expiry.py``). Once a TTL of 12:00 has run out, 12:00 is the
+  *cutoff*: reads ignore the increments with earlier timestamps.
 
-A read returns the integer in the register, or 0, plus all shards that are neither reset nor expired. After a
-PUT of 10 and concurrent increments of 1 and 2, it returns 13. A value that is no integer is returned as is.
+A read returns the *base* (the integer in the register, or 0) plus all shards that are neither reset nor
+expired. After a PUT of 10 and concurrent increments of 1 and 2, it returns 13. A value that is no integer is
+returned as is.
 
-Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. At a ``kv`` key, the TTL that was
-written last normally applies to both, so "10 until 12:00" and a later "+3 until 13:00" read as 13 until
-13:00. ``_put_follows_expiry`` lists the exceptions. In a map field, each component keeps its own TTL.
+Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. The *effective* TTLs are:
+
+                                     for the base           for the increments
+    map field                        its own                ``expiry``
+    ``kv`` key without increments    its own
+    ``kv`` key with increments       the one written last   the one written last
+
+So at a ``kv`` key, "10 until 12:00" and a later "+3 until 13:00" read as 13 until 13:00. ``counter_base.py``
+makes two exceptions, for a base that had already expired and for the format of release 0.4.0.
 """
 
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.crdt.counter_base import base_with_effective_ttl, live_base
 from kvgossip.model.crdt.counter_shards import (
     CounterShards,
     count_expired_totals,
@@ -28,7 +35,7 @@ from kvgossip.model.crdt.counter_shards import (
     reset_shards,
     sum_live_increments,
 )
-from kvgossip.model.crdt.counter_ttl import apply_expiry_to_register, merge_register_ttl
+from kvgossip.model.crdt.counter_ttl import merge_register_ttl
 from kvgossip.model.crdt.expiry import Expiry, merge_expiries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
@@ -94,16 +101,18 @@ class CounterEntry:
         assert self.shards or self.expiry is not None, "this must be stored as a bare register"
         writers = [shard.writer for shard in self.shards]
         assert writers == sorted(set(writers)), "the shards are not sorted by writer"
-        assert all(shard.baseline_seq <= shard.latest_seq for shard in self.shards)
+        assert all(shard.baseline_seq <= shard.latest_seq for shard in self.shards), (
+            "a reset canceled increments that have not been made"
+        )
 
     # Reads
 
     def live(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
-        """Return what a read at ``wall_ms`` sees: the value of the last PUT plus the live increments.
+        """Return what a read at ``wall_ms`` sees: the base plus the live increments.
 
         In a map field, the writes before ``map_cutoff`` have expired with the whole map.
         """
-        base = None if self.register is None else self.last_put_value(wall_ms, map_cutoff=map_cutoff)
+        base = None if self.register is None else self.base_value(wall_ms, map_cutoff=map_cutoff)
         expiry = self.effective_expiry()
         cutoff = map_cutoff
         if expiry is not None:
@@ -119,31 +128,26 @@ class CounterEntry:
                 return base
             body = b"%d" % (number + increments)
             total = Value(body, base.content_type or COUNTER_CONTENT_TYPE, base.expires_ms)
-        # The sum reports the earlier of the two expiry times, that of the PUT or that of the increments.
+        # Where base and increments expire separately, as in a map field, report the earlier time.
         return total if expiry is None else expiry.limit_ttl(total, wall_ms)
 
-    def last_put_value(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
-        """Return the value to which the increments are added, unless it is deleted or has expired."""
+    def base_value(self, wall_ms: int, *, map_cutoff: Stamp = STAMP_ZERO) -> Value | None:
+        """Return the base, unless it is deleted or has expired."""
         register = self.register
         if register is None:
             return None
         if isinstance(register, MvRegister):
             latest = latest_sibling(register, wall_ms, cutoff=map_cutoff)
             return None if latest is None else latest.value
-        expiry = self.effective_expiry() if self._put_follows_expiry(register) else None
-        if expiry is None:
-            return register.live(wall_ms)
-        # At 11:59, a node with a faster clock may already have seen the counter expire at 12:00 and restarted
-        # it, which makes ``previously_emptied_at`` 12:00. Read as of that time, or the old value would be
-        # added to the new increments.
-        read_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
-        return apply_expiry_to_register(register, expiry).live(read_ms)
+        if self.expiry is not None and self.has_increments:
+            return live_base(register, self.expiry, wall_ms)
+        return register.live(wall_ms)
 
     def version(self, stored_version: str, wall_ms: int) -> str:
         """Return the version string (the ETag) that a read at ``wall_ms`` reports.
 
         ``stored_version`` is the hash of the encoded entry. When increments expire, the visible value changes
-        but the hash does not, so the number of expired totals is appended.
+        but the hash does not, so a number is appended that grows whenever part of a shard expires.
         """
         expiry = self.effective_expiry()
         cutoff = STAMP_ZERO if expiry is None else expiry.read_cutoff(wall_ms)
@@ -160,25 +164,17 @@ class CounterEntry:
 
     def effective_register(self) -> Register | None:
         """Return the register, with the TTL that applies to its value."""
-        if not isinstance(self.register, LwwRegister):
-            return self.register
-        expiry = self.effective_expiry() if self._put_follows_expiry(self.register) else None
-        return self.register if expiry is None else apply_expiry_to_register(self.register, expiry)
-
-    def _put_follows_expiry(self, register: LwwRegister) -> bool:
-        """Return True if a ``kv`` value expires with the increments, and False if it keeps its own TTL."""
-        if register.value is None or self.expiry is None or not self.has_increments:
-            return False
-        # An expiry without a history is in the format of release 0.4.0, where a value keeps its own TTL.
-        return bool(self.expiry.ttl_history)
+        if isinstance(self.register, LwwRegister) and self.expiry is not None and self.has_increments:
+            return base_with_effective_ttl(self.register, self.expiry)
+        return self.register
 
     # Removing data
 
     def is_empty_at(self, final_ms: int) -> bool:
         """Return True if the register has no value, and every shard is reset or has expired for good.
 
-        All renewals made before ``final_ms`` must have arrived (``model/gc/horizon.py``), so that an expiry
-        up to that time can no longer be undone.
+        A delayed TTL renewal from another node can undo an expiry. ``final_ms`` is the time up to which all
+        renewals have arrived (``model/gc/horizon.py``), so ``gc_cutoff`` lags behind the cutoff of reads.
         """
         if not _is_empty(self.register):
             return False

@@ -1,15 +1,15 @@
 """The per-writer shards of a counter, in which a PUT or DELETE removes exactly the increments it has seen.
 
-A shard stores two snapshots of one writer's running total: the latest one, and the *baseline*, the latest one
-that a PUT or DELETE has observed. It contributes their difference to the counter:
+A shard stores one writer's running total, and a *baseline*: the latest total that a PUT or DELETE has
+observed. It contributes their difference to the counter:
 
                                     total   baseline   contributes
     the writer adds 5               5       0          5
     a DELETE *resets* the shard     5       5          0
     a concurrent +2 is merged in    7       5          2
 
-Only the writer produces snapshots, and each is identified by the dot (writer ID and sequence number) of an
-increment. A merge therefore keeps the later of two snapshots and **never adds totals together**.
+Only the writer produces totals, and each is identified by the dot (writer ID and sequence number) of an
+increment. A merge therefore keeps the later of two totals and **never adds them together**.
 
 A writer that finds its own shard reset starts again from a total of 0 (``_new_shard`` says why).
 
@@ -32,7 +32,7 @@ EXPIRED_SNAPSHOTS_MAX = 4
 
 
 class Snapshot(NamedTuple):
-    """The sequence number and timestamp of an increment, and the writer's running total after it."""
+    """A writer's total when the counter expired, with its last increment's sequence number and timestamp."""
 
     seq: int
     total: int
@@ -139,7 +139,8 @@ def with_increment(
     """Return the shards after an increment by the writer of ``dot``.
 
     If that writer's earlier increments precede ``cutoff``, they have expired. ``keep_expired`` saves their
-    total in a snapshot, so that a late TTL renewal can restore it. Otherwise they are reset for good.
+    total in a snapshot, so that a late TTL renewal can restore it. It is False while a node may run release
+    0.4.0, which cannot read snapshots. The increments are then reset for good.
     """
     by_writer = {shard.writer: shard for shard in shards}
     own = by_writer.get(dot.writer)

@@ -14,7 +14,13 @@ that was made in time but arrives late closes the gap, and so undoes the expiry.
     12:03   a renewal from 11:30 arrives   11:00-12:30, 12:02-13:00    0
 
 The renewed period has ``first_stamp`` 11:00 (set), ``last_stamp`` 11:30 (renewed) and ``at_ms`` 12:30.
-Deleting the set also works by a cutoff, ``permanent_cutoff``, which no renewal can lower.
+
+The cutoffs build on each other:
+
+    permanent_cutoff        the last delete of the whole set, which no renewal can undo
+    previously_emptied_at   that, or the start of the last gap if it is later
+    read_cutoff             that, or ``at_ms`` if it is later and has passed
+    gc_cutoff               ``read_cutoff`` as of a time up to which all renewals have arrived
 
 Releases up to 0.4.0 cannot read a history. While a node runs one of them, the write at 12:02 raises
 ``permanent_cutoff`` to 12:00 instead, and the late renewal has no effect.
@@ -52,7 +58,7 @@ class Expiry(NamedTuple):
     ttl_history: TtlHistory = ()
     """Normally the current period and the one before it. Empty in the format of release 0.4.0."""
     history_start: Stamp = STAMP_ZERO
-    """A merge prunes the periods with a ``last_stamp`` below this, which keeps the history short."""
+    """A merge prunes the periods with a ``last_stamp`` below this. TTL writes advance it after a gap."""
 
     @property
     def is_delete(self) -> bool:
@@ -121,6 +127,7 @@ class Expiry(NamedTuple):
         permanent_cutoff = max(self.permanent_cutoff, other.permanent_cutoff)
         history_start = max(self.history_start, other.history_start)
         # Take the periods of both sides, except those that another one contains, as after a renewal.
+        # Only stored periods count, so that merging two expiries in the old format starts no history.
         periods = maximal_periods(self.ttl_history + other.ttl_history, history_start=history_start)
         merged = Expiry(winner.dot, winner.stamp, winner.at_ms, permanent_cutoff, periods, history_start)
         return self if merged == self else merged

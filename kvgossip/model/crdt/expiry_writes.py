@@ -8,7 +8,8 @@ periods hides everything written before it. Take a set that got a TTL at 11:00, 
     or do the same at 12:05:         [11:00 ... 12:00)  [12:05 ... 13:00)   the old members stay hidden
 
 A write builds a delta and merges it into the old state, like an update from another node. The merge takes
-the delta's expiry time and unites the histories, where an extended period replaces its shorter version.
+the delta's expiry time and unites the histories, where an extended period replaces its shorter version. It
+then prunes the periods that were last written before the delta's ``history_start``.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -47,6 +48,7 @@ def next_expiry(
         # Extend the running period. Concurrent writes can leave several that overlap, so span them all.
         ended, running = split_at_last_gap(old.ttl_periods())
         first_stamp = running[0].first_stamp
+    # The period records ``emptied_at``, so that old data stays hidden after earlier periods are pruned.
     period = TtlPeriod(first_stamp, stamp, dot, at_ms, previously_emptied_at=emptied_at)
     return old.merge(_delta(period, ended))
 

@@ -4,6 +4,9 @@ After "PUT 10 until noon" and an increment by 3, all of the 13 must expire at no
 and its TTL in a *register*, while the increments of all nodes have a separate TTL, the *shared expiry*.
 Before each increment, the register's TTL is therefore merged into the shared expiry (last write wins).
 
+Reads of a ``kv`` key with increments do the same merge. A map field, or a key that has no increments yet, is
+read without it, so there the merge must be kept from changing what clients see.
+
 The TTL normally keeps the timestamp of the write that set it. With that of the increment, it would wrongly
 win over a concurrent *touch* (a change of the TTL alone, like Redis's EXPIRE).
 """
@@ -12,7 +15,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import CounterEntry, as_counter
 from kvgossip.model.crdt.counter_ttl import merge_put_ttl
 from kvgossip.model.crdt.mv_register import MvRegister, latest_sibling
-from kvgossip.model.crdt.touch import has_overruled_touch, merged_ttl, touch_entry
+from kvgossip.model.crdt.touch import explicit_no_ttl, has_overruled_touch, touch_entry
 from kvgossip.model.crdt.ttl_history import TtlPeriod
 from kvgossip.model.crdt.write_event import WriteEvent
 
@@ -21,9 +24,9 @@ def inherit_key_ttl(counter: CounterEntry, visible_expires_ms: int, write: Write
     """Prepare a live ``kv`` key for an increment. ``visible_expires_ms`` is what reads report now."""
     if counter.expiry is not None and has_overruled_touch(counter):
         return _replace_overruled_touch(counter, counter.expiry.stamp, visible_expires_ms, write)
-    # If all nodes can read it, "no TTL" is recorded too, so that it wins over an older TTL that arrives late.
-    later_of_both_ttls = merged_ttl(counter, record_no_ttl=write.use_ttl_history)
-    return CounterEntry(counter.register, counter.shards, later_of_both_ttls)
+    # "No TTL" is recorded too, so that it wins over an older TTL that arrives late.
+    last_written_ttl = counter.effective_expiry() or explicit_no_ttl(counter, write)
+    return CounterEntry(counter.register, counter.shards, last_written_ttl)
 
 
 def inherit_field_ttl(counter: CounterEntry, write: WriteEvent) -> CounterEntry:
@@ -38,8 +41,7 @@ def inherit_field_ttl(counter: CounterEntry, write: WriteEvent) -> CounterEntry:
     if old is not None and new is not None and new != old:
         # Suppose that earlier increments expired at 12:00, and another node's PUT lasts until 13:00. Moving
         # the shared expiry to 13:00 could bring them back, so delete them for good. No delayed touch can
-        # have renewed them, because fields do not support touches. (A ``kv`` key needs no such step: its
-        # reads already use the merged TTL, so storing that reveals nothing new.)
+        # have renewed them, because fields do not support touches.
         new = new.with_permanent_cutoff(old.read_cutoff(write.wall_ms))
     return CounterEntry(counter.register, counter.shards, new)
 

@@ -10,13 +10,14 @@ A PUT affects all three, and a DELETE the first two:
     or after DELETE  tombstone         reset    12:00           nothing
 
 The DELETE leaves the expiry in place, because increments that are still on their way from other nodes must
-expire at 12:00.
+expire at 12:00. For the same reason, an expiry keeps a *history* of the TTLs that it has replaced. Release
+0.4.0 cannot read one, so ``write.use_ttl_history`` is False until all nodes are upgraded.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.backdating import stamp_before_expiry
-from kvgossip.model.crdt.counter import CounterEntry, Register, as_counter, with_shared_ttl
+from kvgossip.model.crdt.counter import CounterEntry, Register, with_shared_ttl
 from kvgossip.model.crdt.counter_shards import reset_shards
 from kvgossip.model.crdt.counter_ttl import is_integer_with_ttl
 from kvgossip.model.crdt.lww_register import LwwRegister
@@ -46,13 +47,14 @@ def write_element(
     Only locally observed writes are superseded, which gives add-wins semantics. Adding an existing member is
     a new write too, because a concurrent DELETE would otherwise win.
     """
-    register = as_counter(entry).register
+    register = entry.register if isinstance(entry, CounterEntry) else entry
     assert not isinstance(register, LwwRegister), "an element merges as an mv key does"
     observed = VersionVector() if register is None else register.version_vector
     stamp = write.stamp
     if value is not None and write.collection_expiry is not None:
         # A set that expires at 12:00 loses the writes stamped before 12:00. If it is 11:59, but a peer's fast
-        # clock has pushed the HLC to 12:01, this write would survive. Backdate it to just before 12:00.
+        # clock has pushed the HLC to 12:01, this write would survive. Backdate it to just before 12:00,
+        # unless the value that it replaces already outlives the expiry.
         latest = None if register is None else latest_sibling(register, write.wall_ms)
         replaced = STAMP_ZERO if latest is None else latest.stamp
         stamp = stamp_before_expiry(write.collection_expiry, stamp, replaced=replaced, wall_ms=write.wall_ms)

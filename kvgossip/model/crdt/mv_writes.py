@@ -8,7 +8,7 @@ without a context.
 For example, a key has the siblings x and y. A client that has read only x writes z. The key now has y and z,
 and the client's next context covers x and z.
 
-Equal values are treated as one: a client that writes the same value as another is considered to have seen it.
+Equal values are treated as one: writing the value of an existing sibling counts as having read that sibling.
 A duplicated request therefore has the effect of a single write. A sibling whose value is None is a delete.
 """
 
@@ -58,7 +58,8 @@ def write_mv(
     previous_counter = old.version_vector.max_counter(writer)
     assert previous_counter < counter, "a dot that its own writer has covered already"
     # Cover this writer's counters from 1. This node has applied all of its own earlier writes, even if GC has
-    # since removed the key's row, and with it the version vector that listed them.
+    # since removed the key's row, and with it the version vector that listed them. In the register,
+    # "covered" means seen, not superseded: a covered write survives as long as it is listed as a sibling.
     version_vector = old.version_vector.join(context).with_interval(writer, 1, counter)
     entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
     if not concurrent:

@@ -25,22 +25,21 @@ def touch_entry(
     counter = as_counter(entry)
     register = counter.register
     assert register is None or isinstance(register, LwwRegister), "an element cannot be touched"
-    value = counter.last_put_value(write.wall_ms)
+    value = counter.base_value(write.wall_ms)
     if register is not None and value is not None:
         register = register.with_touch(write.dot, write.stamp, expires_ms)
         is_counter = isinstance(entry, CounterEntry)
         if not is_counter and parse_integer(value) is None:
             return register
-    old_expiry = merged_ttl(counter, record_no_ttl=write.use_ttl_history)
+    old_expiry = counter.effective_expiry() or explicit_no_ttl(counter, write)
     return CounterEntry(register, counter.shards, write.set_ttl(old_expiry, expires_ms))
 
 
-def merged_ttl(counter: CounterEntry, *, record_no_ttl: bool) -> Expiry | None:
-    """Merge the TTL of a ``kv`` register with the shared expiry. The one that was written last wins.
+def explicit_no_ttl(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
+    """For a ``kv`` key without a TTL, return an expiry that says "no TTL since the last PUT or DELETE".
 
-    If there is neither, ``record_no_ttl`` yields "no TTL since the last PUT or DELETE" instead of None. That
-    goes into the expiry's history of past TTLs, from which a merge works out whether the counter ever
-    expired. Suppose that two nodes are partitioned:
+    An expiry keeps a history of the periods that its TTLs have covered, and a gap between two periods means
+    that the counter expired. Time without a TTL must therefore be recorded too. During a partition:
 
         11:00   A creates the counter, until 12:00.
         11:30   B puts 7 without a TTL, which supersedes A's TTL.
@@ -48,10 +47,12 @@ def merged_ttl(counter: CounterEntry, *, record_no_ttl: bool) -> Expiry | None:
 
     If B's history began only at 12:30, the merge would conclude that everything expired at 12:00, even the 7.
     """
-    register, expiry = counter.register, counter.effective_expiry()
-    if expiry is None and isinstance(register, LwwRegister) and record_no_ttl:
-        return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)
-    return expiry
+    if not write.use_ttl_history:
+        return None  # some node may still run release 0.4.0, which cannot read a history
+    register = counter.register
+    if not isinstance(register, LwwRegister):
+        return None
+    return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)  # deletes nothing
 
 
 def has_overruled_touch(counter: CounterEntry) -> bool:

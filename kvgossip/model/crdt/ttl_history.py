@@ -60,8 +60,8 @@ TtlHistory = tuple[TtlPeriod, ...]
 def period_start(stamp: Stamp, at_ms: int) -> Stamp:
     """Return the start of the period of a value that was written at ``stamp`` and expires at ``at_ms``.
 
-    If the clock skew exceeds the TTL, the timestamp lies after the expiry time. The period must still begin
-    before that time, or a renewal could not bridge the expiry.
+    This is normally ``stamp``, but clock skew can give "until 12:00" the timestamp 12:01. The period then
+    starts just before 12:00. Starting at 12:01, it could not close a gap at 12:00 even if it were renewed.
     """
     return min(stamp, Stamp(stamp_at(at_ms) - 1)) if at_ms else stamp
 
@@ -94,8 +94,9 @@ def last_gap_start(periods: TtlHistory) -> Stamp:
     ended, current = split_at_last_gap(periods)
     if ended:
         return stamp_at(ended[-1].at_ms)
-    # The period before the gap may have been pruned. If only B's second period is left, it still says that
-    # the set was emptied at 12:00. That no longer counts once A's period covers the time since 11:00.
+    # The period before the gap may have been pruned, but B's second period still says "emptied at 12:00":
+    # * Alone, it covers the time since 12:30. As 12:00 <= 12:30, the expiry stands.
+    # * With A's period, the time since 11:00 is covered. As 12:00 > 11:00, the gap is bridged.
     covered_since = current[0].first_stamp
     unbridged = [
         period.previously_emptied_at for period in current if period.previously_emptied_at <= covered_since

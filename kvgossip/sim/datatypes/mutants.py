@@ -190,8 +190,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-new-number-has-the-old-end",
         path="model/crdt/counter_creation.py",
-        old="    if expires_ms != NO_TTL or is_leftover_pending:\n",
-        new="    if expires_ms != NO_TTL:\n",
+        old="    if leftover.at_ms > write.wall_ms:\n",
+        new="    if False:\n",
         invariant="TwoSides",
         experiment="two_sides",
         first_seed=13,
@@ -200,10 +200,10 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="an-add-claims-to-have-given-the-end",
         path="model/crdt/increment_ttl.py",
-        old="    later_of_both_ttls = ",
+        old="    last_written_ttl = ",
         new="    if counter.register is not None:\n"
         "        return as_counter(touch_entry(counter, visible_expires_ms, write))\n"
-        "    later_of_both_ttls = ",
+        "    last_written_ttl = ",
         invariant="TwoSides",
         experiment="two_sides",
         first_seed=22,
