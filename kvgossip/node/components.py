@@ -255,7 +255,7 @@ class Components:
             self.group_commit,
             self.horizon_state,
             self._counter_resets,
-            swept_until_ms=self.tombstone_collector.swept_until_ms,
+            swept_until_ms=self.tombstone_collector.sweeper.swept_until_ms,
         )
         self.merger = Merger(
             self.group_commit,
@@ -320,7 +320,7 @@ class Components:
             self.horizon_state,
             self.rows,
             self.clock,
-            swept_until_ms=self.tombstone_collector.swept_until_ms,
+            swept_until_ms=self.tombstone_collector.sweeper.swept_until_ms,
             # Resetting a watch makes its client reload the whole state. During a bootstrap, the keys that are
             # not copied yet would look deleted.
             may_reset=lambda: self.profile.serves_incomplete or not self.bootstrap.is_incomplete,
@@ -491,9 +491,9 @@ class Components:
                     collector.handle_timer,
                     # A GC pass is due for a new horizon, or for "late" rows: garbage that arrived when the
                     # current horizon already covered it.
-                    has_work=lambda: collector.has_new_horizon or collector.has_late_rows,
-                    react=collector.react,
-                    handle_committed=collector.handle_committed,
+                    has_work=lambda: collector.schedule.is_pass_due or collector.schedule.has_late_rows,
+                    react=collector.schedule.react,
+                    handle_committed=collector.schedule.handle_committed,
                     stage=collector.stage,
                     is_writer=True,
                 ),

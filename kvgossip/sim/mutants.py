@@ -494,7 +494,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "clock-speaks-for-lost-rows",
         "node/gc/horizon_state.py",
-        "            group_commit.reset_node_clock()\n",
+        "        self._group_commit.reset_node_clock()\n",
         "",
         "NodeClockIsHonest",
     ),

@@ -86,23 +86,23 @@ def _counter_deadline(counter: CounterEntry) -> int:
 def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
     """Return the deadline of the last increment, which is the last one to expire.
 
-    Take a counter whose writes before 10:00 are gone for good (``permanent_cutoff``). It then expired at
-    12:00 (``previously_emptied_at``), and later got a new TTL until 14:00 (``at_ms``):
+    An expiry removes only the writes made before it. Take a counter that was deleted at 10:00, expired at
+    12:00, and has a new TTL until 14:00:
 
         last increment   state                                  deadline
-        09:00            gone                                   that of a tombstone
+        09:00            deleted                                that of a tombstone
         11:00            expired, unless a renewal arrives      12:00
         13:00            expires with the current TTL           14:00
-        15:00            written after the TTL had run out      never
+        15:00            starts a new count, without a TTL      never
     """
     # Each shard holds one writer's increments, and is *reset* once a PUT or DELETE has canceled them all. The
     # counter is not a tombstone, so some shard is not reset.
     last_increment = max([shard.stamp for shard in counter.shards if not shard.is_reset])
-    is_gone_permanently = last_increment < expiry.permanent_cutoff
-    if is_gone_permanently:
+    deleted_at = expiry.permanent_cutoff
+    if last_increment < deleted_at:
         return tombstone_deadline(counter.last_stamp)
-    has_expired_unless_renewed = last_increment < expiry.previously_emptied_at
-    if has_expired_unless_renewed:
-        return shared_expiry_deadline(stamp_ms(expiry.previously_emptied_at))
-    is_covered_by_ttl = last_increment < stamp_at(expiry.at_ms)  # ``at_ms`` is 0 without a TTL
-    return shared_expiry_deadline(expiry.at_ms) if is_covered_by_ttl else NEVER
+    expired_at = expiry.previously_emptied_at
+    if last_increment < expired_at:
+        return shared_expiry_deadline(stamp_ms(expired_at))
+    next_expiry_at = stamp_at(expiry.at_ms)  # 0 without a TTL
+    return shared_expiry_deadline(expiry.at_ms) if last_increment < next_expiry_at else NEVER

@@ -19,10 +19,6 @@ element would look live, so a set that expires at noon is removed in two phases:
 
 A horizon takes effect on a node once that node has applied all of ``seen``. The members that agreed to it
 already have, but a node that joined later or was restored from a backup must catch up first.
-
-A horizon replaces the previous one instead of merging with it. Otherwise, if every disk with some write were
-lost, that write would stay in ``seen``, and no later horizon could take effect. Only a node on which the
-previous horizon is in effect, and which can therefore supply its writes, carries them over (``including``).
 """
 
 import struct
@@ -82,8 +78,11 @@ class GcHorizon:
     def including(self, earlier: "GcHorizon") -> "GcHorizon":
         """Return this horizon if it has all writes of ``earlier``, or else a successor that adds them.
 
-        Two sides of a partition that have forgotten each other agree on separate horizons. If the later one
-        simply won, its side would not count as behind, although it has missed the other side's deletes.
+        Suppose that A and B are partitioned, remove each other from the cluster, and reach horizons 5 and 6.
+        When A hears of 6, it makes a horizon 7 with the writes of both. That tells B to fetch A's deletes.
+
+        ``earlier`` must be in effect on this node, which can thus supply its writes. If horizons were always
+        merged, a write that all disks have lost would stay in ``seen``, and none could take effect again.
         """
         if self.seen.includes(earlier.seen) or self.number == HORIZON_NUMBER_MAX:
             return self

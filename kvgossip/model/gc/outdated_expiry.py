@@ -7,8 +7,8 @@
 Such a TTL of a counter, set or map is *outdated*: this node has applied it before, as its dot (write ID)
 shows, and yet a merge would put it into effect again. Without GC, merging a write twice changes nothing.
 
-An ``Expiry`` holds the current TTL and a short history with one *period* per TTL, from when it was set until
-it runs out. A gap between two periods means that the data expired, so an earlier TTL can do harm too.
+An ``Expiry`` holds the current TTL and a short history of *periods*, each a TTL with its timely renewals. A
+gap between two periods means that the data expired, so an earlier TTL can do harm too.
 """
 
 from collections.abc import Callable
@@ -47,12 +47,13 @@ def revocation_of(ttl: Expiry) -> Expiry:
     """
     stamp = Stamp(min(ttl.stamp + 1, STAMP_MAX))
     never = ttl._replace(stamp=stamp, at_ms=NO_TTL)
-    if not ttl.ttl_history:
+    if not ttl.ttl_history:  # the format of release 0.4.0 has none
         return never
-    # The current period must lose its end too, or a later TTL would leave a gap after it. As with a renewal,
-    # the merge replaces that period with its newer version and keeps the earlier periods.
-    unending = ttl.ttl_periods()[-1]._replace(last_stamp=stamp, at_ms=NO_TTL)
-    return ttl.merge(never._replace(ttl_history=(unending,)))
+    # The current period, "11:00 to noon", becomes "from 11:00 on", or a later TTL would leave a gap after it.
+    current_period = ttl.ttl_periods()[-1]
+    unending_period = current_period._replace(last_stamp=stamp, at_ms=NO_TTL)
+    renewal = never._replace(ttl_history=(unending_period,))
+    return ttl.merge(renewal)  # keeps the earlier periods
 
 
 def _would_expire_retroactively(local: Expiry, older: Expiry) -> bool:

@@ -7,6 +7,7 @@ A tombstone is removed only once it is within the GC horizon: the writes that ev
 * ``backlog.py``, ``status.py``: what is waiting for a new horizon, and which members block it.
 * ``tombstone_collector.py``: schedules the removal of expired values and tombstones.
 * ``exchange_pause.py``: pauses anti-entropy during that removal.
+* ``pass_schedule.py``: decides when tombstones are removed.
 * ``expiry_sweeper.py``: decides when expired values become tombstones.
 * ``scanner.py``: rewrites and removes the rows that are due.
 * ``ttl_sweep.py``: replaces the expired values of a row with tombstones.

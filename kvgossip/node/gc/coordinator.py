@@ -13,7 +13,7 @@ A horizon also has three times (``model/gc/horizon.py``). For one that is agreed
 
     stable_stamp  12:10   All future writes will be later, so older tombstones may go.
     expired_ms    12:05   A grace period earlier. Counters, sets and maps that had expired by then may go.
-    cleared_ms    12:00   All members have emptied the sets and maps that had expired by then.
+    cleared_ms    12:00   All members have emptied the sets and maps expired by then, so their TTLs may go.
 
 A round needs all members that have not left. A member that is down thus blocks tombstone GC until it returns
 or an operator removes it with ``kvgossip forget``. Expired values still become tombstones in the meantime.
@@ -181,8 +181,9 @@ class GcCoordinator:
     def _handle_peer_horizon(self, sender: Address, gc_horizon: GcHorizon) -> None:
         """Record a peer's horizon, and sync with the peer if this node lacks some of its writes.
 
-        A horizon from the other side of a partition may lack writes of this node's horizon. ``observe`` then
-        extends it, and the peer gets the result.
+        Horizons are ordered by ``id``: the round's number, then a hash to break ties. One from the other side
+        of a partition may lack writes of this node's horizon. ``observe`` then adds them under the next
+        number, and the peer gets the result.
         """
         state = self._horizon_state
         is_new = gc_horizon.id > state.latest_id

@@ -35,9 +35,9 @@ class ExchangePause:
 
         An exchange can start after this node adopts a horizon, but before the collector's next timer.
 
-        That is harmful if, say, a set expired while this node was excluded from the cluster. The peers have
-        removed both its elements and its TTL. If this node sent them its copy of the elements before deleting
-        it, they would mistake those for rows that they had lost, and store them again.
+        That is harmful once the horizon lets peers remove the TTL of an expired set along with its elements.
+        If this node was away and still has the elements, it must delete them before any exchange. Without the
+        TTL, they would look live to the peers, which would store them again.
         """
         is_new = horizon.id != self._horizon_id
         return is_new and horizon.allows_removing_collection_ttls

@@ -12,13 +12,14 @@ Sweeps follow *cluster time*, the median of the nodes' wall clocks, so that one 
 values. Cluster time can lag or be unavailable, for example after a restart, and the node then misses a sweep
 that its peers have run. A periodic check detects that by the node's own clock. That clock is not safe for
 removing data, so the node only requests anti-entropy, which fetches the peers' tombstones. A peer that has
-already collected such a tombstone recreates it (``LATE_ROW_DELAY_MS`` in ``tombstone_collector.py``).
+already collected such a tombstone recreates it (``pass_schedule.py``).
 """
 
 from collections.abc import Callable
 
 from kvgossip.config import Tuning
 from kvgossip.node.clocks.cluster_time import ClusterTime
+from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.gc.scanner import GcScanner
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -42,6 +43,7 @@ class ExpirySweeper:
         group_commit: GroupCommit,
         scanner: GcScanner,
         cluster_time: ClusterTime,
+        horizon_state: GcHorizonState,
         *,
         tuning: Tuning,
         on_sweep: Callable[[], None],
@@ -56,6 +58,8 @@ class ExpirySweeper:
         self._group_commit = group_commit
         self._scanner = scanner
         self._cluster_time = cluster_time
+        self._horizon_state = horizon_state
+        self._drift_ms_max = tuning.clock_drift_ms_max
         self._on_sweep = on_sweep
         self._request_exchange = request_exchange
         self._grace_ms = expiry_grace_ms(tuning)
@@ -74,6 +78,15 @@ class ExpirySweeper:
 
     def next_deadline_ms(self) -> int:
         return min(self._sweep_timer_ms, self._check_timer_ms)
+
+    def swept_until_ms(self, wall_ms: int) -> int:
+        """Return the latest expiry time of a value that may already be gone from this node.
+
+        Merges use it to recognize a peer's copy of such a value, and watches to detect a missed expiry.
+        """
+        swept_by_fastest_peer_ms = self.scheduled_cutoff_ms(wall_ms + self._drift_ms_max)
+        removed_by_gc_ms = self._horizon_state.effective.expired_ms  # counters, sets and maps
+        return max(self.cutoff_ms, swept_by_fastest_peer_ms, removed_by_gc_ms)
 
     def scheduled_cutoff_ms(self, wall_ms: int) -> int:
         """Return the cutoff of the last sweep that was due by ``wall_ms``."""

@@ -44,10 +44,7 @@ class GcHorizonState:
         self._is_reset_pending = lost_rows
         """True until the reset of the horizon after data loss is durable."""
         if lost_rows:
-            # The node clock still covers the lost writes, so they look deleted, and the node could refuse its
-            # peers' copies. Start over from the initial horizon, and rebuild the clock from the rows.
-            self.effective = INITIAL_HORIZON
-            group_commit.reset_node_clock()
+            self._reset_after_data_loss()
         # Peers collect tombstones with timestamps up to ``stable_stamp``. If the HLC is ever set back, it
         # should stay above them, or a new write could lose to such a tombstone on a node that still has it.
         group_commit.hlc.set_gc_floor(self.latest.stable_stamp)
@@ -105,8 +102,8 @@ class GcHorizonState:
         """Record a horizon that was just agreed on or that a peer has announced."""
         if gc_horizon.id > self.latest.id:
             # A later horizon can lack writes of the effective one, if the two sides of a partition removed
-            # each other and went on separately. Add those writes, so that the other side counts as behind
-            # until it has this side's deletes.
+            # each other and went on separately. ``including`` then adds them under a higher ID, so the other
+            # side accepts the result as its latest horizon, and is behind until it has this side's deletes.
             gc_horizon = gc_horizon.including(self.effective)
             self.latest = gc_horizon
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())
@@ -158,6 +155,14 @@ class GcHorizonState:
         assert self.is_behind or not self._has_dropped_stale_rows, (
             "stale rows are dropped by a node that is not behind"
         )
+
+    def _reset_after_data_loss(self) -> None:
+        """Start over from the initial horizon. ``stage`` then has the node clock rebuilt from the rows.
+
+        The old clock covers the lost writes, so they would look deleted, and the peers' copies be refused.
+        """
+        self.effective = INITIAL_HORIZON
+        self._group_commit.reset_node_clock()
 
     def _stage_stale_rows_flag(self) -> None:
         self._group_commit.stage_meta(

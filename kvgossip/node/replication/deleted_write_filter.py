@@ -9,7 +9,7 @@ The peer must drop its copy too. ``stale_policy.py`` chooses one of three ways:
 * This node fetched the entry (``PUSH_TOMBSTONES``). The filter returns new tombstones in its place. The
   caller stores them, and the running anti-entropy exchange pushes them to the peer.
 * The peer pushed the entry (``REPORT_TO_SENDER``). The filter adds a verdict to the response:
-  ``ROW_DELETED`` means "drop your row", and ``ROW_REPLACED`` means "fetch mine instead".
+  ``ROW_DELETED`` means "drop your row", and ``ROW_REPLACED`` means "fetch my corrected row".
 * It is unclear whether the peer missed a delete or this node lost the row (``SKIP_AND_SYNC`` and
   ``REJECT_AND_SYNC``). The filter skips the entry, and requests a new exchange, which can tell.
 """
@@ -92,7 +92,10 @@ class DeletedWriteFilter:
         """Return the TTL row of a set or map without the TTLs that were canceled here, or None to skip it.
 
         For example, the peer sends "expires at noon", but a client has removed that TTL. *Revoking* it writes
-        a "never expires" over it, which acts as its tombstone.
+        a "never expires" over it, which acts as its tombstone. Omitting the TTL would not be enough, because
+        the sender merges the corrected row into its own.
+
+        The row holds the current TTL and a few earlier ones, any of which may have been canceled.
         """
         horizon = self._horizon_state.effective
         policy = choose_policy(job.origin, remote, horizon.id)
@@ -106,9 +109,9 @@ class DeletedWriteFilter:
         if policy is StalePolicy.PUSH_TOMBSTONES:
             return revoke_ttls(remote, canceled)
         if policy is StalePolicy.REPORT_TO_SENDER:
-            is_row_gone = summary is None and remote.expiry.dot in canceled
+            is_current_ttl_canceled = remote.expiry.dot in canceled
+            is_row_gone = summary is None and is_current_ttl_canceled
             job.stale_results[index] = ROW_DELETED if is_row_gone else ROW_REPLACED
-            # The sender merges a replacement into its own row, so only a revocation removes the TTL there.
             return None if is_row_gone else revoke_ttls(remote, canceled)
         self._request_sync(job, policy)
         return None

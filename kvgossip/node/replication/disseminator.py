@@ -137,9 +137,8 @@ class Disseminator:
         peers changed are left to the forwarder. A row without data was removed from the store, which is
         not replicated.
 
-        If write 8 overwrites write 7 before 7 has reached all nodes, only 8 is sent on. It carries the dot
-        (write ID) of 7 as *superseded*, so that the receivers' version vectors have no gap. A rumor takes the
-        row's whole ``lineage``, which also names 8, in case write 9 replaces it in turn.
+        Overwritten versions are not sent. Their dots (write IDs) travel with the new one, so that receivers'
+        version vectors have no gaps: as ``superseded`` in the log, and as part of a rumor's ``lineage``.
         """
         rumors, small_bytes_max = self._rumors, self._tuning.rumor_inline_bytes_max
         has_log, has_rumors = self._log.has_peers, bool(rumors.hot_count)
@@ -155,15 +154,15 @@ class Disseminator:
             fits_log = has_log and (
                 size <= small_bytes_max or self._has_log_room(size, pending_bytes=logged_bytes)
             )
-            # If the key already has an active rumor, the new version takes over that rumor instead.
-            replaces_rumor = fits_log and has_rumors and rumors.is_hot(key)
-            if fits_log and not replaces_rumor:
+            # A key that is still spreading as a rumor stays one: the new version takes over that rumor.
+            uses_log = fits_log and not (has_rumors and rumors.is_hot(key))
+            if uses_log:
                 if row.superseded:
                     superseded[len(entries)] = row.superseded
                 entries.append(_new_named_tuple(InlineEntry, (key, row.data)))
                 logged_bytes += size
             else:
-                rumors.make_hot(key, row.digest, None, now_ms, row.lineage)
+                rumors.make_hot(key, row.digest, source=None, now_ms=now_ms, lineage=row.lineage)
                 self._cross_zone.add(key, row.lineage, now_ms)
         if entries:
             self._log.add(entries, superseded, now_ms)

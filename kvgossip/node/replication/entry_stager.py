@@ -8,6 +8,7 @@ Each entry goes through these steps:
 4. Merge it with the local row (``row_merge.py``), and stage the row if it has changed.
 5. Add its dots (write IDs) to the node clock, the set of writes applied here, and advance the hybrid logical
    clock (``hlc``).
+6. If the key keeps a history, save the value that lost the merge to it (``merge_history.py``).
 
 Most entries are last-write-wins (LWW) values that are simply newer than the local row. They take a fast path,
 which skips step 3 and does step 5 once for the whole message.
@@ -67,22 +68,19 @@ class EntryStager:
 
     def merge(self, job: MergeJob, entries: list[tuple[int, InlineEntry]], now: Now) -> None:
         """Stage entries, each given with its index in the message. Count and log the rejected ones."""
-        group_commit, stale_filter = self._group_commit, self._stale_filter
         unknown = self._duplicates.filter_out(job, self._decode(job, entries))
         if not unknown:
             return
+        group_commit, stale_filter = self._group_commit, self._stale_filter
         # A summary has a local row's digest and timestamp, without its value.
         summaries = group_commit.prefetch_summaries([entry.key for _, entry, _ in unknown])
         has_disk_space = group_commit.disk_full_reason is None
 
-        # The fast path skips the stale filter. That is unsafe for an exchange whose peer lags in garbage
-        # collection, or during which GC has advanced here: any of its values may have been deleted.
+        # A value needs step 3 if the sender may have missed its delete, or if it has expired and may already
+        # have been removed here.
         may_use_fast_path = has_disk_space and not stale_filter.may_be_stale(job.origin)
-        # The TTL sweep may already have removed values that expired by this time, so such values must go
-        # through the stale filter.
         swept_until_ms = stale_filter.swept_until_ms(now.wall_ms)
-        # Remember the entries before the merge, so that a losing value can be saved to its key's history.
-        merge_inputs = self._history.read_inputs(unknown)
+        before_merge = self._history.read_inputs(unknown)  # for step 6
 
         fast_path_values: list[LwwRegister] = []
         for index, entry, remote in unknown:
@@ -108,9 +106,8 @@ class EntryStager:
         if fast_path_values:
             group_commit.hlc.observe_all([remote.stamp for remote in fast_path_values], now)
             group_commit.stage_many_dots([remote.dot for remote in fast_path_values])
-        # Save the losing values that have no history record. Do so last, because their records are usually
-        # among the entries that were just merged.
-        self._history.save_discarded(merge_inputs, now)
+        # Step 6 comes last, because the message itself usually brings the history records of the losers.
+        self._history.save_discarded(before_merge, now)
 
     def _decode(self, job: MergeJob, entries: list[tuple[int, InlineEntry]]) -> list[DecodedEntry]:
         decoded = []
@@ -131,17 +128,14 @@ class EntryStager:
         key, data = entry
         group_commit = self._group_commit
         summary = group_commit.find_summary(key, summaries)
-        must_send_back = False
-        # ``filtered`` is ``remote`` without the data that was deleted and collected here, or None if there is
-        # nothing to merge. ``local`` is the local entry, if the filter had to decode it.
         filtered, local = self._stale_filter.apply(job, index, key, summary, remote, now)
-        if filtered is None:
+        if filtered is None:  # nothing is left to merge
             return
-        if filtered is not remote:
-            # The sender still holds the data that the filter removed. If this node initiated the exchange, it
-            # must push the corrected entry back.
+        had_stale_data = filtered is not remote
+        if had_stale_data:
             remote, data = filtered, encode_entry(filtered)
-            must_send_back = isinstance(job.origin, FetchOrigin)
+        # The sender still has the stale data. If this node fetched the entry, it pushes the correction back.
+        must_send_back = had_stale_data and isinstance(job.origin, FetchOrigin)
 
         merge = merge_row(group_commit, key, remote, data, summary=summary, local=local, wall_ms=now.wall_ms)
         merged = merge.new_entry

@@ -6,6 +6,8 @@ declines as busy, in which case the initiator retries later.
 The two may have different GC horizons (the agreed sets of writes whose tombstones may be collected). The node
 with the older one may still store deleted values. It must therefore be the initiator and declare that it
 ``is_behind``, so that the responder checks whether each received entry was already deleted and collected.
+A node is behind while the ``latest`` horizon that it knows of is not ``effective`` on it, because it lacks
+some of the writes. After a partition, both nodes can be behind, each lacking the other's deletes.
 """
 
 from collections.abc import Callable
@@ -42,7 +44,10 @@ class ExchangeGate:
         arbiter: TransferArbiter,
         is_tree_changing: Callable[[int], bool],
     ) -> None:
-        """``is_tree_changing(now_ms)`` is True during tombstone GC or a replay of the replication log."""
+        """``is_tree_changing(now_ms)`` is True during tombstone GC or a replay of the replication log.
+
+        ``arbiter`` postpones a repair whose entries are already on their way from another source.
+        """
         self._scheduler = scheduler
         self._responder = responder
         self._zone_router = zone_router
@@ -62,10 +67,10 @@ class ExchangeGate:
         # With equal roots no data flows, so there is no transfer to approve.
         if not roots_match and not self._approve_transfer(sender, request.row_count, now_ms):
             self._decline(sender, request)
-        elif self._has_newer_horizon(request):
+        elif self._sender_has_newer_horizon(request):
             self._request_horizon(sender, now_ms)
             self._decline(sender, request)
-        elif self._is_unaware_of_local_horizon(request):
+        elif self._sender_is_unaware_of_horizon(request):
             self._send_horizon(sender)
             self._decline(sender, request)
         elif self._is_tree_changing(now_ms):
@@ -94,8 +99,8 @@ class ExchangeGate:
         may_receive = may_start and self._zone_router.may_continue(sender, now_ms)
         exchange.handle_opened(response, now_ms, may_receive=may_receive, link=self._limits.link_to(sender))
         if exchange.is_peer_behind:
-            # The peer is about to learn of deletes that its own horizon lacks. It needs the horizon that has
-            # them, or it would accept the deleted values again from the other nodes of its side.
+            # Both nodes are behind. The peer needs the horizon that covers this node's deletes, or it would
+            # accept the deleted values again from the nodes that were on its side of the partition.
             self._outbox.send(sender, messages.FrontierShare(self._horizon_state.latest.encode()))
         if exchange.is_receiving:
             self._zone_router.handle_difference(sender, now_ms)
@@ -116,8 +121,8 @@ class ExchangeGate:
             request,
             now_ms,
             may_receive=self._arbiter.may_receive_as_responder(sender),
-            is_limited=self._limits.is_limited(sender),
-            uses_own_limit=self._limits.uses_own_limit(sender),
+            is_limited=self._limits.is_limited(sender),  # either node has a bandwidth limit
+            uses_own_limit=self._limits.uses_own_limit(sender),  # this node has one
         )
 
     def _decline(self, sender: Address, request: messages.ExchangeOpen) -> None:
@@ -140,10 +145,10 @@ class ExchangeGate:
 
     # -- GC horizons
 
-    def _has_newer_horizon(self, request: messages.ExchangeOpen) -> bool:
+    def _sender_has_newer_horizon(self, request: messages.ExchangeOpen) -> bool:
         return request.gc_horizon_id > self._horizon_state.effective_id
 
-    def _is_unaware_of_local_horizon(self, request: messages.ExchangeOpen) -> bool:
+    def _sender_is_unaware_of_horizon(self, request: messages.ExchangeOpen) -> bool:
         return request.gc_horizon_id < self._horizon_state.effective_id and not request.is_behind
 
     def _send_horizon(self, peer: Address) -> None:

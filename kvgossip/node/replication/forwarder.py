@@ -4,9 +4,11 @@ By default, each update becomes a rumor (``make_hot``), which this node gossips 
 three special cases:
 
 * **Defer.** In a small cluster, A pushes its writes to both B and C from its replication log. Gossip from B
-  to C would usually be redundant, so B holds it back. A later push from A carries a *delivery confirmation*,
-  which says that all of A's peers have the write. If none arrives in time, B gossips the update after all.
-* **Skip.** A *replay* resends the part of a log that only this node has missed, so it is not forwarded.
+  to C would usually be redundant, so B holds it back. Every such push has a ``confirmation`` header, with
+  a hash of A's peers and the part of the log that they all have. If no later push confirms the write in time,
+  B gossips it after all.
+* **Skip.** A *replay* resends the part of a log that only this node has missed, so it is not forwarded. Its
+  header is a special marker.
 * **Relay.** A sender that cannot reach another zone asks this node to forward its writes there.
 
 An update travels with its *lineage*, which has the IDs of the writes that it has overwritten.
@@ -56,18 +58,17 @@ class Forwarder:
         in which they were committed.
         """
         origin = job.origin
-        # Only a push from the sender's log has a confirmation.
-        if not isinstance(origin, RumorOrigin) or origin.confirmation is None:
-            self._forward(job, rows, now_ms)
-        elif is_replay_marker(origin.confirmation):
-            if job.updates:  # anti-entropy waits while a replay delivers, or it would fetch the same writes
-                self._incoming_replays.record_merged(now_ms)
-        elif self.deferred.matches_membership(origin.confirmation):
-            # The sender pushes to exactly the members that are live here.
-            updates = _peer_updates(job, rows)
-            self._defer(job, updates, origin.confirmation, log_end=origin.sequence, now_ms=now_ms)
-        else:
-            self._forward(job, rows, now_ms)
+        if isinstance(origin, RumorOrigin) and origin.confirmation is not None:  # from the sender's log
+            header = origin.confirmation
+            if is_replay_marker(header):
+                if job.updates:  # anti-entropy waits for a replay, or it would fetch the same writes
+                    self._incoming_replays.record_merged(now_ms)
+                return
+            sender_reaches_all_peers = self.deferred.matches_membership(header)
+            if sender_reaches_all_peers:
+                self._defer(job, _peer_updates(job, rows), header, log_end=origin.sequence, now_ms=now_ms)
+                return
+        self._forward(job, rows, now_ms)
 
     def _forward(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
         """Gossip the updates now, and relay them if the sender has asked for that."""

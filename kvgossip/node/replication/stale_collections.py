@@ -11,6 +11,8 @@ The *GC horizon*, on which all nodes agree (``model/gc/horizon.py``), tracks the
 
 1. ``expired_ms`` reaches noon. No renewal of the TTL can still arrive, so nodes start to delete the elements.
 2. ``cleared_ms`` reaches noon. All nodes have deleted the elements. Only now is the TTL row collected.
+
+Between the two steps, the peer may also send an expired element, which ``without_expired_element`` deletes.
 """
 
 from kvgossip.model.causality.dot import Dot
@@ -46,6 +48,7 @@ def find_canceled_ttls(
     def has_seen(dot: Dot) -> bool:
         return group_commit.has_applied((dot,))
 
+    # A TTL that was applied here before, and yet is missing from the local row, must have been collected.
     collected = {ttl.dot for ttl in ttls if is_outdated(local_ttl, ttl, has_seen)}
     return frozenset(
         ttl.dot

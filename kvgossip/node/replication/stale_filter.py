@@ -57,7 +57,7 @@ class StaleFilter:
     ) -> None:
         """``swept_until_ms(wall_ms)`` returns the time up to which expired values may be tombstones by now.
 
-        The TTL sweep, here or on a peer, makes those tombstones (``node/gc/tombstone_collector.py``).
+        The TTL sweep, here or on a peer, makes those tombstones (``node/gc/expiry_sweeper.py``).
         """
         self._group_commit = group_commit
         self._horizon_state = horizon_state
@@ -72,8 +72,7 @@ class StaleFilter:
 
         That is possible if the sender has not reached this node's horizon, or if that has advanced since the
         message arrived. Otherwise the caller can bypass this filter for such values. A gossiped value can
-        always bypass it: the value is a single write, and the caller has already dropped it if its dot is
-        known.
+        always bypass it: the caller drops gossip of writes that it has seen, and so of all collected ones.
         """
         return not isinstance(origin, RumorOrigin) and (
             origin.is_sender_behind or origin.horizon_id != self._horizon_state.effective_id
@@ -88,6 +87,8 @@ class StaleFilter:
 
         * The entry to merge. It is ``remote`` itself if nothing is stale, and None if nothing is left.
         * The local entry if step 3 has decoded it, so that the merge need not do so again, or else None.
+
+        A verdict for the sender goes into ``job.stale_results``.
 
         Raises ``CorruptRowError`` or ``EncodingError``.
         """
@@ -143,6 +144,7 @@ class StaleFilter:
         This is called only if the key has no local row. The sender has not yet turned the value into a
         tombstone, usually because it restarted. If this node accepted the value as a repair, the two nodes
         would keep removing it and returning it to each other, so the sender gets the tombstone instead.
+        That can happen even if both have the same horizon.
 
         A wrong wall clock alone cannot make this method drop a live value. ``can_collect`` requires the GC
         horizon to cover the write, which proves that this node once had the value and has since removed it.
