@@ -227,7 +227,7 @@ class ReplicaQueries:
     @property
     def is_bootstrapping(self) -> bool:
         """True while this node is bootstrapping and must not serve clients."""
-        return self._bootstrap.is_bootstrapping
+        return self._bootstrap.is_unready
 
     @property
     def is_incomplete(self) -> bool:
@@ -254,7 +254,7 @@ class ReplicaQueries:
     @property
     def has_joined_data(self) -> bool:
         """True if, since startup, this node has joined another cluster that already had data."""
-        return self._peers.local_cluster.has_joined
+        return self._peers.local_cluster.joins.has_joined_since_startup
 
     # -- replication
 

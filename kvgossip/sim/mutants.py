@@ -321,7 +321,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # A node skips the admission rules for a peer from another cluster, such as one at a reused address.
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
-        "node/membership/cluster_check.py",
+        "node/membership/identity_arbiter.py",
         "self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled)",
         "True",
         "ClustersStayApart",
@@ -538,9 +538,9 @@ MUTANTS: tuple[Mutant, ...] = (
     # A bootstrapping node starts to serve as soon as it has copied one row.
     Mutant(
         "a-part-of-the-data-is-served",
-        "node/lifecycle/bootstrap.py",
-        "            return not self._source_wait.has_timed_out\n",
-        "            return not self._store.tree.root.row_count\n",
+        "node/lifecycle/copy_progress.py",
+        "self._keeps_serving or self.source_wait.has_timed_out",
+        "self._keeps_serving or self._store.tree.root.row_count > 0",
         "WholeBeforeServing",
     ),
     # New nodes finish bootstrap by copying from each other, although their introducer may have the data.
@@ -564,8 +564,8 @@ MUTANTS: tuple[Mutant, ...] = (
     # A node that restarts during bootstrap forgets which peer told it that the cluster has data.
     Mutant(
         "a-restart-forgets-the-bootstrap-source",
-        "node/lifecycle/bootstrap.py",
-        "self._introducer, self._serves_while_copying = IntroducerRecord.decode(stored)",
+        "node/lifecycle/copy_progress.py",
+        "self._introducer, self._keeps_serving = IntroducerRecord.decode(stored)",
         "pass",
         "WholeBeforeServing",
         "restart",
@@ -575,7 +575,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a-node-without-a-source-reports-a-complete-copy",
         "node/lifecycle/bootstrap.py",
         "        return self.phase in _INCOMPLETE\n",
-        "        return self.phase in _INCOMPLETE and not self._source_wait.has_timed_out\n",
+        "        return self.phase in _INCOMPLETE and not self._copy.source_wait.has_timed_out\n",
         "WholeBeforeServing",
         "restart",
     ),

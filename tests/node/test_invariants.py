@@ -160,7 +160,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         c.peers.cluster_check.foreign_nodes, _nodes={OTHER: None}
     ),
     "node has joined a cluster with data but is not settled": lambda c: (
-        set_fields(c.peers.local_cluster, has_adopted_identity_with_data=True),
+        set_fields(c.peers.local_cluster, is_newcomer=True),
         set_fields(c.peers.cluster_check.seed_discovery, _record=DiscoveryRecord.NEW),
     ),
     "settled node still tracks seed responses": lambda c: set_fields(
@@ -169,7 +169,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "bootstrap phase is not announced": lambda c: set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
     "partial data is served although a source is reachable": lambda c: (
         set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
-        set_fields(c.bootstrap._source_wait, _stage=_Stage.TIMED_OUT),
+        set_fields(c.bootstrap._copy.source_wait, _stage=_Stage.TIMED_OUT),
         set_fields(c.bootstrap._sources, has_source=True),
         c.bootstrap.announce(),
     ),

@@ -4,11 +4,11 @@ A missing key looks deleted. A client that finds nothing may write a default, wh
 value on every node. A node restored from a backup has a similar problem: a client could read a value that has
 since been deleted, and write it back. Empty and restored nodes therefore bootstrap.
 
-This module moves no data. It requests ordinary anti-entropy exchanges, and finishes after one with a
+This module moves no data. It requests *syncs* (anti-entropy exchanges), and finishes after one with a
 *source*, a peer that has a complete copy. The phase is persisted, so a restart resumes the bootstrap.
 
 For example, an empty node starts in ``DISCOVERING``. Its seed's Hello (the handshake message) says that the
-cluster has data, so the node *joins*: it adopts that cluster's ID, and enters ``COPYING``. After an exchange
+cluster has data, so the node *joins*: it adopts that cluster's ID, and enters ``COPYING``. After a sync
 with the seed it is ``COMPLETE``, and serves.
 
     phase         serves   ends when                                          next phase
@@ -17,13 +17,12 @@ with the seed it is ``COMPLETE``, and serves.
                            it has synced with a source without data           ALONE
     ALONE         yes      a live peer appears                                CONFIRMING
     CONFIRMING    yes      the peers have had time to announce data           COMPLETE
-    COPYING       no       it has synced with a source                        COMPLETE
+    COPYING       rarely   it has synced with a source, or none is left       COMPLETE
     RESTORED      no       it has synced with a peer, or none has survived    COMPLETE
     COMPLETE      yes
 
 A serving node can still enter ``COPYING``: before ``COMPLETE`` if it is empty and a peer announces data, and
-at any time if it joins another cluster. ``is_bootstrapping`` lists the two cases in which a copying node
-serves its partial data.
+at any time if it joins another cluster. ``copy_progress.py`` has the rules of that phase.
 
 A node announces its bootstrap as a health problem (``troubles``) in its *member record*, the metadata that
 SWIM gossips about it. ``DISCOVERY_MS`` is the time allowed for such a record, or for a Hello, to arrive.
@@ -37,13 +36,13 @@ from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
 from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_peers import BOOTSTRAP_PROBLEMS, BootstrapPeers
-from kvgossip.node.lifecycle.partial_copies import PartialCopies
+from kvgossip.node.lifecycle.copy_progress import CopyProgress
 from kvgossip.node.lifecycle.seed_wait import DISCOVERY_MS, SeedWait
 from kvgossip.node.lifecycle.source_tracker import SourceTracker
-from kvgossip.node.lifecycle.source_wait import SourceWait, SurvivorWait
+from kvgossip.node.lifecycle.source_wait import SurvivorWait
 from kvgossip.node.membership.cluster_check import ClusterCheck
-from kvgossip.node.membership.introducer import META_BOOTSTRAP_SOURCE, Introducer, IntroducerRecord
-from kvgossip.node.membership.local_cluster import Join
+from kvgossip.node.membership.introducer import META_BOOTSTRAP_SOURCE, Introducer
+from kvgossip.node.membership.join_history import Join
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -107,48 +106,43 @@ class Bootstrap:
             table,
             self._peers,
             scheduler,
-            knows_data_is_missing=lambda: self.is_incomplete,
-            has_found_no_data=lambda: self.phase in _NO_DATA_FOUND,
+            is_local_incomplete=lambda: self.is_incomplete,
+            is_local_serving=lambda: self.phase in _NO_DATA_FOUND,
         )
+        """Which peers have a complete copy, and since when."""
         self._seed_wait = SeedWait(
             table,
             cluster_check.seed_discovery,
             self._peers,
             effects,
             send_hello=send_hello,
-            has_own_data=lambda: self._has_own_data,
+            has_own_data=lambda: self._had_rows_before_peers,
             wait_for_seeds_ms=wait_for_seeds_ms,
         )
-        self._source_wait = SourceWait(scheduler, effects, now_ms)
-        """Limits how long a copying node stays unready without a reachable source."""
+        """Decides how long ``DISCOVERING`` lasts."""
         self._survivor_wait = SurvivorWait(self._peers)
         """Decides when a restored node may conclude that no other node is left."""
         self._now_ms = now_ms
         """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
-        self._has_own_data = self._store.tree.root.row_count > 0
-        """True if this node already had rows before it met any peer."""
+        self._had_rows_before_peers = self._store.tree.root.row_count > 0
         self._hellos_requested_ms = now_ms
         """When peers were last asked which cluster they belong to."""
         self.phase = self._read_phase()
-        is_resumed = self.phase is BootstrapPhase.COPYING
-        self._partial_copies = PartialCopies(
-            table, cluster_check.seed_discovery, self._peers, self._source_wait, is_resumed=is_resumed
+        self._copy = CopyProgress(
+            store,
+            effects,
+            table=table,
+            discovery=self._discovery,
+            peers=self._peers,
+            scheduler=scheduler,
+            is_resumed=self.phase is BootstrapPhase.COPYING,
+            now_ms=now_ms,
         )
-        self._introducer: Introducer | None = None
-        """The peer that told this node that the cluster has data. It may still be copying that data."""
-        self._serves_while_copying = False
-        """True if two clusters merged, and this node stays ready for the clients that it already had."""
-        if is_resumed and (stored := store.get_meta(META_BOOTSTRAP_SOURCE)) is not None:
-            self._introducer, self._serves_while_copying = IntroducerRecord.decode(stored)
-        # ``member.peer`` is the address of a member.
-        known = frozenset(peer.member.peer for peer in table.peers.values())
-        self._peers_with_old_records = known if self.phase in _INCOMPLETE else frozenset()
-        """The peers that may be copying too, although their member records cannot show that yet.
-
-        Their exchanges do not count until current records have had time to arrive. At startup this applies to
-        all known peers, because records are stored on disk without their health problems.
-        """
+        """Decides when ``COPYING`` ends, and whether this node serves until then."""
+        if self.phase in _INCOMPLETE:
+            # Member records are stored without their health problems, so every peer looks complete at first.
+            self._sources.await_fresh_records(self._peers.member_addresses(), now_ms)
         if self.phase is BootstrapPhase.RESTORED:
             effects.log(
                 "catching-up", reason="the data is from a backup, so another node may have newer data"
@@ -169,27 +163,15 @@ class Bootstrap:
     # -- queries
 
     @property
-    def is_bootstrapping(self) -> bool:
-        """True if this node must not serve yet.
-
-        A copying node serves its partial data in two cases:
-
-        * Two clusters are merging, and it was already serving the clients of one.
-        * The wait for a reachable source has timed out. It becomes unready again when one returns.
-        """
-        if self._serves_while_copying:
-            return False
+    def is_unready(self) -> bool:
+        """True if this node must not serve yet."""
         if self.phase is BootstrapPhase.COPYING:
-            return not self._source_wait.has_timed_out
+            return not self._copy.may_serve_partial_data
         return self.phase in (BootstrapPhase.DISCOVERING, BootstrapPhase.RESTORED)
 
     @property
     def is_incomplete(self) -> bool:
-        """True if this node knows that its cluster has data that it has not copied.
-
-        Unlike ``is_bootstrapping``, this is False during discovery, and stays True while a copying node
-        serves partial data.
-        """
+        """True if this node knows that its cluster has data that it has not copied."""
         return self.phase in _INCOMPLETE
 
     @property
@@ -231,11 +213,11 @@ class Bootstrap:
             case BootstrapPhase.DISCOVERING:
                 return self._seed_wait.next_check_ms(started_ms=self._phase_started_ms)
             case BootstrapPhase.CONFIRMING if not self._sources.has_bootstrapping_peer:
-                return self._announcements_due_ms
-            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._peers_with_old_records:
-                return self._announcements_due_ms
+                return self._phase_started_ms + DISCOVERY_MS
+            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._sources.awaited_records:
+                return self._sources.records_due_ms
             case BootstrapPhase.COPYING if not self._sources.has_source:
-                return self._source_wait.next_step_ms()
+                return self._copy.source_wait.next_step_ms()
         return None
 
     # -- inputs
@@ -261,11 +243,10 @@ class Bootstrap:
         is_first = sender not in self._peers.hellos
         if not self._peers.hellos:
             # Clients may have written since startup, so check again on meeting the first peer.
-            self._has_own_data = self._store.tree.root.row_count > 0
+            self._had_rows_before_peers = self._store.tree.root.row_count > 0
         self._sources.handle_hello(sender, hello, now_ms)
         if is_first and hello.has_data and self._must_copy():
-            self._introducer = Introducer(sender, hello.sender.replica)
-            self._start_copying(sender, now_ms)
+            self._start_copying(sender, Introducer(sender, hello.sender.replica), now_ms)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
         """Record the seeds to which a connection is open or still being attempted."""
@@ -294,11 +275,10 @@ class Bootstrap:
         # While this node is switching to another cluster ID, no peer counts as part of its cluster.
         is_same_cluster = not self._cluster.is_changing and self._peers.has_same_cluster_id(peer)
         if self.is_incomplete and not is_same_cluster:
-            self._sources.handle_synced_across_clusters(peer)
+            self._sources.doubt(peer)  # the sync is repeated once both nodes are in one cluster
             return
         self._sources.handle_synced(peer)
-        has_current_record = peer not in self._peers_with_old_records
-        peer_was_complete = has_current_record and self._sources.was_complete_at(peer, at_ms)
+        peer_was_complete = self._sources.was_complete_at(peer, at_ms)
 
         match self.phase:
             case BootstrapPhase.DISCOVERING:
@@ -307,28 +287,29 @@ class Bootstrap:
                 if peer_was_complete and not self._seed_wait.must_wait():
                     self._enter(BootstrapPhase.ALONE, self._now_ms)
             case BootstrapPhase.COPYING:
-                if peer_was_complete and self._peers.has_data(peer):
-                    self._handle_source_sync(peer, at_ms)
-                else:
-                    self._handle_partial_sync(peer, at_ms)
+                is_done = self._copy.record_sync(
+                    peer, peer_was_complete=peer_was_complete, at_ms=at_ms, now_ms=self._now_ms
+                )
+                if is_done:
+                    self._finish(_SYNCED_REASON)
             case BootstrapPhase.RESTORED:
                 # Without a source, as when all nodes were restored, an incomplete peer has to suffice.
-                if peer_was_complete or (has_current_record and not self._sources.has_source):
+                if peer_was_complete or (
+                    self._sources.has_fresh_record(peer) and not self._sources.has_source
+                ):
                     self._finish(_SYNCED_REASON)
 
     def advance(self, now_ms: int) -> None:
         """Apply the timeouts and phase transitions that are due. Call this after every input."""
         self._now_ms = now_ms
-        if self._cluster.unhandled_join is not None:
-            self._handle_join(self._cluster.take_join(), now_ms)
-        if self.is_incomplete and now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
-            self._request_missing_hellos(now_ms)
-        if self.phase is BootstrapPhase.DISCOVERING and now_ms >= self._announcements_due_ms:
-            self._advance_discovery(now_ms)
-        # Current member records have had time to arrive. Repeat the exchanges that did not count so far.
-        if self._peers_with_old_records and now_ms >= self._announcements_due_ms:
-            self._peers_with_old_records = frozenset()
-            self._scheduler.request_each(now_ms)
+        if self._cluster.joins.unhandled is not None:
+            self._handle_join(self._cluster.joins.take_unhandled(), now_ms)
+        if self.is_incomplete:
+            if now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
+                self._request_missing_hellos(now_ms)
+            self._sources.stop_awaiting_records_if_due(now_ms)
+        elif self.phase is BootstrapPhase.DISCOVERING:
+            self._advance_discovery(now_ms)  # if this ends the phase, the next one advances below
         match self.phase:
             case BootstrapPhase.ALONE:
                 if self._table.has_live:
@@ -358,10 +339,7 @@ class Bootstrap:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _STORED_DISCOVERING)
             case BootstrapPhase.COPYING:
                 self._group_commit.stage_meta(META_BOOTSTRAP, _STORED_COPYING)
-                record = None
-                if self._introducer is not None:
-                    record = IntroducerRecord(self._introducer, self._serves_while_copying).encode()
-                self._group_commit.stage_meta(META_BOOTSTRAP_SOURCE, record)
+                self._group_commit.stage_meta(META_BOOTSTRAP_SOURCE, self._copy.encode())
             case BootstrapPhase.COMPLETE:
                 for name in (META_BOOTSTRAP, META_RESTORED, META_BOOTSTRAP_SOURCE):
                     if self._group_commit.is_meta_staged(name) or self._store.get_meta(name) is not None:
@@ -372,7 +350,7 @@ class Bootstrap:
         assert is_announced, "the bootstrap phase is not announced"
         serves_partial_data = (
             self.phase is BootstrapPhase.COPYING
-            and self._source_wait.has_timed_out
+            and self._copy.source_wait.has_timed_out
             and self._sources.has_source
         )
         assert not serves_partial_data, "partial data is served although a source is reachable"
@@ -381,11 +359,13 @@ class Bootstrap:
 
     def _advance_discovery(self, now_ms: int) -> None:
         """Start to copy, start to serve or keep waiting, once the first ``DISCOVERY_MS`` has passed."""
-        has_received_rows = self._store.tree.root.row_count > 0 and not self._has_own_data
+        if now_ms < self._phase_started_ms + DISCOVERY_MS:
+            return
+        has_received_rows = self._store.tree.root.row_count > 0 and not self._had_rows_before_peers
         if self._peers.hellos and has_received_rows:
             # Rows that arrived by gossip show that the cluster has data, even if no Hello said so.
             self._peers.assume_live_peers_have_data()
-            self._start_copying("another node", now_ms)
+            self._start_copying("another node", introducer=None, now_ms=now_ms)
             self._scheduler.request_each(now_ms)
         elif not self._seed_wait.must_wait():
             self._enter(BootstrapPhase.ALONE, now_ms)
@@ -398,7 +378,7 @@ class Bootstrap:
     def _advance_confirming(self, now_ms: int) -> None:
         """Finish once peers have been live for a while, and none has given this node a reason to copy."""
         # A peer that is bootstrapping may know of data elsewhere.
-        if now_ms >= self._announcements_due_ms and not self._sources.has_bootstrapping_peer:
+        if now_ms >= self._phase_started_ms + DISCOVERY_MS and not self._sources.has_bootstrapping_peer:
             self._finish(reason=None)
 
     def _must_copy(self) -> bool:
@@ -409,8 +389,8 @@ class Bootstrap:
         peer rule out a copy. If the node is serving, later rows do too, since it has been accepting writes.
         """
         if self.phase in _NO_DATA_FOUND:
-            return not (self._has_own_data or self._store.tree.root.row_count)
-        return self.phase is BootstrapPhase.DISCOVERING and not self._has_own_data
+            return not (self._had_rows_before_peers or self._store.tree.root.row_count)
+        return self.phase is BootstrapPhase.DISCOVERING and not self._had_rows_before_peers
 
     def _has_remote_seeds(self) -> bool:
         return self._peers.has_remote_address(self._discovery.seeds)
@@ -425,32 +405,36 @@ class Bootstrap:
         themselves and accept writes. When the partition heals, both join the seeds' cluster and bootstrap.
         Having been complete in the old cluster does not count: only a peer with the new ID can be a source.
 
+        A node that was established in its old cluster probably has clients, so it serves while it copies.
         A restored node stays in its phase, since it is already waiting for a sync.
         """
         self._hellos_requested_ms = now_ms
         self._peers.handle_cluster_changed()
         self._sources.handle_cluster_changed()
         if self.phase is not BootstrapPhase.RESTORED:
-            # A node that was serving only because its seeds were silent becomes unready after all.
-            has_missed_seeds = self.phase is BootstrapPhase.ALONE and self._has_remote_seeds()
-            may_stay_ready = not self.is_bootstrapping and not has_missed_seeds
-            self._serves_while_copying = join.may_have_clients and may_stay_ready
-            self._introducer = join.introducer
-            self._start_copying("the cluster that this node has joined", now_ms)
+            keeps_serving = join.was_established and self._is_serving_normally()
+            data_holder = "the cluster that this node has joined"
+            self._start_copying(data_holder, join.introducer, now_ms, keeps_serving=keeps_serving)
         self.handle_members(now_ms)
 
-    def _start_copying(self, data_holder: str, now_ms: int) -> None:
-        """Enter the phase ``COPYING``. ``data_holder`` describes who has the data, for the log."""
+    def _is_serving_normally(self) -> bool:
+        """Return True if this node serves, and not merely because its seeds were silent."""
+        has_missed_seeds = self.phase is BootstrapPhase.ALONE and self._has_remote_seeds()
+        return not self.is_unready and not has_missed_seeds
+
+    def _start_copying(
+        self, data_holder: str, introducer: Introducer | None, now_ms: int, *, keeps_serving: bool = False
+    ) -> None:
+        """Enter ``COPYING``. ``introducer`` is the peer that announced data. ``data_holder`` is log text."""
+        self._copy.begin(introducer, now_ms, keeps_serving=keeps_serving)
         self._enter(BootstrapPhase.COPYING, now_ms)
-        self._source_wait.restart(now_ms)
-        if self._cluster.has_adopted_identity_with_data:
-            # This node has entered a cluster with data since startup. The peers met so far may have joined
-            # along with it, and be just as incomplete.
-            self._peers_with_old_records = frozenset(self._peers.hellos)
+        # The peers met so far may have entered the cluster along with this node, and be just as incomplete.
+        fellow_newcomers = tuple(self._peers.hellos) if self._cluster.is_newcomer else ()
+        self._sources.await_fresh_records(fellow_newcomers, now_ms)
         self.stage_metadata()
         self.handle_members(now_ms)
         # A node that serves while it copies cannot yet tell an absent key from one that it has not copied.
-        deferred_action = "serve clients" if self.is_bootstrapping else "report keys as absent only"
+        deferred_action = "serve clients" if self.is_unready else "report keys as absent only"
         reason = f"{data_holder} holds data: this node will {deferred_action} once it has a complete copy"
         self._effects.log("catching-up", reason=reason)
 
@@ -458,10 +442,10 @@ class Bootstrap:
 
     def _advance_copying(self, now_ms: int) -> None:
         if self._sources.has_source:
-            self._source_wait.restart(now_ms)  # the timeout counts only the time without a source
-        elif self._introducer is not None or self._peers.may_another_node_exist():
-            # Some other node is known or configured, so a source may yet appear. Keep the timeout running.
-            self._source_wait.escalate_if_due(now_ms)
+            self._copy.source_wait.restart(now_ms)  # the timeout counts only the time without a source
+        elif self._copy.may_source_appear():
+            # Try the other peers first, and eventually time out and serve the partial data.
+            self._copy.source_wait.escalate_if_due(now_ms)
         else:
             self._finish("there is no other node to catch up with")
 
@@ -479,55 +463,18 @@ class Bootstrap:
                 self._send_hello(peer.member.peer)
         self.handle_members(now_ms)
 
-    # -- finishing a copy
-
-    def _handle_source_sync(self, source: Address, at_ms: int) -> None:
-        """Finish the copy, unless it brought no rows and another source may still have some."""
-        if self._store.tree.root.row_count == 0:
-            self._peers.record_sync_without_rows(source)
-            if not self._peers.is_cluster_confirmed_empty():
-                self._handle_partial_sync(source, at_ms)
-                return
-        self._finish(_SYNCED_REASON)
-
-    def _handle_partial_sync(self, peer: Address, at_ms: int) -> None:
-        """If no complete copy is left, finish once this node has synced with every copying peer.
-
-        Suppose that the only source is lost for good while B and C are copying. Each would wait forever for
-        the other to become complete, although together they hold all the data that still exists.
-        """
-        are_member_records_in_flight = at_ms < self._announcements_due_ms
-        if are_member_records_in_flight or self._partial_copies.may_complete_copy_exist(self._introducer):
-            self._partial_copies.discard_syncs()
-            return
-        self._partial_copies.record_sync(peer)
-        unsynced = self._partial_copies.unsynced_peers()
-        if unsynced:
-            self._scheduler.request_at(unsynced[0], self._now_ms)
-        else:
-            self._finish(_SYNCED_REASON)
+    # -- changing the phase
 
     def _finish(self, reason: str | None) -> None:
         """Mark the copy as complete. ``reason`` is None if the start of the bootstrap was not logged."""
         self._enter(BootstrapPhase.COMPLETE, self._now_ms)
-        self._introducer = None
-        self._serves_while_copying = False
-        self._partial_copies.handle_bootstrap_finished()
+        self._copy.handle_bootstrap_finished()
         self._peers.handle_bootstrap_finished()
         self.stage_metadata()
         if reason:
             self._effects.log("caught-up", reason=reason)
 
-    # -- all phases
-
     def _enter(self, phase: BootstrapPhase, now_ms: int) -> None:
-        self._peers_with_old_records = frozenset()
-        self._partial_copies.discard_syncs()
         self.phase = phase
         self._phase_started_ms = now_ms
         self.announce()
-
-    @property
-    def _announcements_due_ms(self) -> int:
-        """When the Hellos and member records from the start of this phase have had time to arrive."""
-        return self._phase_started_ms + DISCOVERY_MS

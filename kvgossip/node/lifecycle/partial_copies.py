@@ -7,15 +7,14 @@ partial copies as complete.
 That is safe only once no node can have more, including nodes that are unreachable now. So this node waits:
 
     for                                  until
-    the *introducer*, the peer that      it is removed from the cluster, or returns with a new disk
-      said that the cluster has data
-    any other peer                       it is removed or replaced, or is known to be empty or bootstrapping
-    after a restart, also each seed      it has responded, or is a known member
+    the *introducer*, the peer that      it is removed from the cluster, returns with a new disk,
+      said that the cluster has data       or is live and may have joined after this node
+    a non-member that announced data     it becomes a member
+    each member                          it is removed or replaced, or is known to be empty or bootstrapping
+    after a restart: each seed           it has responded, or is a member
+    after a restart: a complete peer     none has been reachable for 30 seconds
 
-A live introducer that may have joined after this node counts as any other peer. A restarted node also waits
-until no complete peer has been reachable for 30 seconds.
-
-After that, ``bootstrap.py`` calls ``record_sync`` for each sync, and finishes when no peer is left to sync
+Then ``copy_progress.py`` calls ``record_sync`` for each sync, and finishes when no peer is left to sync
 with. If a reason to wait reappears, it calls ``discard_syncs`` and starts over.
 """
 
@@ -53,11 +52,11 @@ class PartialCopies:
 
     # -- where a complete copy may be
 
-    def may_complete_copy_exist(self, introducer: Introducer | None) -> bool:
+    def may_any_node_have_all_data(self, introducer: Introducer | None) -> bool:
         """Return True if any node, even an unreachable one, may have all the data."""
         if introducer and self._may_introducer_have_data(introducer):
             return True
-        if self._is_resumed and self._may_have_lost_introducer():
+        if self._is_resumed and self._may_have_unrecorded_introducer():
             return True
         if self._peers.has_non_member_with_data():
             return True
@@ -79,7 +78,7 @@ class PartialCopies:
         is_replaced = replica_now is not None and replica_now != introducer.replica
         return not (is_removed_from_cluster or is_replaced)
 
-    def _may_have_lost_introducer(self) -> bool:
+    def _may_have_unrecorded_introducer(self) -> bool:
         """Return True if this restarted node should wait for a peer that may have been its introducer.
 
         Releases up to 0.4.0 did not store the introducer. The check runs after every restart, whichever
@@ -113,6 +112,7 @@ class PartialCopies:
 
     def handle_bootstrap_finished(self) -> None:
         self._is_resumed = False
+        self._synced.clear()
 
     def unsynced_peers(self) -> list[Address]:
         """Return the live peers still to sync with: those that are copying and otherwise healthy."""

@@ -1,6 +1,7 @@
 """Tells a bootstrapping node which of its peers are complete, and since when.
 
-A node is *complete* if it is not bootstrapping. A *source* is a complete peer that has data. The bootstrap
+A bootstrapping node first asks its seeds whether the cluster has data, and then *copies* that data.
+A node is *complete* if it is doing neither. A *source* is a complete peer that has data. The bootstrap
 (``bootstrap.py``) ends with an anti-entropy exchange with a source. If the peer was in fact still copying,
 this node would mistake part of the data for all of it.
 
@@ -11,9 +12,9 @@ can mislead in two ways:
   its own copy at 10:00:02. B is complete now, but the exchange must not count. This node therefore notes when
   it saw B become complete, and requests another exchange at that moment.
 * It may be too old to show a bootstrap that has just begun. This node therefore checks it against the peer's
-  Hello (the handshake message).
+  Hello (the handshake message). After a restart or a join, it also allows time for fresh records to arrive.
 
-Each peer is in one of three states:
+Once that time has passed, each peer is in one of three states:
 
     state              entered when                          exchanges that count
     ASSUMED_COMPLETE   the peer is first seen                all
@@ -21,13 +22,14 @@ Each peer is in one of three states:
     BECAME_COMPLETE    its record and Hello end that doubt   those from then on
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
 from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.lifecycle.bootstrap_peers import BootstrapPeers, reports_complete
+from kvgossip.node.lifecycle.seed_wait import DISCOVERY_MS
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import Hello
@@ -54,22 +56,31 @@ class SourceTracker:
         peers: BootstrapPeers,
         scheduler: ExchangeScheduler,
         *,
-        knows_data_is_missing: Callable[[], bool],
-        has_found_no_data: Callable[[], bool],
+        is_local_incomplete: Callable[[], bool],
+        is_local_serving: Callable[[], bool],
     ) -> None:
-        """The two callbacks describe this node. Both return False while it still waits for its seeds."""
         self._table = table
         self._peers = peers
         self._scheduler = scheduler
-        self._knows_data_is_missing = knows_data_is_missing
-        self._has_found_no_data = has_found_no_data
+        self._is_local_incomplete = is_local_incomplete
+        """Returns True while this node is copying, or catching up after a restore."""
+        self._is_local_serving = is_local_serving
+        """Returns True if this node has started to serve because it found nothing to copy."""
         self._statuses: dict[Address, _PeerStatus] = {}
         self.has_source = False
         """True while a source is reachable."""
         self.has_bootstrapping_peer = False
         """True while the member record of a live peer shows a bootstrap."""
+        self.awaited_records: frozenset[Address] = frozenset()
+        """The peers whose member records may be out of date until ``records_due_ms``."""
+        self.records_due_ms = 0
+
+    def has_fresh_record(self, address: Address) -> bool:
+        return address not in self.awaited_records
 
     def was_complete_at(self, address: Address, at_ms: int) -> bool:
+        if not self.has_fresh_record(address):
+            return False
         status = self._statuses.get(address, _INITIAL_STATUS)
         if status.state is _State.BECAME_COMPLETE:
             return at_ms >= status.became_complete_ms
@@ -90,17 +101,13 @@ class SourceTracker:
         """Doubt the partner of an exchange if it is bootstrapping, down or not yet a member."""
         replica = self._peers.replica_at(address)
         if not any(peer.member.replica == replica and reports_complete(peer) for peer in self._table.live()):
-            self._doubt(address)
-
-    def handle_synced_across_clusters(self, address: Address) -> None:
-        """Doubt the partner, so that the exchange is repeated once both nodes are in one cluster."""
-        self._doubt(address)
+            self.doubt(address)
 
     def handle_cluster_changed(self) -> None:
         """Doubt all live peers. Having been complete in this node's former cluster proves nothing."""
         self._statuses.clear()
         for peer in self._table.live():
-            self._doubt(peer.member.peer)
+            self.doubt(peer.member.peer)
 
     def refresh(self, now_ms: int) -> None:
         """Update the state of every live peer from its member record and its last Hello."""
@@ -110,21 +117,34 @@ class SourceTracker:
             address = peer.member.peer
             if not reports_complete(peer):
                 self.has_bootstrapping_peer = True
-                self._doubt(address)
-                if DATA_INCOMPLETE in peer.member.troubles:
+                self.doubt(address)
+                if DATA_INCOMPLETE in peer.member.troubles:  # it is past asking its seeds
                     self._peers.record_copying(address, now_ms)
             elif not self._peers.has_hello_from(peer):
                 continue  # no Hello yet, or another replica has taken over its address
             elif self._hello_contradicts_record(address):
-                self._doubt(address)
+                self.doubt(address)
             else:
                 self._peers.record_complete(address)
                 self.has_source |= self._peers.has_data(address)
                 self._end_doubt(address, now_ms)
 
+    # -- waiting for fresh member records
+
+    def await_fresh_records(self, addresses: Iterable[Address], now_ms: int) -> None:
+        """Discount the exchanges with these peers for ``DISCOVERY_MS``. This replaces any earlier wait."""
+        self.awaited_records = frozenset(addresses)
+        self.records_due_ms = now_ms + DISCOVERY_MS
+
+    def stop_awaiting_records_if_due(self, now_ms: int) -> None:
+        if self.awaited_records and now_ms >= self.records_due_ms:
+            self.awaited_records = frozenset()
+            self._scheduler.request_each(now_ms)  # repeat the exchanges that did not count
+
     # -- transitions
 
-    def _doubt(self, address: Address) -> None:
+    def doubt(self, address: Address) -> None:
+        """Discount the exchanges with a peer until ``refresh`` finds it complete."""
         self._statuses[address] = _PeerStatus(_State.IN_DOUBT)
 
     def _end_doubt(self, address: Address, now_ms: int) -> None:
@@ -133,13 +153,13 @@ class SourceTracker:
         self._statuses[address] = _PeerStatus(_State.BECAME_COMPLETE, now_ms)
         # Skip the exchange if neither side knows of any data. Otherwise, empty nodes that start together
         # would each sync with all the others.
-        is_nothing_to_copy = not self._peers.has_data(address) and self._has_found_no_data()
+        is_nothing_to_copy = not self._peers.has_data(address) and self._is_local_serving()
         if not is_nothing_to_copy:
             self._scheduler.request(address, now_ms)
 
     def _hello_contradicts_record(self, address: Address) -> bool:
         """Return True if the peer may be incomplete even though its member record shows no bootstrap."""
-        if not self._knows_data_is_missing():
+        if not self._is_local_incomplete():
             return False  # this node has no copy in progress that a wrong record could end too early
         if not self._peers.has_same_cluster_id(address):
             return True  # the peer is complete only with respect to another cluster

@@ -11,8 +11,10 @@ changes on to the other components.
 * ``seed_discovery.py``: whether the seeds may still lead this node into another cluster.
 * ``merge_rules.py``: whether this node may merge with a peer that has another cluster ID.
 * ``identity_precedence.py``: whose identity survives that merge.
-* ``cluster_check.py``: applies both rules to each Hello.
+* ``identity_arbiter.py``: applies both rules, and their exceptions, to each Hello.
+* ``cluster_check.py``: admits or rejects the peer accordingly.
 * ``local_cluster.py``: this node's cluster identity, and how it changes in a merge.
+* ``join_history.py``: tells the bootstrap that this node has joined a cluster with data.
 * ``foreign_nodes.py``: the nodes that were rejected because they belong to another cluster.
 * ``introducer.py``: the peer through which this node joined a cluster with data.
 * ``zone_members.py``, ``full_disks.py``: views of the member table for replication.

@@ -15,7 +15,7 @@ Two nodes merge if either has a reason to. There are two kinds of reason:
 
 Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
 proposes the merge in its Hello, and says whether its reason is unconditional. B accepts the proposal.
-``cluster_check.py`` then decides which of the two IDs survives.
+``identity_arbiter.py`` then decides which of the two IDs survives.
 """
 
 from kvgossip.model.ids import Address, ReplicaId, StartNumber

@@ -114,7 +114,7 @@ class PeerRegistry:
         if not cluster.is_adoption_planned:
             self._announce_adopted_identity()
             return False
-        drops_members = cluster.is_joining_data_while_empty
+        drops_members = cluster.must_drop_members
         if drops_members:
             self._drop_members()
         cluster.apply_adoption()

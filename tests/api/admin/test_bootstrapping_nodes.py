@@ -190,7 +190,7 @@ def test_last_backup_metric_survives_restart(tmp_path: Path) -> None:
 def test_ready_node_cannot_be_declared_complete_while_its_source_is_reachable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Bootstrap, "is_bootstrapping", False)  # as in an established cluster after a join
+    monkeypatch.setattr(Bootstrap, "is_unready", False)  # as in an established cluster after a join
     with bootstrapping_node(monkeypatch) as (joiner, finish):
         replica = joiner.node.replica
         until(lambda: joiner.node.is_ready and replica.has_bootstrap_source)
