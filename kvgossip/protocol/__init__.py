@@ -14,6 +14,7 @@ In reading order:
 * ``peer_selection``, ``cross_zone``: zone-aware peer selection and replication between zones.
 * ``flow_control``: congestion windows, retransmission and bandwidth limits.
 * ``clock_skew``: estimates of the peers' wall-clock offsets.
+* ``clock_states``: whether a node trusts its own wall clock.
 * ``aggregation``: cluster-wide statistics by push-sum.
 * ``pubsub``: published messages. It runs beside the replica, and sends through a callback.
 

@@ -314,7 +314,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "protocol/clock_skew.py",
         "            del self._offsets_ms[replica]\n",
         "            del self._offsets_ms[replica]\n"
-        "            if self._state in _USES_AGREED_TIME: self._state = _State.UNCHECKED\n",
+        "            if isinstance(self._state, Corrected | Jumped): self._state = Unchecked()\n",
         "WrongClocksAreCorrected",
         first_seed=1,
     ),
