@@ -95,7 +95,7 @@ class Hello:
     (``protocol/swim/address_book.py``).
     """
     has_receiver_report: bool
-    """The sender already has the receiver's report, so the receiver need not respond."""
+    """Acknowledges the opposite report, the receiver's on the sender, so the receiver need not respond."""
     receiver_start: StartNumber
     """The process that the previous two fields refer to, or ``NO_START`` if it is unknown.
 
@@ -287,6 +287,13 @@ class DeliveryConfirmation(NamedTuple):
     excluding ``acked_to``. ``members`` is a hash of those peers and A, with which B checks that A has left
     nobody out. A is sending the writes in this push to the same peers, and expects to confirm them within
     ``wait_ms``.
+
+    The record has three forms:
+
+        form                               the receiver     ``wait_ms`` is the time until
+        ``members`` is a hash              holds back       the confirmation
+        ``members`` is NOT_ALL_REACHABLE   forwards         -
+        ``REPLAY_MARKER``                  never forwards   more replayed writes
     """
 
     members: int
@@ -684,9 +691,9 @@ class ClockTold:
     The responder will issue no further write with a timestamp up to ``until``. ``members`` is the fingerprint
     of the set of members that, in the responder's view, must agree to a horizon.
 
-    ``cleared_ms`` is a wall time. The responder has deleted the elements of every set and map that had
-    expired by then and whose TTL no node can still extend. The row that stores such a TTL may be removed only
-    after every member has reported this.
+    ``cleared_ms`` is the wall time up to which the responder has emptied expired sets and maps. It covers
+    those whose TTL no node can still extend. For example, if a set expired at 12:00, the row with its TTL
+    must stay until every member reports 12:00 or later.
     """
 
     number: int

@@ -15,10 +15,12 @@ Invariant: a node never adopts a clock that covers a write that it lacks. Two ru
 For example, this node pushes key K, and the peer rejects it. This node's clock covers the write of K, so it
 is not sent. The peer's clock can still be adopted, because this node has all of the peer's writes.
 
-The exception is a node that is *behind*: its clock lacks writes whose tombstones other nodes may already have
-garbage-collected. K could then be a deleted key, so peers check such a node's pushes and tell it which rows
-to drop. Adopting the peer's clock fills the gaps and thereby ends those checks. A node that is behind
-therefore adopts it only if all its pushes got through.
+A further rule keeps deleted keys from coming back. A node that is *behind* (it has missed a round of
+tombstone GC) adopts the peer's clock only if all its own pushes got through. Otherwise this could happen:
+
+1. While this node is away, the others delete K and collect the tombstone.
+2. This node pushes K. The peer rejects the push, and so never tells it to drop K.
+3. This node adopts the clock and is no longer behind, so peers stop checking its pushes. K spreads again.
 
 A large clock travels in parts. Each ``ClockShare`` request carries one part of the local clock, and its
 response, ``ClockShared``, one part of the peer's.
@@ -63,10 +65,10 @@ class ClockSwap:
         self._may_adopt_clock = self._may_send_clock = False
 
     def record_withheld_fetch(self) -> None:
-        """Record that this node's disk was full while it fetched keys that both nodes store.
+        """Keep the local clock from the peer, because a full local disk may have prevented a push.
 
-        This node normally merges the peer's version of such a key, and pushes the result back if it differs.
-        But peers withhold values from a full node. That push may then be missing, and the peer lack a write.
+        If both nodes store a key, this node pushes its version only after it has fetched and merged the
+        peer's. Peers withhold values from a node with a full disk, so neither step may have happened.
 
         The peer guards the other direction: if it has withheld a value, it refuses ``ClockShare``, so there
         is no clock to adopt (``full_disk_filter.py``).

@@ -118,6 +118,7 @@ class InFlightRequests:
         reservation = None
         if not isinstance(message, ExchangeOpen | ClockShare):
             reservation = self.window.reserve(message, now_ms)
+        # Requests and probes share one numbering. Only a probe sent from now on can prove this request lost.
         request = PendingRequest(
             message, local_keys, now_ms, reservation, first_probe_sequence=self.next_sequence
         )
@@ -240,7 +241,7 @@ class InFlightRequests:
         self._transmit(probe, now_ms)
 
     def _resend_lost(self, response: ExchangeResponse, probed_ms: int, now_ms: int) -> None:
-        """Retransmit the requests whose responses should have arrived before this probe response."""
+        """Retransmit the requests that preceded this answered probe in the same send queue."""
         for request in self._unanswered():
             if not request.was_overtaken_by(response):
                 continue
@@ -250,6 +251,7 @@ class InFlightRequests:
                 self._restart_retry_timer(now_ms)
 
     def _resend(self, request: PendingRequest, now_ms: int, *, is_loss_proven: bool) -> None:
+        """Send another copy. After a proven loss, its next timeout resends it without a probe."""
         request.record_resend(self.next_sequence, is_loss_proven=is_loss_proven)
         self._transmit(request.message, now_ms)
 

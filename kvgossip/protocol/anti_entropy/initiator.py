@@ -21,13 +21,20 @@ that is empty on one side is streamed without descending.
 Both nodes normally have the same *GC horizon*, the agreed set of writes whose tombstones may be removed
 (``model/gc/horizon.py``). Otherwise a collected row would look like a missing one. A node is *behind* if it
 lacks writes of another node's horizon. For example, A is cut off while B deletes a key and collects the
-tombstone. A still has the value, so B must check A's entries for deleted values. For that, A must be the
-initiator: as the responder, it would decline. If A has also collected a delete that B has missed, both nodes
-are behind, and A checks B's entries too (``is_peer_behind``).
+tombstone. A still has the value, so B must check A's entries for deleted values. A must be the initiator,
+because ``ExchangeOpen`` is the message that asks for this check. If A has also collected a delete that B has
+missed, both nodes are behind, and A checks B's entries too (``is_peer_behind``).
 
-This module moves the session through its phases. ``MerkleDiff`` finds the differences in each response,
-``RepairQueue`` turns them into requests, ``InFlightRequests`` sends and retransmits those, and ``ClockSwap``
-decides at the end whether each node may *adopt* (merge) the other's clock.
+This module moves the session through its phases, and delegates the rest:
+
+    MerkleDiff         finds the differences in each response
+    RepairQueue        turns them into requests
+    InFlightRequests   sends and retransmits the requests
+    FetchFollowUp      continues a partial fetch, and pushes rows that have since vanished from the peer
+    CollisionRepair    transfers the other key when a response shows that two keys share a hash
+    StaleRowCleaner    drops the local rows that the peer identifies as deleted
+    FullDiskFilter     withholds values from a peer whose disk is full
+    ClockSwap          decides at the end whether each node may *adopt* (merge) the other's clock
 
 Invariant: an unfinished session always has a request in flight, has a merge in progress, or is waiting for
 the bandwidth limit.

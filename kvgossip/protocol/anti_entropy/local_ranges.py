@@ -34,8 +34,10 @@ from kvgossip.store.interface import HashRow, Store, TreePosition
 from kvgossip.store.merkle_tree import Fingerprint
 from kvgossip.wire.messages import RangeChildren, RangeRows
 
+SINGLE_HASH_BITS = HASH_BITS
+"""A range with a prefix this long is a single hash. It has no children, so it is always listed."""
 COLLIDING_ROWS_MAX = 4_096
-"""A single hash cannot be split: all keys that share it are listed, up to this many."""
+"""The most keys that are listed for a single hash."""
 
 _SUM_AND_COUNT = struct.Struct(">16sQ")
 
@@ -110,34 +112,9 @@ class RangeView:
         return digest
 
     def describe(self, ranges: Sequence[HashRange]) -> RangeDescriptions:
-        """Describe each range by the fingerprints of its children or by a listing of its rows.
-
-        A listing resolves a range in this round trip. If any range is too large to list, another round trip
-        is needed anyway, so the others are listed only if that takes no more bytes than their fingerprints.
-        """
-        # ``is_at_or_above_leaves`` is True if the tree stores the row count of a range. A range smaller than
-        # a leaf of the tree has to be read to be counted.
-        tree = self._store.tree
-        rows_by_range = self._read(
-            hash_range
-            for hash_range in ranges
-            if hash_range.bits == HASH_BITS
-            or not tree.is_at_or_above_leaves(hash_range.prefix, hash_range.bits)
-        )
-        # A single hash cannot be split, so it is always listed.
-        splittable = [hash_range for hash_range in ranges if hash_range.bits < HASH_BITS]
-        row_counts: dict[HashRange, int] = {}
-        for hash_range in splittable:
-            if hash_range in rows_by_range:
-                row_counts[hash_range] = len(rows_by_range[hash_range])
-            else:
-                row_counts[hash_range] = self.row_count(hash_range)
-
-        listed_max = self._rows_listed_max
-        if any(row_count > listed_max for row_count in row_counts.values()):
-            # Up to this many rows, a listing is no larger than the fingerprints of the children.
-            listed_max = min(listed_max, BREAK_EVEN_ROW_COUNT)
-        too_large = {hash_range for hash_range in splittable if row_counts[hash_range] > listed_max}
+        """Describe each range by the fingerprints of its children or by a listing of its rows."""
+        rows_by_range = self._read(self._without_stored_count(ranges))
+        too_large = self._too_large_to_list(ranges, rows_by_range)
         to_list = [hash_range for hash_range in ranges if hash_range not in too_large]
         to_split = [hash_range for hash_range in ranges if hash_range in too_large]
 
@@ -154,7 +131,7 @@ class RangeView:
 
         Raises ``RemoteError`` if the number of fingerprints is wrong.
         """
-        if hash_range.bits == HASH_BITS or len(remote) != FINGERPRINT_BYTES * hash_range.child_count:
+        if hash_range.bits == SINGLE_HASH_BITS or len(remote) != FINGERPRINT_BYTES * hash_range.child_count:
             raise RemoteError(
                 f"a range of {hash_range.bits} bits does not have {len(remote) // FINGERPRINT_BYTES} children"
             )
@@ -186,7 +163,7 @@ class RangeView:
             local: RowListing = {}
             unmatched_rows = []
             rows = rows_by_range[hash_range]
-            is_truncated = hash_range.bits < HASH_BITS and len(rows) > self._rows_listed_max
+            is_truncated = hash_range.bits < SINGLE_HASH_BITS and len(rows) > self._rows_listed_max
             if read_all_listed and is_truncated:
                 rows = self._read_remaining_listed(rows, remote)
             for row in rows:
@@ -198,6 +175,36 @@ class RangeView:
                 RangeComparison(hash_range, remote, local, unmatched_rows, len(rows_by_range[hash_range]))
             )
         return comparisons
+
+    def _without_stored_count(self, ranges: Sequence[HashRange]) -> list[HashRange]:
+        """Return the ranges that must be read to be counted, because they are smaller than a tree leaf."""
+        tree = self._store.tree
+        return [
+            hash_range
+            for hash_range in ranges
+            if hash_range.bits == SINGLE_HASH_BITS
+            or not tree.is_at_or_above_leaves(hash_range.prefix, hash_range.bits)
+        ]
+
+    def _too_large_to_list(
+        self, ranges: Sequence[HashRange], already_read: dict[HashRange, list[HashRow]]
+    ) -> set[HashRange]:
+        """Choose the ranges to describe by their children.
+
+        A listing resolves a range in this round trip. If any range exceeds the listing limit, another round
+        trip is needed anyway, so the others are listed only if that takes no more bytes than fingerprints.
+        """
+        row_counts = {
+            hash_range: len(already_read[hash_range])
+            if hash_range in already_read
+            else self.row_count(hash_range)
+            for hash_range in ranges
+            if hash_range.bits < SINGLE_HASH_BITS
+        }
+        listed_max = self._rows_listed_max
+        if max(row_counts.values(), default=0) > listed_max:
+            listed_max = min(listed_max, BREAK_EVEN_ROW_COUNT)
+        return {hash_range for hash_range, row_count in row_counts.items() if row_count > listed_max}
 
     def _read_remaining_listed(self, rows: list[HashRow], remote: RowListing) -> list[HashRow]:
         """Extend the first ``rows`` of a range with the rows at any later hashes that the peer listed."""
@@ -216,7 +223,7 @@ class RangeView:
         found: dict[HashRange, list[HashRow]] = {}
         divisible = []
         for hash_range in ranges:
-            if hash_range.bits < HASH_BITS:
+            if hash_range.bits < SINGLE_HASH_BITS:
                 divisible.append(hash_range)
             else:
                 found[hash_range] = self._store.scan_hashes(

@@ -29,7 +29,9 @@ from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
 
 MESSAGES_PER_WINDOW = 4
-"""A message takes at most a quarter of the window, and a quarter of a second under a bandwidth limit."""
+"""A message takes at most a quarter of the window."""
+LIMITED_MESSAGES_PER_S = 4
+"""Under a bandwidth limit, a message takes at most a quarter of a second."""
 MESSAGE_BYTES_MIN = 2 << 10
 ROUND_TRIP_MS_PER_REQUEST = 4
 """A high-latency link is allowed one concurrent request per this much round-trip time."""
@@ -74,8 +76,9 @@ class RequestWindow:
     def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, missing_count: int = 0) -> None:
         """``round_trip_ms`` was measured on ``ExchangeOpen``.
 
-        ``missing_count`` is the difference between the two nodes' row counts, which predicts the size of the
-        transfer.
+        ``missing_count`` is the difference between the two nodes' row counts. A LAN normally allows
+        ``LAN_REQUESTS`` requests. If more rows are missing than fit in that many batches, it allows as many
+        requests as those batches take.
         """
         self._lan_requests_max = (
             lan_requests_max(tuning, missing_count) if link.supports_size_limit else LAN_REQUESTS
@@ -109,7 +112,7 @@ class RequestWindow:
         """The size at which the next request or its response is full."""
         size = min(self._window.size_bytes // MESSAGES_PER_WINDOW, WINDOW_BYTES_MAX // self.requests_max)
         if self._bandwidth is not None:
-            size = min(size, self._bandwidth.bytes_per_s // MESSAGES_PER_WINDOW)
+            size = min(size, self._bandwidth.bytes_per_s // LIMITED_MESSAGES_PER_S)
         return min(max(size, MESSAGE_BYTES_MIN), self._tuning.batch_bytes_max)
 
     @property

@@ -4,9 +4,16 @@ After ``ExchangeOpen``, the initiator compares hash ranges (``Compare``), pulls 
 entries (``Give``), and finally swaps *node clocks* (``ClockShare``), the version vectors of all writes that
 each side has applied. ``session_table.py`` tracks the sessions, and ``response_builder.py`` reads the rows.
 
-Several peers should not push the same missing entries here. A session that may push therefore takes this
-node's one *transfer slot*, and other such sessions are told to retry. A session that gets no request for
-``ACTIVE_MS`` stops blocking the slot and may be evicted. After ``SESSION_IDLE_MS`` it expires.
+Several peers should not push the same missing entries here. A session that may push therefore takes a
+*transfer slot*, or is told to retry. A session under a bandwidth limit may take hours, so it does not block
+one without a limit:
+
+    holder of a slot    new unlimited session    new limited session
+    unlimited           retries                  retries
+    limited             takes a second slot      retries
+
+A session without a request for ``ACTIVE_MS`` stops blocking others and may be evicted. After
+``SESSION_IDLE_MS`` it expires.
 
 An initiator is *behind* if it has missed a round of tombstone GC (``model/gc/horizon.py``). It may then push
 values that the other nodes have deleted, and for which no tombstone remains. The session records
@@ -88,7 +95,7 @@ class ExchangeResponder:
         is_limited: bool = False,
         uses_own_limit: bool = False,
     ) -> None:
-        """Open a session, or respond "busy" if it needs the transfer slot and cannot have it.
+        """Open a session, or respond "busy" if it needs a transfer slot and cannot have one.
 
         ``may_receive`` is False while an exchange that this node initiated is receiving entries.
         ``is_limited`` means that a bandwidth limit applies to the session, and ``uses_own_limit`` that the
@@ -110,7 +117,7 @@ class ExchangeResponder:
         # A peer initiates one exchange at a time, so its earlier sessions are over.
         self.sessions.release_transfer_slot_of(sender)
         needs_slot = not roots_match and _needs_transfer_slot(message, uses_own_limit=uses_own_limit)
-        is_slot_free = may_receive and self._is_transfer_slot_free(now_ms, is_limited=is_limited)
+        is_slot_free = may_receive and not self.sessions.is_receiving(now_ms, include_limited=is_limited)
         if needs_slot and not is_slot_free:
             self._outbox.send(sender, ExchangeOver(message.session, is_busy=True))
             return
@@ -203,10 +210,6 @@ class ExchangeResponder:
         return ExchangeOpened(
             message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
         )
-
-    def _is_transfer_slot_free(self, now_ms: int, *, is_limited: bool) -> bool:
-        """A session under a bandwidth limit may take hours, so it blocks only other limited sessions."""
-        return not self.sessions.is_receiving(now_ms, include_limited=is_limited)
 
     def _new_full_disk_filter(self, initiator: Address, *, clocks_differ: bool) -> FullDiskFilter:
         """Withhold values while the initiator's disk is full, because it would discard them.

@@ -100,6 +100,10 @@ class _ResponseBatch:
         return True
 
     @property
+    def free_rows(self) -> int:
+        return self.rows_max - len(self.entries)
+
+    @property
     def is_full(self) -> bool:
         return (
             self.size >= self.bytes_max
@@ -185,20 +189,21 @@ class ResponseBuilder:
     def _add_range(
         self, batch: _ResponseBatch, first: int, last: int, after: Key | None
     ) -> tuple[int, Key | None] | None:
-        """Add the rows of one range. Return the position at which to resume, or None if they all fit."""
+        """Add the rows of one range. Return the position at which to resume, or None if they all fit.
+
+        The batch alone decides what fits. The counts here and in ``_fill`` only limit how far to read ahead.
+        """
         likely_to_fit = batch.bytes_max // SCANNED_ROW_BYTES + 1  # the last row may cross the byte limit
         next_hash = first
         while True:
-            free_count = batch.rows_max - len(batch.entries)
-            scan_count = min(free_count, likely_to_fit) + 1  # the extra row shows whether more remain
+            scan_count = min(batch.free_rows, likely_to_fit) + 1  # the extra row shows whether more remain
             rows = self._store.scan_positions(next_hash, last, rows_max=scan_count, after=after)
             added_count = self._fill(batch, rows)
             if added_count:
                 next_hash, after = rows[added_count - 1]
-            found_count = len(rows)
-            if added_count < found_count:  # the batch is full
+            if added_count < len(rows):  # the batch is full
                 return next_hash, after
-            if found_count < scan_count:  # the range is exhausted
+            if len(rows) < scan_count:  # the range is exhausted
                 return None
 
     def _new_batch(self, request: Compare | Fetch, *, rows_max: int) -> _ResponseBatch:
@@ -217,7 +222,8 @@ class ResponseBuilder:
             return
         remote, local = comparison.remote, comparison.local
         # Both listings map key hash -> row digest -> timestamp. Send the local rows that the initiator did
-        # not list (``unmatched_rows``), except where its own row is newer.
+        # not list (``unmatched_rows``), except where its own row is newer. If neither row is newer, the
+        # initiator merges the two and pushes the result back.
         newer_at_initiator = {
             key_hash
             for key_hash, remote_rows in remote.items()
@@ -244,7 +250,7 @@ class ResponseBuilder:
         """
         added_count, read_count = 0, INITIAL_READ_COUNT
         while added_count < len(rows) and not batch.is_full:
-            end = added_count + min(read_count, batch.rows_max - len(batch.entries))
+            end = added_count + min(read_count, batch.free_rows)
             added_count += batch.add_until_full(self._load([key for _, key in rows[added_count:end]]))
             read_count *= 2
         return added_count

@@ -73,8 +73,8 @@ class ZoneRouter:
         """Tracks whether this node is the gateway, and when it must bypass the gateway."""
         self._delegation = self._role.delegation
         """The exchanges that this node has asked its gateway to run."""
-        self._follow_ups = Cascades(tuning, self._role, self._gateway_syncs, schedule_exchange)
-        """Schedules the follow-up exchanges that pass repaired entries on to neighbors and other zones."""
+        self._cascades = Cascades(tuning, self._role, self._gateway_syncs, schedule_exchange)
+        """Schedules *cascades*: exchanges that pass repaired entries on to neighbors and other zones."""
 
         # Which exchanges may start.
         self._bootstrap_sources = BootstrapSources(self._reachability)
@@ -111,10 +111,11 @@ class ZoneRouter:
         self._reachability.set_map(zone_map)
         self._gateway_syncs.set_map(zone_map)
         self._role.set_map(zone_map)
-        self._follow_ups.set_map(zone_map)
+        self._cascades.set_map(zone_map)
         self._bootstrap_sources.set_map(zone_map)
         self._rejoin_delay.start_if_returning(previous, zone_map, now_ms)
         if self._is_gateway(now_ms):
+            # A member that is gone may not have passed its writes on.
             self._gateway_syncs.resync_after_member_loss(previous, now_ms)
 
     def handle_leaving(self, peer: Address) -> None:
@@ -155,7 +156,7 @@ class ZoneRouter:
 
     def handle_periodic_round(self, now_ms: int) -> None:
         """In addition to its random peer, a gateway syncs with the other zones in turn."""
-        self._follow_ups.handle_periodic_round()
+        self._cascades.handle_periodic_round()
         if self._map.same_zone and self._map.other_zones and self._is_gateway(now_ms):
             self._gateway_syncs.schedule_next_zone(now_ms)
 
@@ -206,7 +207,7 @@ class ZoneRouter:
 
     def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
         """Schedule exchanges that pass on newly repaired entries. ``is_bulk`` means too many to gossip."""
-        self._follow_ups.handle_merged(sender, session, is_bulk=is_bulk, now_ms=now_ms)
+        self._cascades.handle_merged(sender, session, is_bulk=is_bulk, now_ms=now_ms)
 
     def receive(
         self, sender: Address, message: messages.GatewayAsk | messages.GatewayAnswer, now_ms: int
@@ -219,6 +220,7 @@ class ZoneRouter:
         if remote_gateway is not None and self._is_gateway(now_ms):
             outcome = self._gateway_syncs.answer(message, remote_gateway, now_ms)
         else:
+            # The two member tables differ. The neighbor is told to wait a while for them to agree.
             outcome = self._gateway_syncs.answer_misdirected(message)
         self._outbox.send(sender, messages.GatewayAnswer(message.zone, outcome))
 

@@ -14,6 +14,9 @@ several nodes of B. There are three outcomes:
 
 In the last two cases, B's ``accepts_pushes`` is False until any frame arrives from B. A queue that overflows
 also leaves its oldest key to anti-entropy.
+
+Each ``RemoteZone`` has a ``queue`` (what to send), ``receivers`` (to which node) and a ``route`` (directly or
+through a relay).
 """
 
 from itertools import count
@@ -236,7 +239,7 @@ class ZoneSender:
         Callers pass the relay in place of a relayed zone, so only an unreachable zone misses updates.
         """
         if not zone.accepts_pushes:
-            # Anti-entropy may still get through, by way of the node that runs it for this node's zone.
+            # Anti-entropy may still get through, because our zone's gateway node runs it.
             if zone.anti_entropy_due_ms is None:
                 zone.anti_entropy_due_ms = now_ms + self._tuning.rumor_timeout_ms
             return
@@ -305,7 +308,9 @@ class ZoneSender:
         * ``REPLACED``: another node becomes the receiver, and the queue is kept for it.
         """
         if probe_result is ProbeResult.UNREACHABLE:
-            self.relays.stop_relaying_through(zone, zone.queue.take_all(), now_ms)
+            undelivered = zone.queue.take_all()
+            # If the zone was a relay, the updates that it should have forwarded go directly to their targets.
+            self.relays.stop_relaying_through(zone, undelivered, now_ms)
             self.relays.schedule_search(zone, now_ms)
             self._leave_to_anti_entropy(zone)
         elif probe_result is ProbeResult.RECOVERED and len(zone.queue.small_window.unsent) > self._resent_max:

@@ -84,7 +84,11 @@ class ZoneQueue:
         return (push_bytes + chunk_bytes) // SLOW_BYTES_PER_MS
 
     def add(self, update: Update) -> None:
-        """Queue an update, which takes the place of any earlier update of its key."""
+        """Queue an update, which takes the place of any earlier update of its key.
+
+        It always inherits the earlier update's ``lineage``, but its ``relay_to`` only if that update is
+        unsent. One in flight does its own forwarding, and ``requeue`` hands that over if its push fails.
+        """
         key = update.key
         earlier = self.unacked.get(key)  # either unsent or in flight
         if earlier is not None:
@@ -98,7 +102,6 @@ class ZoneQueue:
         if unsent is None:
             unsent = self.small_window.unsent.get(key)
         if unsent is not None:
-            # The earlier update was not in flight and will now never be sent, so this one does both jobs.
             update.relay_to |= unsent.relay_to
             update.is_forward_only = update.is_forward_only and unsent.is_forward_only
         self.unacked[key] = self.small_window.unsent[key] = update

@@ -14,6 +14,8 @@ Three delays let writes share a push:
   it was sent, much as in Nagle's algorithm.
 """
 
+from collections.abc import Collection
+
 from kvgossip.config import Tuning
 from kvgossip.protocol.gossip.log_buffer import LogBuffer
 from kvgossip.protocol.gossip.log_confirmations import LogConfirmations
@@ -53,6 +55,19 @@ class LogSender:
     def schedule_round(self, now_ms: int) -> None:
         """Schedule a push to every peer, after the coalescing delay and the pacer's pause."""
         self.schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
+
+    @property
+    def is_round_paused(self) -> bool:
+        """True if the next round is only waiting for the pacer's pause to end."""
+        return self.send_at_ms == self._pacer.pause_ends_ms
+
+    def run_round_if_due(self, cursors: Collection[LogCursor], now_ms: int) -> None:
+        if self.send_at_ms is None or now_ms < self.send_at_ms:
+            return
+        self.send_at_ms = None
+        self._pacer.record_round([cursor.round_trip_ms for cursor in cursors], now_ms)
+        for cursor in cursors:
+            self.send(cursor, now_ms)
 
     def send(self, cursor: LogCursor, now_ms: int) -> None:
         """Send a peer as many pushes as its window allows."""

@@ -261,15 +261,9 @@ class ReplicationLog:
             if cursor.pushes and cursor.timer.deadline_ms <= now_ms:
                 self._sender.time_out(cursor, now_ms)
             cursor.replay.handle_timer(now_ms)
-        if self._sender.send_at_ms is not None and self._sender.send_at_ms <= now_ms:
-            self._sender.send_at_ms = None
-            self._pacer.record_round([cursor.round_trip_ms for cursor in self._cursors.values()], now_ms)
-            for cursor in self._cursors.values():
-                self._sender.send(cursor, now_ms)
-        # If a round is only waiting for the pacer's pause to end, its pushes will carry the confirmation,
-        # which then needs no message of its own.
-        is_round_paused = self._sender.send_at_ms == self._pacer.pause_ends_ms
-        self._confirmations.handle_timer(now_ms, is_push_coming=is_round_paused)
+        self._sender.run_round_if_due(self._cursors.values(), now_ms)
+        # The pushes of a paused round will carry the confirmation, which then needs no message of its own.
+        self._confirmations.handle_timer(now_ms, is_push_coming=self._sender.is_round_paused)
 
     def next_deadline_ms(self) -> int | None:
         deadlines = [

@@ -128,22 +128,19 @@ class RumorMonger:
             lineage = self._supersede(old, lineage)
 
         # If the version was merged with a local write that no peer has been sent, even ``source`` lacks it.
-        informed_peer = None if old is not None and old.is_unsent_local_write else source
-        if informed_peer is not None and not self._must_forward(informed_peer, replaced=old):
+        # It then spreads like a local write.
+        if old is not None and old.is_unsent_local_write:
+            source = None
+        if source is not None and not self._must_forward(source, replaced=old):
             return
 
-        self._made_hot_count += 1
-        known_by = set() if informed_peer is None else {informed_peer}
-        rumor = Rumor(
-            key,
-            digest,
-            known_by,
-            is_unsent_local_write=informed_peer is None,
-            lineage=lineage,
-        )
+        known_by = set() if source is None else {source}
+        rumor = Rumor(key, digest, known_by, is_unsent_local_write=source is None, lineage=lineage)
         self._hot.by_key[key] = rumor
+        self._made_hot_count += 1
+
         origin_reaches_all = len(self._targets) <= self._tuning.own_fanout
-        if informed_peer is not None and not was_deferred and origin_reaches_all:
+        if source is not None and not was_deferred and origin_reaches_all:
             # The origin is sending it to every peer right now. As a backup, this node joins in a round later.
             self._hot.schedule_later_round(rumor, now_ms)
         else:

@@ -1,20 +1,20 @@
 """The ``Hello`` handshake: maps peer addresses to replica IDs and detects cloned data directories.
 
 The transport proves only that a peer has the cluster secret. A ``Hello`` adds the sender's identity: its
-replica ID, and a random *start number* that identifies the process. Each side also sends its *view* of the
+replica ID, and a random *start number* that identifies the process. Each side also sends a *report* on the
 other: the previous process that it knew under that replica ID. If that process has a restart count at least
 as high as the receiver's, the receiver runs on a *clone*, a copy of a data directory
 (``clone_detection.py``). A first contact goes like this:
 
     A -> B   I am A.
-    B -> A   I am B. This is my view of you.
-    A -> B   I am A. This is my view of you, and I have received yours.
+    B -> A   I am B. This is my report on you.
+    A -> B   I am A. This is my report on you, and I have received yours.
 
 A ``Hello`` has these fields:
 
     sender                 "I am A."
-    receiver               "This is my view of you."
-    has_receiver_report    "I have received your view of me."
+    receiver               "This is my report on you."
+    has_receiver_report    "I have received your report on me."
     receiver_start         "I am talking to the process with this start number." (``NO_START`` if unknown)
 
 Nothing else is accepted from an address before its ``Hello``. An earlier frame is dropped and answered with a
@@ -40,10 +40,10 @@ Usually there are none. There are one or two while clones of a data directory ha
 
 @dataclass(slots=True)
 class _Handshake:
-    """The identity of the peer at one address, and whether it has sent its view of this node."""
+    """The identity of the peer at one address, and whether it has sent its report on this node."""
 
     identity: ReplicaInfo | None = None
-    has_peer_view: bool = False
+    has_peer_report: bool = False
 
 
 class AddressBook:
@@ -63,9 +63,9 @@ class AddressBook:
         return None if handshake is None or handshake.identity is None else handshake.identity.replica
 
     def is_handshake_complete(self, address: Address) -> bool:
-        """Return True once the peer has sent its view of this node. No data is exchanged before that."""
+        """Return True once the peer has sent its report on this node. No data is exchanged before that."""
         handshake = self._handshakes.get(address)
-        return handshake is not None and handshake.has_peer_view
+        return handshake is not None and handshake.has_peer_report
 
     def is_unknown(self, address: Address) -> bool:
         """Return True if there has been no contact with ``address``, so a ``Hello`` must be sent first."""
@@ -85,7 +85,7 @@ class AddressBook:
     def handle_new_identity(self) -> None:
         """Invalidate all handshakes, because this node has taken a new replica ID."""
         for handshake in self._handshakes.values():
-            handshake.has_peer_view = False
+            handshake.has_peer_report = False
 
     def forget(self, address: Address) -> None:
         """Require a new ``Hello`` from ``address``."""
@@ -112,25 +112,22 @@ class AddressBook:
         self._outbox.send(to, self.hello_for(to, local))
 
     def hello_for(self, to: Address, local: ReplicaInfo) -> Hello:
-        """Build a ``Hello`` that includes this node's view of the replica at ``to``.
-
-        The first call for a peer's process also freezes that view, so that the process cannot influence it.
-        """
+        """Build a ``Hello`` that includes this node's report on the replica at ``to``."""
         handshake = self._handshakes.setdefault(to, _Handshake())
         identity = handshake.identity
         if identity is None:
             return Hello(
-                local, receiver=None, has_receiver_report=handshake.has_peer_view, receiver_start=NO_START
+                local, receiver=None, has_receiver_report=handshake.has_peer_report, receiver_start=NO_START
             )
         return Hello(
             local,
             receiver=self._history.prior_view(identity),
-            has_receiver_report=handshake.has_peer_view,
+            has_receiver_report=handshake.has_peer_report,
             receiver_start=identity.start_number,
         )
 
     def handle_hello(self, sender: Address, hello: Hello, local: ReplicaInfo) -> bool:
-        """Record the sender's identity, and respond until both sides have exchanged their views.
+        """Record the sender's identity, and respond until both sides have exchanged their reports.
 
         Return True if this process was not previously known at ``sender``.
         """
@@ -138,14 +135,15 @@ class AddressBook:
         is_new = handshake.identity is None or not _is_same_process(handshake.identity, hello.sender)
         handshake.identity = hello.sender
         if is_new:
-            handshake.has_peer_view = False
+            handshake.has_peer_report = False
 
         is_for_this_process = hello.receiver_start == local.start_number  # not for one before a restart
-        brings_peer_view = hello.receiver is not None and hello.receiver.replica == local.replica
-        if is_for_this_process and brings_peer_view:
-            handshake.has_peer_view = True
+        brings_peer_report = hello.receiver is not None and hello.receiver.replica == local.replica
+        if is_for_this_process and brings_peer_report:
+            handshake.has_peer_report = True
 
-        # Build the response even if it is not sent, to freeze the view before the peer's writes arrive.
+        # ``ProcessHistory`` saves the first report on each process. Build it now, even if it is not sent,
+        # so that the peer's own writes cannot influence it.
         response = self.hello_for(sender, local)
         if needs_response(hello, local):
             self._outbox.send(sender, response)
@@ -169,5 +167,5 @@ def _is_same_process(first: ReplicaInfo, second: ReplicaInfo) -> bool:
 
 
 def needs_response(hello: Hello, local: ReplicaInfo) -> bool:
-    """Return True unless the sender of ``hello`` has already received this process's view of it."""
+    """Return True unless the sender of ``hello`` has already received this process's report on it."""
     return not (hello.receiver_start == local.start_number and hello.has_receiver_report)
