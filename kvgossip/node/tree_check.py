@@ -18,8 +18,9 @@ from typing import NamedTuple
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.store.hash_ranges import hash_range
 from kvgossip.store.interface import HASH_MAX, Store
-from kvgossip.store.merkle_tree import LeafCorrection, hash_range
+from kvgossip.store.merkle_tree import LeafCorrection
 
 STEP_ROWS = 256
 STEP_LEAVES = 64

@@ -14,19 +14,14 @@ the next lookup by another reader takes them out again.
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 
-from sortedcontainers import SortedList
-
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.expiry import CollectionExpiry
-from kvgossip.model.crdt.reads import visible_value
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.encoding.mv_registers import peek_sibling
 from kvgossip.model.ids import Key, collection_of, element_bounds, is_element
 from kvgossip.model.tokens.session_token import DotSpans, widen_spans
 from kvgossip.store.interface import RowChange, Store
+from kvgossip.store.live_keys import LiveKeys
 
 PAGE_ROWS = 512
 """The most rows that one lookup indexes. It also limits the staged and the expired rows that it applies."""
@@ -37,9 +32,6 @@ MEMORY_BYTES_MAX = 32 << 20
 """The limit for all indexes together. The least recently used ones are dropped first."""
 MEMORY_LIMIT_DIVISOR = 16
 """The indexes also take no more than the process's memory limit divided by this number."""
-_INDEX_BYTES = 2_048
-_KEY_OVERHEAD_BYTES = 56
-_TTL_OVERHEAD_BYTES = 160
 
 StagedRows = Callable[[Key, Key, int], Mapping[Key, bytes | None]]
 """Returns the uncommitted rows between two keys, up to a number. None stands for a removed row."""
@@ -53,25 +45,15 @@ class ElementIndex:
         self._memory_bytes_max = memory_bytes_max
         self._start, self._collection_end = element_bounds(collection)
         self.end = self._start
-        self.keys: SortedList[Key] = SortedList()
+        self.live = LiveKeys(cutoff)
+        """Decides from each row whether its element is live, and tracks when it expires."""
+        self.keys = self.live.keys
         self.dot_spans: DotSpans = {}
         """The committed writes that the index reflects, deletes included, for session tokens."""
         self.rows_read = 0
-        """The work of the latest lookup."""
-        self.memory_bytes = _INDEX_BYTES
-        self._cutoff = cutoff
-        """Writes before this timestamp have expired with the whole collection."""
-        self._latest_stamp = STAMP_ZERO
-        """No live element was written after this timestamp."""
-        self.has_counters = False
-        """True if any row was a counter. Deleting the map must then also find the expired ones, by a scan."""
+        """The work of the latest lookup, which the reader counts toward its own limits."""
         self._wall_ms = 0
         """The time of the latest lookup."""
-        self.valid_from_ms = 0
-        """Before this time, an element that was left out as expired may still have been live."""
-        self._expires_ms: dict[Key, int] = {}
-        """The live elements with a TTL of their own. ``_expiry_queue`` sorts them by time."""
-        self._expiry_queue: SortedList[tuple[int, Key]] = SortedList()
         self._staged: dict[Key, bytes | None] = {}
         """The uncommitted rows that the latest lookup applied in place of the committed ones."""
 
@@ -82,12 +64,16 @@ class ElementIndex:
     @property
     def lists_all_deletable(self) -> bool:
         """True if deleting ``keys`` deletes the collection. That would miss any expired counter."""
-        return self.is_complete and not self.has_counters
+        return self.is_complete and not self.live.has_counters
+
+    @property
+    def valid_from_ms(self) -> int:
+        """A result that is cached from this index holds from this time until ``next_expiry_ms``."""
+        return self.live.valid_from_ms
 
     @property
     def next_expiry_ms(self) -> int:
-        """The earliest expiry time of a live element, or 0. It excludes the TTL of the collection."""
-        return self._expiry_queue[0][0] if self._expiry_queue else 0
+        return self.live.next_expiry_ms
 
     def count(self, start: Key, end: Key) -> int:
         return int(self.keys.bisect_left(end) - self.keys.bisect_left(start))
@@ -96,26 +82,12 @@ class ElementIndex:
         first = self.keys.bisect_left(start)
         return list(self.keys[first : min(first + count_max, self.keys.bisect_left(end))])
 
-    def clear_if_all_expired(self, cutoff: Stamp) -> None:
-        """Adopt a later ``cutoff`` if it hides every element, which saves rebuilding an empty index."""
-        has_all_expired = cutoff > max(self._cutoff, self._latest_stamp)
-        if has_all_expired:
-            self._cutoff = cutoff
-            self.keys.clear()
-            self._expires_ms.clear()
-            self._expiry_queue.clear()
-            self.memory_bytes = _INDEX_BYTES
-
-    def is_valid_for(self, cutoff: Stamp, wall_ms: int) -> bool:
-        """Return False if the index must be rebuilt for a reader with this cutoff and time."""
-        return cutoff == self._cutoff and wall_ms >= self.valid_from_ms
-
     def catch_up(self, position: Key, wall_ms: int, staged_rows: StagedRows | None) -> bool:
         """Do a bounded amount of work for a reader at ``position``. Return True if it can use the index."""
         self._wall_ms = wall_ms
         self.rows_read = 0
         # Stop growing early enough that a huge collection does not evict itself.
-        if position >= self.end and self.memory_bytes < 0.9 * self._memory_bytes_max:
+        if position >= self.end and self.live.memory_bytes < 0.9 * self._memory_bytes_max:
             self._add_page()
         staged = {} if staged_rows is None else staged_rows(self._start, self.end, PAGE_ROWS)
         has_too_many_staged_rows = len(staged) == PAGE_ROWS  # the result may have been cut off
@@ -127,7 +99,7 @@ class ElementIndex:
     def apply_committed(self, key: Key, data: bytes | None) -> None:
         if key < self.end:
             self._staged.pop(key, None)
-            for writer, counter in self._apply(key, data):
+            for writer, counter in self.live.update(key, data, self._wall_ms):
                 widen_spans(self.dot_spans, writer, counter, counter)
 
     def _add_page(self) -> None:
@@ -143,68 +115,27 @@ class ElementIndex:
         for key in self._staged:
             if key not in staged:
                 self.rows_read += 1
-                self._apply(key, self._store.get(key))
+                self.live.update(key, self._store.get(key), self._wall_ms)
         for key, data in staged.items():
             if key not in self._staged or self._staged[key] != data:
-                self._apply(key, data)
+                self.live.update(key, data, self._wall_ms)
         self.rows_read += len(staged) // 8  # comparing a row is much cheaper than reading it
         self._staged = dict(staged)
 
     def _remove_expired(self) -> bool:
-        """Reread a page of the elements whose TTL has passed. Return True if none are left.
+        """Reread the elements whose TTL has passed. Return False if the lookup reaches a page of work first.
 
         Such an element stays live if it has a concurrent value with a longer TTL.
         """
         bytes_read = 0
-        while 0 < self.next_expiry_ms <= self._wall_ms:
-            _, key = self._expiry_queue[0]
+        while (key := self.live.first_expired(self._wall_ms)) is not None:
             if self.rows_read >= PAGE_ROWS or bytes_read >= PAGE_BYTES:
                 return False
             data = self._staged[key] if key in self._staged else self._store.get(key)
             self.rows_read += 1
             bytes_read += len(data or b"")
-            self._apply(key, data)
+            self.live.update(key, data, self._wall_ms)
         return True
-
-    def _apply(self, key: Key, data: bytes | None) -> Sequence[Dot]:
-        """Replace what is known about one element, and return the dots of its row."""
-        self._discard(key)
-        if data is None:
-            return ()
-        sibling = peek_sibling(data)
-        if sibling is not None:  # a single write without a TTL needs no decoding
-            dot, stamp, has_value = sibling
-            if has_value and stamp >= self._cutoff:
-                self._latest_stamp = max(self._latest_stamp, stamp)
-                self._add(key, expires_ms=0)
-            return (dot,)
-        entry = decode_entry(key, data)
-        assert not isinstance(entry, CollectionExpiry)
-        self.has_counters |= isinstance(entry, CounterEntry)
-        value = visible_value(entry, self._wall_ms, cutoff=self._cutoff)
-        if value is not None:
-            self._latest_stamp = max(self._latest_stamp, entry.last_stamp)
-            self._add(key, value.expires_ms)
-        elif not entry.is_tombstone:
-            self.valid_from_ms = self._wall_ms
-        return entry.dots()
-
-    def _add(self, key: Key, expires_ms: int) -> None:
-        self.keys.add(key)
-        self.memory_bytes += len(key) + _KEY_OVERHEAD_BYTES
-        if expires_ms:
-            self._expires_ms[key] = expires_ms
-            self._expiry_queue.add((expires_ms, key))
-            self.memory_bytes += _TTL_OVERHEAD_BYTES
-
-    def _discard(self, key: Key) -> None:
-        if key not in self.keys:
-            return
-        self.keys.remove(key)
-        self.memory_bytes -= len(key) + _KEY_OVERHEAD_BYTES
-        if key in self._expires_ms:
-            self._expiry_queue.remove((self._expires_ms.pop(key), key))
-            self.memory_bytes -= _TTL_OVERHEAD_BYTES
 
 
 class ElementIndexes:
@@ -227,20 +158,20 @@ class ElementIndexes:
         Without ``create``, only an existing index is used. A transaction passes its ``staged_rows``.
         """
         collection = collection_of(position)
-        index = self._take(collection)
+        index = self._remove(collection)  # put back below as the most recently used, unless a row is corrupt
         if index is None and not create:
             return None
         try:
             cutoff = self._read_cutoff(collection, wall_ms, staged_rows)
             if index is not None:
-                index.clear_if_all_expired(cutoff)
-            if index is None or not index.is_valid_for(cutoff, wall_ms):
+                index.live.clear_if_all_expired(cutoff)
+            if index is None or not index.live.is_valid_for(cutoff, wall_ms):
                 index = ElementIndex(self._store, collection, cutoff, self._memory_bytes_max)
             is_usable = index.catch_up(position, wall_ms, staged_rows)
         except (CorruptRowError, EncodingError):
             return None  # the reader gets the error from its own scan, if it needs that row
         self._indexes[collection] = index
-        self.memory_bytes += index.memory_bytes
+        self.memory_bytes += index.live.memory_bytes
         self._evict()
         return index if is_usable else None
 
@@ -256,12 +187,12 @@ class ElementIndexes:
             if index is None:
                 continue
             if applied_count == COMMIT_ROWS_MAX:
-                self._take(collection)
+                self._remove(collection)
                 continue
             applied_count += 1
-            self.memory_bytes -= index.memory_bytes
+            self.memory_bytes -= index.live.memory_bytes
             index.apply_committed(change.key, change.data)
-            self.memory_bytes += index.memory_bytes
+            self.memory_bytes += index.live.memory_bytes
         self._evict()
 
     def clear(self) -> None:
@@ -279,12 +210,12 @@ class ElementIndexes:
         assert isinstance(row, CollectionExpiry)
         return row.expiry.read_cutoff(wall_ms)
 
-    def _take(self, collection: Key) -> ElementIndex | None:
+    def _remove(self, collection: Key) -> ElementIndex | None:
         index = self._indexes.pop(collection, None)
         if index is not None:
-            self.memory_bytes -= index.memory_bytes
+            self.memory_bytes -= index.live.memory_bytes
         return index
 
     def _evict(self) -> None:
         while self.memory_bytes > self._memory_bytes_max:
-            self._take(next(iter(self._indexes)))
+            self._remove(next(iter(self._indexes)))

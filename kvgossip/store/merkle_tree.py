@@ -1,6 +1,7 @@
 """A Merkle tree over key hashes, with which comparing two stores costs only as much as they differ.
 
-A *range* (prefix, bits) contains all hashes whose top ``bits`` bits equal ``prefix``. Its *fingerprint* is
+A *range* (prefix, bits) contains all hashes whose top ``bits`` bits equal ``prefix``. Its halves have the
+prefixes ``2 * prefix`` and ``2 * prefix + 1``, and its parent has ``prefix // 2``. Its *fingerprint* is
 the sum (mod 2**128) of its entries' digests, together with their count. A sum does not depend on the shape of
 the tree, so trees of different depths can be compared, and an overwrite costs one subtraction and one
 addition. Merkle (1987) and Dynamo (DeCandia et al. 2007) hash the children's hashes instead. A sum is easier
@@ -12,9 +13,8 @@ first s of the 2**d ranges have been split into two *deep* leaves of d + 1 bits,
 11, and 01 would be split next.
 
 Each commit splits the next few leaves by reading their rows, so no commit pays for a full rebuild. When s
-reaches 2**d, d is incremented. Leaves hold 16 to 64 rows, 32 on average, except that there are always at
-least 256 leaves. The tree never shrinks. A nearly empty tree pre-splits for the rows announced through
-``expect``, because splitting an empty leaf needs no read.
+reaches 2**d, d is incremented. ``store/merkle_updates.py`` decides how many. The tree starts with 256
+leaves and never shrinks.
 
 Leaves are stored in flat arrays (``store/merkle_leaves.py``), with no Python object per entry. They take 20
 bytes each, or about 6 MB for ten million rows. The root and the 256 sums at depth 8 are cached separately.
@@ -30,9 +30,10 @@ unless the last batch completed a level, in which case the next batch performs t
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from kvgossip.model.digest import DIGEST_MASK
+from kvgossip.store.hash_ranges import HASH_BITS, descendants, hash_range, hash_ranges
 from kvgossip.store.merkle_leaves import (
     HEADER_RECORD,
     RECORDS_PER_DEPTH,
@@ -42,16 +43,10 @@ from kvgossip.store.merkle_leaves import (
     page_record,
     seed_check,
 )
+from kvgossip.store.merkle_updates import DigestChange, coalesce_deltas, split_leaves, splits_needed
 
 TOP_BITS = 8
 """The depth of an empty tree, and of the cached level (``_top_sums`` and ``_top_counts``)."""
-ROWS_PER_LEAF = 32
-PRESPLIT_ROWS_PER_LEAF = 4
-"""Pre-splitting adds at most one leaf per this many inserted rows.
-
-The tree thus stays small if the rows announced through ``expect`` never arrive.
-"""
-HASH_BITS = 64
 LARGE_BATCH_ROWS = 4_096
 """From this size on, it can be cheaper to add up all leaves than to apply each change to the top level."""
 
@@ -64,17 +59,6 @@ class Fingerprint(NamedTuple):
 
 
 EMPTY = Fingerprint(0, 0)
-
-
-class DigestChange(Protocol):
-    """A row change as the tree sees it. ``old_digest`` is None for an insert, ``digest`` for a removal."""
-
-    @property
-    def hash(self) -> int: ...
-    @property
-    def digest(self) -> int | None: ...
-    @property
-    def old_digest(self) -> int | None: ...
 
 
 class LeafCorrection(NamedTuple):
@@ -91,9 +75,6 @@ class LeafCorrection(NamedTuple):
     sum_delta: int
     row_delta: int
 
-
-_HashDelta = tuple[int, int, int]
-"""A key hash, and the changes to the digest sum and row count at that hash."""
 
 ReadFingerprints = Callable[[Sequence[tuple[int, int]]], list[Fingerprint]]
 """Computes the fingerprint of each (first, last) hash range from the published rows. The ranges ascend."""
@@ -166,7 +147,7 @@ class MerkleTree:
             further below                  reading all of its rows
         """
         assert 0 <= bits <= child_bits <= HASH_BITS
-        first, end = _descendants(prefix, bits, child_bits)
+        first, end = descendants(prefix, bits, child_bits)
         if child_bits == TOP_BITS:
             tops = zip(self._top_sums[first:end], self._top_counts[first:end], strict=True)
             return [
@@ -225,7 +206,7 @@ class MerkleTree:
         header = self._header
         deep_bits = header.depth + 1
         # Coalesce per deep leaf, so that the two halves of a leaf stay separate if this batch splits it.
-        hash_deltas = _coalesce_deltas(changes, deep_bits)
+        hash_deltas = coalesce_deltas(changes, deep_bits)
         # Assign each delta to its leaf. A ``LeafDelta`` has the index of a leaf in place of the hash.
         shallow_deltas: list[LeafDelta] = []
         deep_deltas: list[LeafDelta] = []
@@ -239,14 +220,16 @@ class MerkleTree:
                 deep_deltas.append((deep_leaf, sum_delta, row_delta))
             else:
                 shallow_deltas.append((shallow_leaf, sum_delta, row_delta))
-        new_splits = self._splits_needed(row_count)
+        new_splits = splits_needed(header, row_count, expected_count=self._expected_count)
         if new_splits:
             splitting = range(header.split_count, header.split_count + new_splits)
             # The changes to a leaf that is being split go to its two halves instead.
             shallow_deltas = [
                 (leaf, sums, rows) for leaf, sums, rows in shallow_deltas if leaf not in splitting
             ]
-            deep_deltas += self._split(splitting, chain(corrections, hash_deltas))
+            parents = {leaf: self._shallow[leaf] for leaf in splitting}
+            lower_halves = self._read_lower_halves(parents, header.depth)
+            deep_deltas += split_leaves(parents, lower_halves, header.depth, chain(corrections, hash_deltas))
         return self._records(header.grown(root_sum, row_count, new_splits), shallow_deltas, deep_deltas)
 
     def publish(
@@ -274,7 +257,7 @@ class MerkleTree:
             self._sum_top_level()
             return
         sums, counts = self._top_sums, self._top_counts
-        for hash_, sum_delta, row_delta in chain(_coalesce_deltas(changes, TOP_BITS), corrections):
+        for hash_, sum_delta, row_delta in chain(coalesce_deltas(changes, TOP_BITS), corrections):
             top = hash_ >> (HASH_BITS - TOP_BITS)
             sums[top] += sum_delta
             counts[top] += row_delta
@@ -285,7 +268,7 @@ class MerkleTree:
         """Assert that the tree matches one recomputed from all rows."""
         header = self._header
         deep, shallow = range(2 * header.split_count), range(header.split_count, 1 << header.depth)
-        bounds = _hash_ranges(deep, header.depth + 1) + _hash_ranges(shallow, header.depth)
+        bounds = hash_ranges(deep, header.depth + 1) + hash_ranges(shallow, header.depth)
         leaves = [self._deep[leaf] for leaf in deep] + [self._shallow[leaf] for leaf in shallow]
         assert leaves == self._read(bounds), "a leaf differs from its rows"
         tops = self.children(0, 0, TOP_BITS)
@@ -313,7 +296,7 @@ class MerkleTree:
     def _node_fingerprint(self, prefix: int, bits: int) -> Fingerprint:
         """The fingerprint of a range at or above the leaf level, from the cached top level if possible."""
         if bits <= TOP_BITS:
-            first, end = _descendants(prefix, bits, TOP_BITS)
+            first, end = descendants(prefix, bits, TOP_BITS)
             return Fingerprint(sum(self._top_sums[first:end]) & DIGEST_MASK, sum(self._top_counts[first:end]))
         return self._leaf_sum(prefix, bits)
 
@@ -324,7 +307,7 @@ class MerkleTree:
             return Fingerprint(*self._deep[prefix])
         if bits == depth and prefix >= split_count:
             return Fingerprint(*self._shallow[prefix])
-        first, end = _descendants(prefix, bits, depth)
+        first, end = descendants(prefix, bits, depth)
         # The leaves before ``middle`` have been split, so each is represented by two deep leaves.
         middle = min(max(first, split_count), end)
         split_sum, split_rows = self._deep.total(2 * first, 2 * middle)
@@ -333,10 +316,10 @@ class MerkleTree:
 
     def _read_children(self, prefix: int, bits: int, child_bits: int) -> list[Fingerprint]:
         """Compute the fingerprints of a range's children from all of its rows."""
-        children = range(*_descendants(prefix, bits, child_bits))
+        children = range(*descendants(prefix, bits, child_bits))
         if not self.may_contain(*hash_range(prefix, bits)):  # a scan might step over many deleted rows
             return [EMPTY] * len(children)
-        return self._read(_hash_ranges(children, child_bits))
+        return self._read(hash_ranges(children, child_bits))
 
     def _read_halves(self, prefixes: range, bits: int) -> list[Fingerprint]:
         """Return the fingerprints of both halves of each range. No range may be smaller than a leaf.
@@ -361,48 +344,6 @@ class MerkleTree:
         fingerprints = self._read([hash_range(2 * prefix, bits + 1) for prefix in nonempty])
         return dict.fromkeys(totals, EMPTY) | dict(zip(nonempty, fingerprints, strict=True))
 
-    def _splits_needed(self, row_count: int) -> int:
-        """Return the number of leaves to split in a batch that brings the store to ``row_count`` rows.
-
-        The target is one leaf per ``ROWS_PER_LEAF`` rows, or more if rows are expected and the leaves are at
-        most half full. A batch never splits beyond the end of the current level.
-        """
-        header = self._header
-        leaves_wanted = row_count // ROWS_PER_LEAF
-        is_at_most_half_full = 2 * header.row_count <= header.leaf_count * ROWS_PER_LEAF
-        if is_at_most_half_full:  # otherwise each split would read many rows
-            inserted_rows = row_count - header.row_count
-            presplit_limit = header.leaf_count + inserted_rows // PRESPLIT_ROWS_PER_LEAF
-            leaves_expected = self._expected_count // ROWS_PER_LEAF
-            leaves_wanted = max(leaves_wanted, min(leaves_expected, presplit_limit))
-        splits_wanted = max(leaves_wanted - header.leaf_count, 0)
-        splits_left_in_level = (1 << header.depth) - header.split_count
-        return min(splits_wanted, splits_left_in_level)
-
-    def _split(self, shallow_leaves: range, hash_deltas: Iterable[_HashDelta]) -> list[LeafDelta]:
-        """Return the two deep leaves that replace each of ``shallow_leaves``, with the batch applied.
-
-        New leaves start at zero, so their totals also serve as their deltas.
-        """
-        depth = self._header.depth
-        # Split each leaf as it is stored. Only the lower half is read, because the upper half is the rest.
-        parents = {leaf: self._shallow[leaf] for leaf in shallow_leaves}
-        lower_halves = self._read_lower_halves(parents, depth)
-        sums: dict[int, int] = {}
-        row_counts: dict[int, int] = {}
-        for parent, (parent_sum, parent_rows) in parents.items():
-            lower, upper = 2 * parent, 2 * parent + 1
-            sums[lower], row_counts[lower] = lower_halves[parent]
-            sums[upper] = parent_sum - sums[lower]
-            row_counts[upper] = parent_rows - row_counts[lower]
-        # Add the batch, which is not stored yet.
-        for hash_, sum_delta, row_delta in hash_deltas:
-            deep_leaf = hash_ >> (HASH_BITS - (depth + 1))
-            if deep_leaf in sums:
-                sums[deep_leaf] += sum_delta
-                row_counts[deep_leaf] += row_delta
-        return [(deep_leaf, sums[deep_leaf], row_counts[deep_leaf]) for deep_leaf in sums]
-
     def _records(
         self, header: TreeHeader, shallow: Sequence[LeafDelta], deep: Sequence[LeafDelta]
     ) -> dict[int, bytes]:
@@ -418,50 +359,3 @@ class MerkleTree:
         for page in Leaves.completed_pages(split_count, split_end):
             records[page_record(depth, page)] = b""
         return records
-
-
-def hash_range(prefix: int, bits: int) -> tuple[int, int]:
-    """The first and the last hash of a range."""
-    first = prefix << (HASH_BITS - bits)
-    return first, first + (1 << (HASH_BITS - bits)) - 1
-
-
-def _hash_ranges(prefixes: range, bits: int) -> list[tuple[int, int]]:
-    """Like ``hash_range``, for consecutive ranges."""
-    size = 1 << (HASH_BITS - bits)
-    return [(first, first + size - 1) for first in range(prefixes.start * size, prefixes.stop * size, size)]
-
-
-def _descendants(prefix: int, bits: int, deeper_bits: int) -> tuple[int, int]:
-    """Return the prefixes [first, end) of ``deeper_bits`` bits that make up the range (prefix, bits)."""
-    extra_bits = deeper_bits - bits
-    return prefix << extra_bits, (prefix + 1) << extra_bits
-
-
-def _coalesce_deltas(changes: Iterable[DigestChange], bits: int) -> list[_HashDelta]:
-    """Convert ``changes`` to deltas, summing consecutive changes that share a ``bits``-bit prefix.
-
-    Each delta carries the hash of the first change in its run. Coalescing pays off because anti-entropy
-    delivers rows in hash order.
-    """
-    deltas: list[_HashDelta] = []
-    shift = HASH_BITS - bits
-    run_prefix: int | None = None
-    run_hash = sum_delta = row_delta = 0
-    for change in changes:
-        hash_, digest, old_digest = change.hash, change.digest, change.old_digest
-        prefix = hash_ >> shift
-        if prefix != run_prefix:
-            if run_prefix is not None:
-                deltas.append((run_hash, sum_delta, row_delta))
-            run_prefix, run_hash = prefix, hash_
-            sum_delta = row_delta = 0
-        if digest is not None:
-            sum_delta += digest
-            row_delta += 1
-        if old_digest is not None:
-            sum_delta -= old_digest
-            row_delta -= 1
-    if run_prefix is not None:
-        deltas.append((run_hash, sum_delta, row_delta))
-    return deltas

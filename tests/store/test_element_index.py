@@ -78,7 +78,7 @@ def test_an_index_follows_commits_rollbacks_and_expiry(seed, monkeypatch):
         expiry = entries.pop(MAP).expiry if MAP in entries else None
         live = [key for key in sorted(entries) if view_of(key, entries[key], "", wall_ms, expiry).value]
         assert list(index.keys) == [key for key in live if key < index.end]
-        assert indexes.memory_bytes == index.memory_bytes
+        assert indexes.memory_bytes == index.live.memory_bytes
         complete_count += index.is_complete
     assert complete_count > 100
 

@@ -17,6 +17,9 @@ unknown (``errors.py``), and the view stays pinned. Reads continue in each of th
 Until a reopen succeeds, readers use a read-only instance with the same rows (``is_read_only``). rocksdict
 holds the GIL while it opens a database: for about 10 ms, or 0.3 s with a full WAL.
 
+*Garbage* is overwritten or deleted data that no RocksDB compaction has reclaimed yet. The *GC index* is
+unrelated: it tells the node when to remove tombstones and expired values.
+
 See ``schema.py`` for the key layout, ``database.py`` for crash recovery, and ``disk_space.py`` for the
 behavior on a nearly full disk.
 
@@ -91,10 +94,7 @@ CLUSTERED_SPAN_MAX = HASH_MAX // 16
 A single scan can then show that none of the rows exists yet.
 """
 LOW_SPACE_DIVISOR = 4
-"""Space counts as low if the garbage exceeds the available space divided by this.
-
-Garbage is overwritten or deleted data that no compaction has reclaimed yet.
-"""
+"""Space counts as low if the garbage exceeds the available space divided by this."""
 
 
 class CompactionResult(NamedTuple):
@@ -178,19 +178,9 @@ class RocksStore:
 
     @property
     def full_reason(self) -> str | None:
-        """Why there is no space for values, or None if there is. Reading this may abort running backups.
-
-        A backup's snapshot keeps RocksDB from deleting obsolete files. If the disk filled up during a backup,
-        the snapshot may be the cause, so it is closed and values are accepted again. A backup that was
-        started on a full disk does not trigger this, because it pins little deleted data.
-        """
+        """Why there is no space for values, or None if there is. Reading this may abort running backups."""
         reason = self._space.full_reason
-        if reason is None:
-            return None
-        if any(snapshot.had_free_space and not snapshot.is_closed for snapshot in self._snapshots):
-            self._abort_backups()
-            return None
-        return reason
+        return None if reason is None or self._abort_backups_if_to_blame() else reason
 
     # -- reads
 
@@ -340,10 +330,8 @@ class RocksStore:
         with self._lock:  # so that the database is not closed meanwhile
             data_bytes = self._database.compactor.file_bytes
         available = self._space.bytes_above_reserve()
-        is_low_space = (
-            self.full_reason is not None
-            or self._compaction_policy.garbage_bytes > available // LOW_SPACE_DIVISOR
-        )
+        is_full = self._space.full_reason is not None and not self._abort_backups_if_to_blame()
+        is_low_space = is_full or self._compaction_policy.garbage_bytes > available // LOW_SPACE_DIVISOR
         is_due = self._compaction_policy.is_due(
             time.monotonic(), quiet_s=quiet_s, data_bytes=data_bytes, is_low_space=is_low_space
         )
@@ -442,6 +430,15 @@ class RocksStore:
         for snapshot in self._snapshots:
             snapshot.close_locked(reason)
         self._snapshots = []
+
+    def _abort_backups_if_to_blame(self) -> bool:
+        """Abort the backups and return True if the disk has filled up while one was running.
+
+        A backup's snapshot keeps RocksDB from deleting obsolete files, so it may be the cause. One that was
+        started on a full disk is not, because it pins little deleted data.
+        """
+        is_to_blame = any(snapshot.had_free_space and not snapshot.is_closed for snapshot in self._snapshots)
+        return is_to_blame and self._abort_backups()
 
     def _abort_backups(self) -> bool:
         """Abort running backups to free the space that they pin. Return False if there are none."""
@@ -568,8 +565,8 @@ class RocksStore:
         count = reads.get(self._view(), Family.META, TOMBSTONE_COUNT_KEY)
         self.tombstone_count = decode_count(count)
         records = reads.scan_meta(self._view(), TREE_PREFIX)
-        leaves = {int.from_bytes(number, "big"): data for number, data in records}
-        tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, leaves)
+        tree_records = {int.from_bytes(number, "big"): data for number, data in records}
+        tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, tree_records)
         if tree is not None:
             self._tree = tree
         elif self.is_read_only:
@@ -580,25 +577,26 @@ class RocksStore:
     def _rebuild_indexes(self) -> None:
         """Rebuild the hashes, digests, GC index and Merkle tree from the rows.
 
-        The tree's header record is written last, so an interrupted rebuild is repeated at the next start. The
-        WAL preserves the order of writes, so one final sync makes them all durable.
+        The tree is stored as leaf records and a header record. The header is written last, so an interrupted
+        rebuild is repeated at the next start. The WAL preserves the order of writes, so one final sync makes
+        them all durable.
         """
         database = self._database
         self._gc_index_bounds = GcIndexBounds()
         self._ensure_writable(0)
         self._write_with_retry(lambda: encode_clear_indexes(database.handles))
-        leaves = self._tree.prepare([])  # provides a header even if there are no rows
+        tree_records = self._tree.prepare([])  # provides a header even if there are no rows
         self.tombstone_count = 0
         for rows in self._all_rows():
             changes = [self._index_change(row) for row in rows]
-            leaves = self._tree.prepare(changes)
-            pages = {number: page for number, page in leaves.items() if number != HEADER_RECORD}
+            tree_records = self._tree.prepare(changes)
+            leaf_records = {number: data for number, data in tree_records.items() if number != HEADER_RECORD}
             self._ensure_writable(0)
-            self._write_with_retry(partial(encode_indexes, changes, pages, database.handles))
-            self._tree.publish(changes, leaves)
+            self._write_with_retry(partial(encode_indexes, changes, leaf_records, database.handles))
+            self._tree.publish(changes, tree_records)
             self.tombstone_count += count_new_tombstones(changes)
         self._format = format_ = format_after(self._format, ())
-        self._commit(lambda: encode_header(leaves, self.tombstone_count, format_, database.handles))
+        self._commit(lambda: encode_header(tree_records, self.tombstone_count, format_, database.handles))
 
     def _index_change(self, row: StoredRow) -> RowChange:
         """Describe an existing row as an insert, which adds it to the emptied indexes."""
