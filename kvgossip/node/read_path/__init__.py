@@ -8,6 +8,7 @@ Reads are served from the local replica, and nothing in this package changes sto
 * ``scan.py``: range scans in bounded steps.
 * ``scan_range.py``, ``index_policy.py``: what a scan has left to read, and when it indexes a set or map.
 * ``range_delete.py``, ``prefix_delete.py``, ``collection_delete.py``: turn a scan into a series of deletes.
+* ``element_pages.py``: reads the elements of a set or map for its deletion.
 * ``staged_store.py``: lets a transaction read uncommitted rows.
 
 The rows come from ``node/write_path/committed_rows.py``, and ``service/`` drives the steps.

@@ -1,4 +1,4 @@
-"""Scans over ranges of keys, in steps that are bounded in rows and bytes.
+"""Lists and counts ranges of keys for clients, in steps that are bounded in rows and bytes.
 
 A scan is not a snapshot: each step returns what is committed when it runs. Its position is a key and nothing
 else, so a cursor survives writes and restarts, and works on every node.
@@ -7,7 +7,8 @@ Until the scan ``is_done``, the caller repeats one of three methods: ``step`` fo
 values, ``count_step`` for only their number, or ``raw_step`` for the undecoded rows.
 
 A large set or map may have an *index*: a cached, sorted list of its live elements. With it, ``step`` skips
-the deleted and expired elements, and ``count_step`` reads no elements at all.
+the deleted and expired elements, and ``count_step`` reads no elements at all. The scan reports rows that an
+index would have avoided to its ``IndexPolicy``, which asks for one once there are enough of them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -44,8 +45,11 @@ class ScanStep(NamedTuple):
 class Scan(ScanRange):
     """The keys that start with ``prefix``, and are within ``start <= key < end``.
 
-    ``allowed`` lists the prefixes that the client may read. ``only_conflicts`` selects keys with several
-    siblings.
+    The base class tracks the position: ``low <= key < high`` is unread, and ``seek`` narrows that range. Each
+    prefix that the client is ``allowed`` to read is a *subrange*. A step reads from the rest of the current
+    subrange (``_unread_range``), and moves to the next one if it finds nothing.
+
+    ``only_conflicts`` selects keys with several siblings.
 
     A ``separator`` works like the delimiter of an S3 listing. With ``/``, the keys ``a/1`` and ``a/2`` form
     the *group* ``a/``, which is returned once. Only the first separator after the prefix counts.
@@ -71,7 +75,7 @@ class Scan(ScanRange):
         self.next_step_rows = STEP_ROWS
         """The size of the next ``step``. A caller that needs only a few keys can lower it."""
         self.skipped_dots: DotSpans = {}
-        """The IDs of the writes that the scan has seen through an index, as a range per writer.
+        """The IDs of the writes whose rows an index let the scan skip, as a range per writer.
 
         The result reflects these writes, so the client's session token needs them besides ``ScanStep.dots``.
         """
