@@ -76,20 +76,22 @@ class Deletions:
 def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
     """Return when the value that a tombstone replaces would have expired, without reading that value.
 
-    The time comes from the old row's *GC deadline*, at which the garbage collector must next examine it. For
-    a value, that is its expiry time. Flag bits mark the other cases (``model/gc/deadline.py``).
+    The old row's *GC deadline*, at which the garbage collector must next examine it, has that information::
+
+        the old row                                      its GC deadline
+        a tombstone                                      TOMBSTONE_BIT | time of the delete
+        a counter with a TTL, made by increments alone   SHARED_EXPIRY_BIT | expiry time
+        anything without a TTL                           NEVER
+        a PUT with a TTL, perhaps incremented later      expiry time
     """
     if replaced is None:
         return NO_VALUE
     deadline = replaced.gc_deadline
-    was_already_deleted = deadline & TOMBSTONE_BIT
-    if was_already_deleted:
+    if deadline & TOMBSTONE_BIT:
         return NO_VALUE
-    was_counter_with_ttl = deadline & SHARED_EXPIRY_BIT  # set only if it consisted of increments alone
-    if was_counter_with_ttl:
+    if deadline & SHARED_EXPIRY_BIT:
         return deadline & ~SHARED_EXPIRY_BIT
-    had_no_ttl = deadline == NEVER
-    if had_no_ttl:
+    if deadline == NEVER:
         return END_OF_TIME
     # Suppose that a value was PUT with a TTL until 12:00, and the key was incremented at 12:05. The deadline
     # is still 12:00, but the increment has revived the key with an unknown TTL. Assume that it was live.

@@ -27,6 +27,7 @@ from kvgossip.node.write_path.clock_record import ClockRecord
 from kvgossip.node.write_path.format_markers import FormatMarkers
 from kvgossip.node.write_path.merge_job import MergeJob
 from kvgossip.node.write_path.pending_batch import PendingBatch
+from kvgossip.node.write_path.staged_row import digest_and_gc_deadline
 from kvgossip.node.write_path.writer_id import DotIssuer
 from kvgossip.store.interface import Batch, RowChange, Store
 from kvgossip.store.merkle_tree import LeafCorrection
@@ -178,7 +179,12 @@ class GroupCommit(CausalStagingArea):
         The seed keys all hashes and digests, and changes when two clusters merge.
         """
         self._hashed_clock = None
-        self._rehash_open_batch()
+        self.digest_seed = self._store.digest_seed
+        for key, row in self._open_batch.rows.items():
+            row.hash = self.hash_of(key)
+            row.digest = None if row.data is None else self.digest_of(key, row.data)
+            (summary,) = self._store.get_summaries([(row.hash, key)])
+            row.old_digest, row.old_gc_deadline = digest_and_gc_deadline(summary)
 
     def stage_leaf_correction(self, correction: LeafCorrection) -> None:
         """Stage a correction for a Merkle leaf that does not match its rows."""

@@ -25,7 +25,7 @@ from kvgossip.node.write_path.pending_batch import PendingBatch
 from kvgossip.node.write_path.savepoint import Savepoints
 from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.node.write_path.staged_row import StagedRow, digest_and_gc_deadline
-from kvgossip.store.interface import RowSummary, Store, TreePosition
+from kvgossip.store.interface import RowSummary, Store
 from kvgossip.wire.messages import InlineEntry
 
 PrefetchedRows = Mapping[Key, bytes | None]
@@ -88,7 +88,7 @@ class StagingArea:
             return RowSummary(row.digest, peek_stamp(key, row.data), row.gc_deadline)
         if key in prefetched:
             return prefetched[key]
-        (summary,) = self._store.get_summaries([self._tree_position(key)])
+        (summary,) = self._store.get_summaries([(self.hash_of(key), key)])
         return summary
 
     def summary_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
@@ -210,6 +210,8 @@ class StagingArea:
         pending = self._open_batch
         previous = pending.rows.get(key)
         if previous is not None:
+            # The store gets one change per key. It takes over the ``old_*`` fields of ``previous``, which
+            # describe the row before this batch, and the writes that gossip has yet to announce.
             row.coalesce(previous)
             self._record_overwritten(previous)
         # The bit is a cheap first test, but is also set for a counter that has expired for good.
@@ -300,15 +302,6 @@ class StagingArea:
 
     # -- private
 
-    def _rehash_open_batch(self) -> None:
-        """Adopt the store's new digest seed, and recompute the hashes and digests that depend on it."""
-        self.digest_seed = self._store.digest_seed
-        for key, row in self._open_batch.rows.items():
-            row.hash = self.hash_of(key)
-            row.digest = None if row.data is None else entry_digest(self.digest_seed, key, row.data)
-            (summary,) = self._store.get_summaries([self._tree_position(key)])
-            row.old_digest, row.old_gc_deadline = digest_and_gc_deadline(summary)
-
     def _record_overwritten(self, row: StagedRow) -> None:
         self._open_batch.bytes_count -= len(row.data or b"")
         if self.savepoints.innermost is not None:
@@ -324,6 +317,3 @@ class StagingArea:
         open_rows = self._open_batch.rows
         in_flight = () if self._in_flight is None else self._in_flight.rows
         return [key for key in keys if key not in open_rows and key not in in_flight]
-
-    def _tree_position(self, key: Key) -> TreePosition:
-        return key_hash(self.digest_seed, key), key

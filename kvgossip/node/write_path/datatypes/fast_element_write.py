@@ -38,7 +38,9 @@ def try_stage_element_write(
 ) -> Written | None:
     """Write an element that is new, or has a single sibling without a TTL of its own."""
     key, value = write.key, write.value
-    old_stamp, had_value, summary = STAMP_ZERO, False, None
+
+    # Read the old row, and the expiry of the collection.
+    old_stamp, had_value, old_row = STAMP_ZERO, False, None
     if old_data is not None:
         sibling = peek_sibling(old_data)
         # While the GC index is being rebuilt, the old row may not be indexed under the derived deadline.
@@ -47,30 +49,32 @@ def try_stage_element_write(
         _, old_stamp, had_value = sibling
         old_digest = entry_digest(group_commit.digest_seed, key, old_data)
         old_deadline = NEVER if had_value else tombstone_deadline(old_stamp)
-        summary = _new(RowSummary, (old_digest, old_stamp, old_deadline))
+        old_row = _new(RowSummary, (old_digest, old_stamp, old_deadline))
     collection = collection_of(key)
     expiry = find_collection_expiry(group_commit, collection, prefetched)
     if value is None and (not had_value or expiry is not None):
         return None  # the DELETE may change nothing, or may have to clear the TTL of an emptied collection
 
+    # Build the new row.
     dot = group_commit.writer.next_dot()
     stamp = next_write_stamp(group_commit, now, old_stamp, expiry)
-    was_live, stored_stamp = had_value, stamp
-    if expiry is not None:
+    if expiry is None:
+        was_live, stored_stamp = had_value, stamp
+    else:
         # The old value may have expired with its collection.
         was_live = had_value and old_stamp >= expiry.read_cutoff(now.wall_ms)
         # A set that expires at 12:00 loses the writes stamped before 12:00. If it is 11:59, but a peer's fast
-        # clock has pushed ``stamp`` to 12:01, this write would survive. The stored copy is then backdated to
-        # just before 12:00. That only serves the expiry, so the HLC and the response still use ``stamp``.
-        replaced = old_stamp if had_value else STAMP_ZERO
-        stored_stamp = stamp_before_expiry(expiry, stamp, replaced=replaced, wall_ms=now.wall_ms)
+        # clock has pushed ``stamp`` to 12:01, this write would survive. The row is backdated to just before
+        # 12:00, unless the value that it replaces would survive too. The HLC and the response keep ``stamp``.
+        replaced_stamp = old_stamp if had_value else STAMP_ZERO
+        stored_stamp = stamp_before_expiry(expiry, stamp, replaced=replaced_stamp, wall_ms=now.wall_ms)
     entry, data = overwrite_element(old_data, Sibling(dot, stored_stamp, value))
     if stamp > STAMP_MAX or len(data) > ENTRY_BYTES_MAX:
         return None
 
     # Add the entry to the next commit. Only this uses up the dot and the timestamp.
     group_commit.stage_own_dot(dot)
-    digest = group_commit.stage_entry(key, entry, data, replaced=summary, source=None, is_local_write=True)
+    digest = group_commit.stage_entry(key, entry, data, replaced=old_row, source=None, is_local_write=True)
     group_commit.hlc.use(stamp, now)
     if not group_commit.formats.has_extended_types:
         group_commit.formats.mark_extended_types(entry)  # old releases cannot read this data directory now
