@@ -7,7 +7,7 @@ effect values. ``runtime/`` performs the effects in production, and ``sim/`` in 
 Reading order:
 
 * ``replica.py``, ``replica_queries.py``, ``interface/``: the facade, and its inputs and outputs.
-* ``components.py``, ``component_registry.py``: how the state machines are wired and scheduled.
+* ``components.py``, ``component_hooks.py``, ``component_registry.py``: wiring and scheduling.
 * ``write_dispatch.py``, ``write_path/``, ``commit_handler.py``: a client write, up to its response.
 * ``commit_announcer.py``, ``commit_failure.py``: what else follows a successful or a failed commit.
 * ``transactions.py``, ``write_lock.py``: several reads and writes in isolation.

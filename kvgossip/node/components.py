@@ -1,7 +1,7 @@
 """The composition root of a node: creates its state machines and injects their dependencies.
 
 All components are created once at startup and never replaced. To add one, construct it in a ``_create_*``
-method and register its hooks in ``_build_registry``.
+method and register its hooks in ``node/component_hooks.py``.
 
 The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
 ``effects``, and *stage* disk changes in ``group_commit``, which means adding them to the next commit. An
@@ -17,7 +17,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
+from kvgossip.node.component_registry import ComponentRegistry
 from kvgossip.node.gc.coordinator import GcCoordinator
 from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.expiry_sweeper import META_EXPIRED
@@ -78,11 +78,13 @@ class Components:
         cluster: str,
         rng: Random,
         lost_rows: bool,
+        build_registry: Callable[["Components"], ComponentRegistry],
         now: Now,
     ) -> None:
         """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable.
 
         ``lost_rows`` is True if the store may have lost rows, so that its node clock cannot be trusted.
+        ``build_registry`` subscribes the finished components to timers and commits.
         """
         self._tuning = profile.tuning
         self._identity, self._rng = identity, rng
@@ -98,7 +100,7 @@ class Components:
         self._create_anti_entropy(now)
         self._create_background_services(now)
         self._create_peer_coordination()
-        self.registry = self._build_registry()
+        self.registry = build_registry(self)
 
     def has_found_cluster(self) -> bool:
         """Return False while this node has seeds to contact but knows no other member."""
@@ -222,7 +224,7 @@ class Components:
         """Create the removal of expired values and old tombstones."""
         # Before this start, the TTL sweep had turned the values that expired up to this time into tombstones.
         expired_record = self.store.get_meta(META_EXPIRED)
-        last_sweep_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
+        sweep_cutoff_ms = 0 if expired_record is None else int.from_bytes(expired_record, "big")
         # Remembers how much of each counter was deleted, after the counter's tombstone is gone.
         self._counter_resets = CounterResets(self.group_commit)
         self.tombstone_collector = TombstoneCollector(
@@ -234,7 +236,7 @@ class Components:
                 self.clock,
                 has_found_cluster=self.has_found_cluster,
                 jump_ms_max=self._tuning.clock_drift_ms_max,
-                initial_ms=last_sweep_ms,
+                initial_ms=sweep_cutoff_ms,
                 now=now,
             ),
             resets=self._counter_resets,
@@ -243,14 +245,13 @@ class Components:
             tuning=self._tuning,
             request_exchange=self._request_any_exchange,
             backfill=self._history_backfill,
-            sweep_cutoff_ms=last_sweep_ms,
+            sweep_cutoff_ms=sweep_cutoff_ms,
             now_ms=now.monotonic_ms,
         )
 
     def _create_anti_entropy(self, now: Now) -> None:
         """Create the components that merge peers' entries and bring this node up to date."""
-        # The filter keeps garbage-collected data from returning.
-        # ``swept_until_ms`` tells it which expired values a TTL sweep on any node may have removed by now.
+        # Keeps garbage-collected data from returning, including values that any node's TTL sweep has removed.
         self.stale_filter = StaleFilter(
             self.group_commit,
             self.horizon_state,
@@ -326,8 +327,7 @@ class Components:
             may_reset=lambda: self.profile.serves_incomplete or not self.bootstrap.is_incomplete,
             tuning=self._tuning,
         )
-        # Agrees with the peers on the next GC horizon. ``cleared_ms`` is the time up to which this node has
-        # emptied expired sets and maps.
+        # Agrees with the peers on the next GC horizon.
         self.gc_coordinator = GcCoordinator(
             self._members,
             self.horizon_state,
@@ -337,6 +337,7 @@ class Components:
             outbox=self.outbox,
             has_found_cluster=self.has_found_cluster,
             is_bootstrapping=lambda: self.bootstrap.phase is BootstrapPhase.COPYING,
+            # The time up to which this node has emptied expired sets and maps.
             read_cleared_ms=lambda: self.tombstone_collector.cleared_ms,
             tuning=self._tuning,
             now_ms=now.monotonic_ms,
@@ -419,159 +420,6 @@ class Components:
             effects=self.effects,
         )
 
-    def _build_registry(self) -> ComponentRegistry:
-        """Register the hooks of each component, in the order in which the components react.
-
-        The positional arguments are the component, its ``next_deadline_ms`` and its ``handle_timer``. The
-        other hooks are (``node/component_registry.py``):
-
-        * ``react`` runs after an input to the node, to pick up changes in other components. If there is a
-          ``has_work``, it must return True first.
-        * ``handle_committed`` runs when a batch has become durable.
-        * ``stage`` runs only after a failed commit, and stages the component's lost metadata again.
-        * ``is_writer`` marks a component that may change rows, and so must wait for the write lock.
-
-        ``clock.corrected`` adjusts the wall time for this node's skew against its peers.
-        """
-        membership, scheduler = self.peers.membership, self.exchanges.scheduler
-        seed_discovery = self.peers.cluster_check.seed_discovery
-        # The nodes that were rejected because they belong to another cluster. The timer logs them.
-        foreign_nodes = self.peers.cluster_check.foreign_nodes
-        collector = self.tombstone_collector
-        return ComponentRegistry(
-            (
-                ComponentHooks(self.group_commit, stage=self.group_commit.stage_writer),
-                ComponentHooks(self.admission, handle_committed=lambda _: self.admission.handle_committed()),
-                ComponentHooks(self.horizon_state, stage=self.horizon_state.stage),
-                ComponentHooks(self.clock, stage=self.clock.stage),
-                ComponentHooks(
-                    self.peers,
-                    membership.next_deadline_ms,
-                    self.peers.handle_timer,
-                    has_work=lambda: self.peer_events.has_work,
-                    react=self.peer_events.react,
-                    stage=self.peers.stage,
-                ),
-                ComponentHooks(
-                    foreign_nodes,
-                    foreign_nodes.next_deadline_ms,
-                    _with_monotonic_ms(foreign_nodes.handle_timer),
-                ),
-                ComponentHooks(
-                    self.disseminator,
-                    self.disseminator.next_deadline_ms,
-                    _with_monotonic_ms(self.disseminator.handle_timer),
-                    has_work=lambda: self.disseminator.has_dropped_updates,
-                    react=lambda now: self.disseminator.repair_dropped(scheduler, now.monotonic_ms),
-                ),
-                ComponentHooks(
-                    self.exchanges,
-                    self.exchanges.next_deadline_ms,
-                    self.exchanges.handle_timer,
-                    is_writer=True,
-                ),
-                ComponentHooks(
-                    self.chunk_server,
-                    self.chunk_server.next_deadline_ms,
-                    _with_monotonic_ms(self.chunk_server.handle_timer),
-                ),
-                ComponentHooks(
-                    self.aggregation,
-                    self.aggregation.next_deadline_ms,
-                    _with_monotonic_ms(self.aggregation.handle_timer),
-                ),
-                ComponentHooks(
-                    self.writer_id_check,
-                    self.writer_id_check.next_deadline_ms,
-                    self.writer_id_check.handle_timer,
-                ),
-                ComponentHooks(
-                    collector,
-                    collector.next_deadline_ms,
-                    collector.handle_timer,
-                    # A GC pass is due for a new horizon, or for "late" rows: garbage that arrived when the
-                    # current horizon already covered it.
-                    has_work=lambda: collector.schedule.is_pass_due or collector.schedule.has_late_rows,
-                    react=collector.schedule.react,
-                    handle_committed=collector.schedule.handle_committed,
-                    stage=collector.stage,
-                    is_writer=True,
-                ),
-                ComponentHooks(
-                    self.watches,
-                    self.watches.next_deadline_ms,
-                    self.watches.handle_timer,
-                    handle_committed=self.watches.handle_committed,
-                ),
-                ComponentHooks(
-                    self.gc_coordinator,
-                    self.gc_coordinator.next_deadline_ms,
-                    lambda now: self.gc_coordinator.handle_timer(self.clock.corrected(now)),
-                    has_work=lambda: self.gc_coordinator.has_work,
-                    react=self.gc_coordinator.react,
-                    handle_committed=lambda _: self.gc_coordinator.handle_committed(),
-                    is_writer=True,
-                ),
-                ComponentHooks(self.policy_table, handle_committed=self.policy_table.handle_committed),
-                ComponentHooks(
-                    self.history_cleaner,
-                    self.history_cleaner.next_deadline_ms,
-                    lambda now: self.history_cleaner.handle_timer(self.clock.corrected(now)),
-                    has_work=lambda: self.history_cleaner.has_work,
-                    react=self.history_cleaner.react,
-                    handle_committed=self.history_cleaner.handle_committed,
-                    is_writer=True,
-                ),
-                ComponentHooks(self.scrubber, self.scrubber.next_deadline_ms, self.scrubber.handle_timer),
-                ComponentHooks(
-                    self.merger,
-                    self.merger.next_deadline_ms,
-                    lambda now: self.merger.handle_timer(self.clock.corrected(now)),
-                    is_writer=True,
-                ),
-                ComponentHooks(
-                    self.stale_filter,
-                    has_work=lambda: self.stale_filter.has_peers_to_sync,
-                    react=self._sync_with_stale_senders,
-                ),
-                ComponentHooks(
-                    self.write_acks,
-                    self.write_acks.next_deadline_ms,
-                    _with_monotonic_ms(self.write_acks.handle_timer),
-                    handle_committed=lambda _: self.write_acks.handle_committed(),
-                ),
-                ComponentHooks(
-                    scheduler,
-                    # Starts the next exchange as soon as the current one has finished.
-                    has_work=lambda: scheduler.has_next,
-                    react=_with_monotonic_ms(scheduler.handle_progress),
-                    is_writer=True,
-                ),
-                ComponentHooks(
-                    self.bootstrap,
-                    self.bootstrap.next_deadline_ms,
-                    react=_with_monotonic_ms(self.bootstrap.advance),
-                    stage=self.bootstrap.stage_metadata,
-                ),
-                ComponentHooks(self.last_backup, stage=self.last_backup.stage),
-                # Ends the search for a cluster to join once this node has data and peers, and all seeds have
-                # responded.
-                ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
-                ComponentHooks(
-                    self.convergence_checks,
-                    self.convergence_checks.next_deadline_ms,
-                    has_work=lambda: bool(self.convergence_checks.tickets),
-                    react=_with_monotonic_ms(self.convergence_checks.finish_due),
-                ),
-                ComponentHooks(
-                    self.graceful_leave,
-                    self.graceful_leave.next_deadline_ms,
-                    has_work=lambda: self.graceful_leave.is_active,
-                    react=_with_monotonic_ms(self.graceful_leave.advance),
-                ),
-            )
-        )
-
     # -- callbacks between components
 
     def _request_any_exchange(self, now_ms: int) -> None:
@@ -582,11 +430,6 @@ class Components:
         self.bootstrap.handle_synced(peer, at_ms)
         self.lag.record_synced(peer, at_ms)
         self.convergence_checks.record_synced(peer, at_ms)
-
-    def _sync_with_stale_senders(self, now: Now) -> None:
-        """Request anti-entropy with the peers that sent writes which this node considers deleted."""
-        for peer in self.stale_filter.take_peers_to_sync():
-            self.exchanges.scheduler.request(peer, now.monotonic_ms)
 
     def _handle_renewed_writer(self, reason: str) -> None:
         """Log the switch to a new writer ID, which makes a pending writer ID check unnecessary."""
@@ -604,8 +447,3 @@ class Components:
         except CorruptRowError as error:
             self.effects.log_corrupt_row(error)
             return None
-
-
-def _with_monotonic_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:
-    """Adapt a handler that takes only the monotonic time."""
-    return lambda now: handle(now.monotonic_ms)

@@ -18,6 +18,7 @@ An input to one component can create work for others, and move their timer deadl
 caches. An input therefore normally ends with ``_react``, which lets all components react and drops all cached
 deadlines. Frequent inputs take a shortcut if they affect only a few known components: they drop just those
 deadlines, with ``_react_to_gossip`` if there may be messages to send, or else with ``invalidate_deadlines``.
+An input that only records a fact for later decisions, such as ``handle_seeds``, does none of this.
 
 The first commit persists the node's new generation (restart count). Until it is durable
 (``Admission.is_started``), the node ignores its peers.
@@ -38,6 +39,7 @@ from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.commit_announcer import CommitAnnouncer
 from kvgossip.node.commit_failure import CommitFailure
 from kvgossip.node.commit_handler import CommitHandler
+from kvgossip.node.component_hooks import build_registry
 from kvgossip.node.component_registry import Component
 from kvgossip.node.components import Components
 from kvgossip.node.health import Vitals
@@ -105,8 +107,10 @@ class Replica(ReplicaQueries):
             cluster=secret.cluster,
             rng=rng,
             lost_rows=lost_rows,
+            build_registry=build_registry,
             now=now,
         )
+        # Sets ``_components``, and shortcuts to members such as ``_admission``, ``_clock`` and ``_peers``.
         super().__init__(components, secret.cluster)
         self._registry = components.registry
         self._effects = components.effects
@@ -212,7 +216,8 @@ class Replica(ReplicaQueries):
     # -- inputs: transactions
     #
     # A *long* transaction, such as a slow Lua script, is one that the driver suspends to serve other inputs.
-    # It goes through three phases. ``handle_timer`` runs the last two in small steps, and they may overlap.
+    # It goes through three phases. ``handle_timer`` runs the last two in small steps. If both have work
+    # left, announcing goes first, because the next commit waits for it.
     #
     #   locked       Until it ends, no commit begins, and entries from peers and timers that write must wait.
     #   draining     After it ends, that deferred work runs.

@@ -620,8 +620,8 @@ MUTANTS: tuple[Mutant, ...] = (
     # A commit does not trigger the acknowledgments that peers are waiting for.
     Mutant(
         "member-not-told-of-a-write-that-has-come",
-        "node/components.py",
-        "                    handle_committed=lambda _: self.write_acks.handle_committed(),\n",
+        "node/component_hooks.py",
+        "            handle_committed=lambda _: node.write_acks.handle_committed(),\n",
         "",
         "Invariants",
     ),

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from kvgossip.node.component_hooks import build_registry
 from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
 from kvgossip.node.interface.effects import Now
 from tests.node.manual_replica import ManualReplica, kv
@@ -50,7 +51,7 @@ def test_every_component_hook_is_called(name: str, monkeypatch: pytest.MonkeyPat
             return method(self, *args, **keywords)
 
         monkeypatch.setattr(kind, name, spy)
-    node.replica._components.registry = node.replica._registry = node.replica._components._build_registry()
+    node.replica._components.registry = node.replica._registry = build_registry(node.replica._components)
     CALLS[name](node)
     assert [type(component).__name__ for component in components if id(component) not in called] == []
     assert components

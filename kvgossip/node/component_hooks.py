@@ -1,0 +1,177 @@
+"""The table of which state machine (*component*) of a node is called on which event.
+
+Nothing in a node runs in the background, so each component lists the hooks that it needs::
+
+    next_deadline_ms   says when its timer is due
+    handle_timer       runs the work that is due; without this hook, ``react`` does
+    react              runs after a request, message or timer, to pick up changes in other components
+    has_work           if present, must return True for ``react`` to run
+    handle_committed   runs when a batch has become durable
+    stage              after a failed commit, adds the component's lost metadata to the next one
+
+``is_writer`` marks a component that may change rows, and so must pause during a long transaction.
+``clock.corrected`` adjusts the wall time for this node's skew against its peers.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
+from kvgossip.node.components import Components
+from kvgossip.node.interface.effects import Now
+
+
+def build_registry(node: Components) -> ComponentRegistry:
+    """Register the hooks of each component, in the order in which they are called."""
+    membership, scheduler = node.peers.membership, node.exchanges.scheduler
+    seed_discovery = node.peers.cluster_check.seed_discovery
+    # The nodes that were rejected because they belong to another cluster. The timer logs them.
+    foreign_nodes = node.peers.cluster_check.foreign_nodes
+    collector = node.tombstone_collector
+    hooks = (
+        ComponentHooks(node.group_commit, stage=node.group_commit.stage_writer),
+        ComponentHooks(node.admission, handle_committed=lambda _: node.admission.handle_committed()),
+        ComponentHooks(node.horizon_state, stage=node.horizon_state.stage),
+        ComponentHooks(node.clock, stage=node.clock.stage),
+        ComponentHooks(
+            node.peers,
+            next_deadline_ms=membership.next_deadline_ms,
+            handle_timer=node.peers.handle_timer,
+            has_work=lambda: node.peer_events.has_work,
+            react=node.peer_events.react,
+            stage=node.peers.stage,
+        ),
+        ComponentHooks(
+            foreign_nodes,
+            next_deadline_ms=foreign_nodes.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(foreign_nodes.handle_timer),
+        ),
+        ComponentHooks(
+            node.disseminator,
+            next_deadline_ms=node.disseminator.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(node.disseminator.handle_timer),
+            has_work=lambda: node.disseminator.has_dropped_updates,
+            react=lambda now: node.disseminator.repair_dropped(scheduler, now.monotonic_ms),
+        ),
+        ComponentHooks(
+            node.exchanges,
+            next_deadline_ms=node.exchanges.next_deadline_ms,
+            handle_timer=node.exchanges.handle_timer,
+            is_writer=True,
+        ),
+        ComponentHooks(
+            node.chunk_server,
+            next_deadline_ms=node.chunk_server.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(node.chunk_server.handle_timer),
+        ),
+        ComponentHooks(
+            node.aggregation,
+            next_deadline_ms=node.aggregation.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(node.aggregation.handle_timer),
+        ),
+        ComponentHooks(
+            node.writer_id_check,
+            next_deadline_ms=node.writer_id_check.next_deadline_ms,
+            handle_timer=node.writer_id_check.handle_timer,
+        ),
+        ComponentHooks(
+            collector,
+            next_deadline_ms=collector.next_deadline_ms,
+            handle_timer=collector.handle_timer,
+            # A GC pass is due when the cluster agrees that more tombstones may go (a new *horizon*),
+            # or when garbage arrives late, after the horizon has passed it.
+            has_work=lambda: collector.schedule.is_pass_due or collector.schedule.has_late_rows,
+            react=collector.schedule.react,
+            handle_committed=collector.schedule.handle_committed,
+            stage=collector.stage,
+            is_writer=True,
+        ),
+        ComponentHooks(
+            node.watches,
+            next_deadline_ms=node.watches.next_deadline_ms,
+            handle_timer=node.watches.handle_timer,
+            handle_committed=node.watches.handle_committed,
+        ),
+        ComponentHooks(
+            node.gc_coordinator,
+            next_deadline_ms=node.gc_coordinator.next_deadline_ms,
+            handle_timer=lambda now: node.gc_coordinator.handle_timer(node.clock.corrected(now)),
+            has_work=lambda: node.gc_coordinator.has_work,
+            react=node.gc_coordinator.react,
+            handle_committed=lambda _: node.gc_coordinator.handle_committed(),
+            is_writer=True,
+        ),
+        ComponentHooks(node.policy_table, handle_committed=node.policy_table.handle_committed),
+        ComponentHooks(
+            node.history_cleaner,
+            next_deadline_ms=node.history_cleaner.next_deadline_ms,
+            handle_timer=lambda now: node.history_cleaner.handle_timer(node.clock.corrected(now)),
+            has_work=lambda: node.history_cleaner.has_work,
+            react=node.history_cleaner.react,
+            handle_committed=node.history_cleaner.handle_committed,
+            is_writer=True,
+        ),
+        ComponentHooks(
+            node.scrubber,
+            next_deadline_ms=node.scrubber.next_deadline_ms,
+            handle_timer=node.scrubber.handle_timer,
+        ),
+        ComponentHooks(
+            node.merger,
+            next_deadline_ms=node.merger.next_deadline_ms,
+            handle_timer=lambda now: node.merger.handle_timer(node.clock.corrected(now)),
+            is_writer=True,
+        ),
+        ComponentHooks(
+            node.stale_filter,
+            has_work=lambda: node.stale_filter.has_peers_to_sync,
+            react=partial(_sync_with_stale_senders, node),
+        ),
+        ComponentHooks(
+            node.write_acks,
+            next_deadline_ms=node.write_acks.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(node.write_acks.handle_timer),
+            handle_committed=lambda _: node.write_acks.handle_committed(),
+        ),
+        ComponentHooks(
+            scheduler,
+            # Starts the next anti-entropy exchange as soon as the current one has finished.
+            has_work=lambda: scheduler.has_next,
+            react=_with_monotonic_ms(scheduler.handle_progress),
+            is_writer=True,
+        ),
+        ComponentHooks(
+            node.bootstrap,
+            next_deadline_ms=node.bootstrap.next_deadline_ms,
+            react=_with_monotonic_ms(node.bootstrap.advance),
+            stage=node.bootstrap.stage_metadata,
+        ),
+        ComponentHooks(node.last_backup, stage=node.last_backup.stage),
+        # Ends the search for a cluster to join once this node has data and peers, and all seeds have
+        # responded.
+        ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
+        ComponentHooks(
+            node.convergence_checks,
+            next_deadline_ms=node.convergence_checks.next_deadline_ms,
+            has_work=lambda: bool(node.convergence_checks.tickets),
+            react=_with_monotonic_ms(node.convergence_checks.finish_due),
+        ),
+        ComponentHooks(
+            node.graceful_leave,
+            next_deadline_ms=node.graceful_leave.next_deadline_ms,
+            has_work=lambda: node.graceful_leave.is_active,
+            react=_with_monotonic_ms(node.graceful_leave.advance),
+        ),
+    )
+    return ComponentRegistry(hooks)
+
+
+def _sync_with_stale_senders(node: Components, now: Now) -> None:
+    """Request anti-entropy with the peers that sent writes which this node considers deleted."""
+    for peer in node.stale_filter.take_peers_to_sync():
+        node.exchanges.scheduler.request(peer, now.monotonic_ms)
+
+
+def _with_monotonic_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:
+    """Adapt a handler that takes only the monotonic time."""
+    return lambda now: handle(now.monotonic_ms)
