@@ -10,6 +10,7 @@ order:
 * ``gc``: the rules for tombstone garbage collection.
 * ``member``, ``cluster_identity``, ``cluster_secret``, ``aggregate``: the cluster and its nodes.
 * ``tokens``, ``history``, ``permissions``, ``idempotency_record``: values behind client features.
+* ``database_names``, ``pubsub``: Redis databases and published messages.
 * ``version_lineage``: overwritten writes that gossip reports along with an entry.
 
 ``store`` persists these values, ``wire`` carries them between nodes, and ``node`` applies them.

@@ -13,9 +13,11 @@ Reading order:
 * ``transactions.py``, ``write_lock.py``: several reads and writes in isolation.
 * ``read_path/``, ``watches/``, ``history/``: reads, change feeds and earlier versions.
 * ``inbound.py``, ``outbound.py``, ``replication/``: peer messages, gossip and anti-entropy.
+* ``deferred_messages.py``: peer messages that wait for a transaction to end.
 * ``membership/``, ``peer_events.py``, ``lifecycle/``: joining, bootstrapping and leaving.
 * ``gc/``, ``clocks/``: tombstone garbage collection, expiry and clock correction.
 * ``replacement_log.py``: the names that Redis clients have recently replaced.
+* ``database_marker.py``: whether the Redis databases 1 to 15 can be used.
 * ``scrubber.py``, ``tree_check.py``, ``entry_census.py``: the background check of the stored rows.
 * ``health.py``, ``lag/``, ``traffic_stats.py``, ``last_backup.py``: self-monitoring.
 """

@@ -17,5 +17,6 @@ changes on to the other components.
 * ``join_history.py``: tells the bootstrap that this node has joined a cluster with data.
 * ``foreign_nodes.py``: the nodes that were rejected because they belong to another cluster.
 * ``introducer.py``: the peer through which this node joined a cluster with data.
+* ``ttl_format.py``: whether all members can read the current format of TTLs.
 * ``zone_members.py``, ``full_disks.py``: views of the member table for replication.
 """
