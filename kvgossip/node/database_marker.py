@@ -28,7 +28,10 @@ SEARCHED_ROWS_MAX = 256
 
 
 def is_prefix_in_use(rows: RowSource, wall_ms: int) -> bool:
-    """Return True if a string, hash or set has a name under the reserved prefix, or may have one."""
+    """Return True if a string, hash or set has a name under the reserved prefix, or may have one.
+
+    Readers and the writer of the marker must get the same result.
+    """
     for kind in (Kind.KV, *COLLECTIONS):
         scan = Scan(Key(bytes([kind]) + RESERVED_PREFIX))
         row_count = 0

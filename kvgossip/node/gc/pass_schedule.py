@@ -1,7 +1,9 @@
 """Decides when this node runs a *GC pass*, the scan that removes its old tombstones.
 
 From time to time, the cluster agrees on a new *GC horizon*, which says which tombstones may be removed. Each
-horizon normally needs one pass. A *late row*, which is already garbage when it is stored, needs another:
+horizon normally needs one pass, once it is *effective*: this node has committed all the writes in it.
+
+A *late row*, which is already garbage when it is stored, needs another:
 
 1. Node B missed a delete, and sends the old value to node A, which has collected the tombstone.
 2. A has seen that write but has no row, so it infers the delete and creates the tombstone again.

@@ -100,7 +100,10 @@ class TombstoneCollector:
 
     @property
     def cleared_ms(self) -> int:
-        """The expiry time up to which this node has emptied expired sets and maps, for the next horizon."""
+        """The expiry time up to which this node has emptied expired sets and maps.
+
+        The next horizon confirms the minimum over all nodes.
+        """
         horizon = self._horizon_state.effective
         if self._has_work or self._commit_failed:
             return horizon.cleared_ms  # how far all nodes had got before this horizon

@@ -171,7 +171,10 @@ class Bootstrap:
 
     @property
     def is_incomplete(self) -> bool:
-        """True if this node knows that its cluster has data that it has not copied."""
+        """True if this node knows that its cluster has data that it has not copied.
+
+        Unlike ``is_unready``, this is False during discovery, and True while partial data is served.
+        """
         return self.phase in _INCOMPLETE
 
     @property

@@ -4,7 +4,7 @@ Each element (a set member or map field) is a row. The deletion has two phases:
 
 1. The *drop*. A collection that has ever had a TTL has an *expiry row*, which hides all elements written
    before some timestamp. The drop is one write that raises this timestamp to the present. The write path
-   skips it if there is no expiry row; only the write path can tell, as that row may still be uncommitted.
+   skips it if there is no expiry row or nothing to hide. Only it can tell, as rows may be uncommitted.
 2. The pages. Each batch reads a page of elements, and deletes those that are still live one by one. Elements
    that were written after the request began are kept.
 

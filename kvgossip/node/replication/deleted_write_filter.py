@@ -4,7 +4,8 @@ A node remembers the ID (the *dot*) of every write that it has applied, and that
 tombstones. Suppose that a peer missed the delete of ``x``, and sends the old value. This node has applied
 that write but no longer stores it, so it infers the delete (``model/gc/deleted_writes.py``).
 
-The peer must drop its copy too. ``stale_policy.py`` chooses one of three ways:
+A peer that has reached this node's GC horizon has missed no such delete, so its entry repairs a lost row and
+is accepted. Any other peer may have to drop its copy. ``stale_policy.py`` chooses one of three ways:
 
 * This node fetched the entry (``PUSH_TOMBSTONES``). The filter returns new tombstones in its place. The
   caller stores them, and the running anti-entropy exchange pushes them to the peer.

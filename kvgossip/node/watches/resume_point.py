@@ -65,7 +65,8 @@ class ResumePoint:
     def _relevant_writes(self, entry: Entry) -> tuple[Dot, ...]:
         """Return the dots (IDs) of the writes that the client must have seen to know the entry's state."""
         if isinstance(entry, LwwRegister):
-            # The value and its last TTL change, since any unseen TTL change may have revived the value.
+            # The value and its last TTL change. That change counts whenever it was made, because the entry
+            # does not show the ones before it, under which the client may have seen the value expire.
             return entry.dots()
         if isinstance(entry, CounterEntry):
             # Likewise, but extending an earlier TTL also revives the increments that had expired under it.

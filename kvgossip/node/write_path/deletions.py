@@ -76,7 +76,8 @@ class Deletions:
 def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
     """Return when the value that a tombstone replaces would have expired, without reading that value.
 
-    The old row's *GC deadline*, at which the garbage collector must next examine it, has that information::
+    The old row's *GC deadline*, at which the garbage collector must next examine it, has that information.
+    These are the main cases (``model/gc/deadline.py``)::
 
         the old row                                      its GC deadline
         a tombstone                                      TOMBSTONE_BIT | time of the delete
