@@ -14,6 +14,9 @@ limits. ``resp/execution.py`` chooses between two kinds of pause:
 
 * A *suspended* command keeps its transaction open, and so stays atomic. ``resume`` continues it.
 * An *interrupted* command has its writes so far committed. The next ``run`` continues it.
+
+A command that has written nothing can also be restarted: if its reply must wait for memory, or if it may have
+read only a part of another client's transaction.
 """
 
 from collections.abc import Coroutine

@@ -4,8 +4,9 @@ A leaf covers the key hashes with some bit prefix, which is also its number. It 
 digests, and their count. A commit adds a *delta* to both.
 
 As the store grows, each commit also splits a few leaves, one level at a time: leaf ``n`` becomes the leaves
-``2n`` and ``2n + 1`` of the next level. This keeps them at 16 to 64 rows, 32 on average. Splitting an empty
-leaf needs no read, so a node that expects many rows from a peer *pre-splits* before they arrive.
+``2n`` and ``2n + 1`` of the next level. This keeps them at 16 to 64 rows, 32 on average, once the store has
+outgrown its initial 256 leaves. Splitting an empty leaf needs no read, so a node that expects many rows from
+a peer *pre-splits* before they arrive.
 """
 
 from collections.abc import Iterable, Mapping

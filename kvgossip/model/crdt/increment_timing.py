@@ -11,6 +11,8 @@ whether B has already seen the counter expire, and has *restarted* it with a new
     not restarted   6, backdated to 11:59:59.999    6                    nothing
     restarted       5 at 11:00, and 1 at 12:01      6                    1
 
+If B's restart also set a new TTL, the 5 stops counting as soon as that TTL reaches A.
+
 ``expiries`` holds the counter's own TTL and, for a map field, that of the whole map.
 """
 

@@ -86,11 +86,11 @@ def _counter_deadline(counter: CounterEntry) -> int:
 def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
     """Return the deadline of the last increment, which is the last one to expire.
 
-    An expiry removes only the writes made before it. Take a counter that was deleted at 10:00, expired at
-    12:00, and has a new TTL until 14:00:
+    An expiry removes only the writes made before it. Take a counter that expired for good at 10:00
+    (``permanent_cutoff``), expired again at 12:00, and has a new TTL until 14:00:
 
         last increment   state                                  deadline
-        09:00            deleted                                that of a tombstone
+        09:00            gone permanently                       that of a tombstone
         11:00            expired, unless a renewal arrives      12:00
         13:00            expires with the current TTL           14:00
         15:00            starts a new count, without a TTL      never

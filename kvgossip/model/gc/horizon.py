@@ -19,6 +19,8 @@ element would look live, so a set that expires at noon is removed in two phases:
 
 A horizon takes effect on a node once that node has applied all of ``seen``. The members that agreed to it
 already have, but a node that joined later or was restored from a backup must catch up first.
+
+A horizon replaces the previous one instead of merging with it. ``including`` is the only exception.
 """
 
 import struct

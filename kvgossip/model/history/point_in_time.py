@@ -10,7 +10,7 @@ but as one *cumulative* snapshot when the value is replaced or expires.
 For a read as of 11:00 of a key that was PUT at 10:00, the first row that applies decides:
 
        the records after 11:00 show                         the answer
-    1. increments that went on past 11:00                   unknown
+    1. increments past 11:00, in the next record            unknown
     2. a parent, PUT at 10:30, whose record is gone         unknown
     3. a cumulative snapshot as the next record             normally that snapshot, which has the renewed TTL
     4. an increment at 10:30, in some other snapshot        unknown

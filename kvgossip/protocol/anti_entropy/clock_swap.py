@@ -67,8 +67,8 @@ class ClockSwap:
     def record_withheld_fetch(self) -> None:
         """Keep the local clock from the peer, because a full local disk may have prevented a push.
 
-        If both nodes store a key, this node pushes its version only after it has fetched and merged the
-        peer's. Peers withhold values from a node with a full disk, so neither step may have happened.
+        If both nodes store a key, this node may have to fetch and merge the peer's version before it pushes
+        its own. Peers withhold values from a node with a full disk, so neither step may have happened.
 
         The peer guards the other direction: if it has withheld a value, it refuses ``ClockShare``, so there
         is no clock to adopt (``full_disk_filter.py``).

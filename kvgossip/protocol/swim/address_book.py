@@ -112,7 +112,10 @@ class AddressBook:
         self._outbox.send(to, self.hello_for(to, local))
 
     def hello_for(self, to: Address, local: ReplicaInfo) -> Hello:
-        """Build a ``Hello`` that includes this node's report on the replica at ``to``."""
+        """Build a ``Hello`` that includes this node's report on the replica at ``to``.
+
+        The first call for a peer's process also saves that report, and later calls repeat it.
+        """
         handshake = self._handshakes.setdefault(to, _Handshake())
         identity = handshake.identity
         if identity is None:
