@@ -5,11 +5,11 @@ If B and C both replace A on different nodes, and C has the later timestamp, B h
 discarded it although no write knowingly replaced it. The *winning lineage* is the newest record and its chain
 of parents, here C and A.
 
-A history has a *gap* wherever it does not tell what a write replaced (see ``_gap_before``). A write before a
-gap may have been replaced normally without any evidence. A write is therefore reported only if it is not the
-newest, no record lists it as a parent, and no gap follows it. This is sound because every write is later than
-its parent. If a write after the last gap had been overwritten, the overwriting write would also be after that
-gap, and its record would name the parent.
+Now suppose that the writes were A, B, X and C, each replacing the one before, and that X's record is missing.
+No record names B as its parent, yet B did not lose. The history has a *gap* before X: it does not tell what X
+replaced. A write is therefore reported only if it is not the newest, no record lists it as a parent, and no
+gap follows it. This is sound because every write is later than its parent. If a write after the last gap had
+been overwritten, the overwriting write would also be after that gap, and its record would name the parent.
 
 A record's ``source`` says how it was created. A ``WRITE`` record was committed with its write. A ``LATE``
 record was backfilled without its parents, and is never reported as lost. A ``SNAPSHOT`` captures a value
@@ -75,8 +75,9 @@ def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
     parent = _parent_of(record)
     parent_stamp = STAMP_ZERO if parent is None else parent.stamp
     if record.unknown_parents_until > parent_stamp:
-        # The last version that its node knew of is from 30, but versions up to 50 may have been
-        # garbage-collected without a trace. One of those may have replaced a write at 40. The gap ends at 51.
+        # Its node may have forgotten versions up to ``unknown_parents_until``, say 50, through garbage
+        # collection. If the known parent is from 30, a write at 40 may have been replaced without a trace.
+        # The bound is inclusive, so the gap ends at 51.
         return Stamp(record.unknown_parents_until + 1)
     if parent is not None and parent not in writes:
         # Its parent, from 30, has no record, and so may have replaced any write before 30.

@@ -2,19 +2,25 @@
 
 The result is the merge of all writes with an HLC timestamp up to that time, on whichever node they were made.
 If the history is inconclusive, the result is "unknown", so that a revert never changes data on a guess.
+Only the time of an unrecorded TTL change is sometimes assumed (``cumulative_snapshot.py``).
 
 Each PUT and DELETE has a history *record*, which names the versions that it replaced as its *parents*.
 Increments and TTL changes are recorded as a *snapshot* of the resulting value. Most are not saved one by one,
-but as one *cumulative* snapshot when the value is replaced or expires.
+but as one *cumulative* snapshot when the value is replaced or expires. That snapshot has the timestamp of the
+last operation that it includes.
 
-For a read as of 11:00 of a key that was PUT at 10:00, the first row that applies decides:
+The last record before the read time can therefore be out of date, which only later records reveal. Suppose
+that a key was PUT as 5 at 10:00, and is read as of 11:00. The first case that applies decides:
 
-       the records after 11:00 show                         the answer
-    1. increments past 11:00, in the next record            unknown
-    2. a parent, PUT at 10:30, whose record is gone         unknown
-    3. a cumulative snapshot as the next record             normally that snapshot, which has the renewed TTL
-    4. an increment at 10:30, in some other snapshot        unknown
-    5. none of these                                        the PUT, unless the history may have a gap
+1. It was incremented at 10:30 and 11:30. The next record is a snapshot, "7 at 11:30", which does not tell how
+   much had been added by 11:00. The answer is unknown.
+2. A later record names a PUT at 10:30 as its parent, but that PUT's record is gone. The answer is unknown.
+3. The PUT had a TTL of a minute, which a client kept renewing until 12:00. The next record is a cumulative
+   snapshot, "5 at 12:00, expires at 12:01". That is normally the answer, because the PUT would wrongly say
+   that the key had expired at 10:01.
+4. Node A incremented it at 10:30, and node B overwrote it at 11:30 without having seen that. A snapshot after
+   B's write reveals the time of the increment, but no record holds the 6. The answer is unknown.
+5. Otherwise the answer is the PUT, unless a write may be missing from the history without a trace.
 """
 
 from collections.abc import Mapping
@@ -49,15 +55,15 @@ def versions_at(
     if timeline is None:  # too many records are gone
         return UnknownReason.RECORD_MISSING
     # The timeline has the records in effect at ``until`` (``current``), and those after it (``later``).
-    if was_still_counting(timeline, until):  # row 1
+    if was_still_counting(timeline, until):  # case 1
         return UnknownReason.INCREMENTED
-    if any(parent.had_value for parent in timeline.missing):  # row 2; a missing DELETE just means "absent"
+    if any(parent.had_value for parent in timeline.missing):  # case 2; a missing DELETE just means "absent"
         return UnknownReason.RECORD_MISSING
-    if timeline.later and timeline.later[0].is_cumulative_snapshot:  # row 3
+    if timeline.later and timeline.later[0].is_cumulative_snapshot:  # case 3
         return read_before_snapshot(timeline.current, timeline.later[0], complete_since)
-    if current_lacks_increment(timeline, until):  # row 4
+    if current_lacks_increment(timeline, until):  # case 4
         return UnknownReason.INCREMENTED
-    if _may_have_gap(timeline, is_history_complete=until >= complete_since):  # row 5
+    if _may_have_gap(timeline, is_history_complete=until >= complete_since):  # case 5
         return UnknownReason.RECORD_MISSING
     return timeline.current
 

@@ -7,8 +7,8 @@ is gone can still be noticed as a parent. For a read as of 11:00:
     A (10:00) <- C (12:00)                              A was current
     A (10:00)    B (10:30, no record) <- C (12:00)      B was current, and is missing
 
-If one value is written repeatedly (V1 <- V2 <- V3), the middle is trimmed to save space. V2 must not count as
-missing, because its value is known. ``bridge_trimmed_repeats`` therefore relinks the records as V1 <- V3.
+Independently of ``is_trimmed``, the middle of a series of equal writes (V1 <- V2 <- V3) is dropped to save
+space. V2 must not count as missing, because its value is known, so ``bridge_trimmed_repeats`` links V1 <- V3.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,7 +27,10 @@ class Timeline(NamedTuple):
     later: list[Record]
     """The records after ``until``, oldest first."""
     has_parent_link_across: bool
-    """True if a record after ``until`` has a parent at or before it, as C has in both examples."""
+    """True if a record after ``until`` has a parent at or before it, as C has in both examples.
+
+    That parent lasted until after ``until``, so the caller can answer even if the history is incomplete.
+    """
 
 
 def lww_timeline(records: Mapping[VersionId, Record], until: Stamp, *, is_trimmed: bool) -> Timeline | None:

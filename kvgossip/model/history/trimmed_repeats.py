@@ -8,14 +8,14 @@ writes the value that the key already had, and its record also names the first w
     stored:     B1           ? <- B4 <- B5
     bridged:    B1 <------------- B4 <- B5
 
-A read as of the timestamp ``until`` would answer "unknown" because of B4's missing parent, although the value
-in the gap must have been B. Bridging prevents that. Its result maps the version from which a record applies
-to that record:
+Suppose that B1 was written at 1:00, B2 at 2:00, and so on, and that a user asks for the value as of 3:30
+(``until``). The read (``timeline.py``) takes the last record up to that time, B1. But it answers "unknown" if
+a later record has a parent between B1 and 3:30, because that parent had replaced B1. B4's parent B3 is such a
+write, although its value must have been B. *Bridging* makes two changes, in memory only:
 
-    ``until`` outside the gap:  {B1: B1's record, B4: B4's record, B5: B5's record}
-    ``until`` inside the gap:   {B1: B4's record, B4: B4's record, B5: B5's record}
-
-Inside the gap, B4's record stands in for B1's, which may be gone or show a TTL that was since renewed.
+1. B4's parent becomes B1, so that nothing appears to be missing.
+2. If ``until`` is in the gap, a copy of B4 takes B1's place, so that the read returns B4's value. B1's own
+   record may be gone, or show a TTL that the repeats have since renewed.
 """
 
 from collections.abc import Iterator, Mapping
@@ -33,12 +33,16 @@ class _Gap(NamedTuple):
 
 
 def bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> dict[VersionId, Record]:
-    """Return a copy of ``records`` in which a read as of ``until`` finds no gap among repeats."""
+    """Return a copy of ``records`` in which a read as of ``until`` finds no gap among repeats.
+
+    Order the result by its keys, not by ``Record.id``: for 3:30, the key B1 holds the copy of B4.
+    """
     bridged = dict(records)
     for previous, repeat in _find_gaps(records):
         bridged[repeat.id] = repeat._replace(parents=(Parent(previous, had_value=repeat.value is not None),))
         if previous.stamp <= until < repeat.id.stamp:
-            # The stand-in takes B1's parents. It keeps B4's ``id``, which locates the row with the value.
+            # The copy takes over B1's position and parents. It keeps B4's ``id``, by which a revert later
+            # fetches the full value from the store.
             parents = bridged[previous].parents if previous in bridged else ()
             bridged[previous] = repeat._replace(parents=parents)
     return bridged

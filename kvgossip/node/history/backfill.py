@@ -7,13 +7,15 @@ when the version was overwritten or expired. Two things in a key's entry may hav
 * The result of increments and TTL renewals. These are not recorded one by one. Instead, one *snapshot* of the
   value is saved when it is about to disappear.
 
-A local write saves what it replaces (``write_recorder.py``). This module covers the other ways to lose a
-value, so that a user can still *revert* the key to an earlier time:
+A user must still be able to *revert* the key to such a value. A local write saves what it replaces
+(``write_recorder.py``), but a value can also disappear without one. Suppose that a key was PUT as 10, and
+that the retention period is a day:
 
-       old entry                          what happens at 13:00     records kept, counting from 13:00
-    1. PUT 10                             a peer's PUT wins         the 10
-    2. PUT 10, TTL renewed until 13:00    it expires                the 10, and a snapshot with the last TTL
-    3. PUT 10, incremented by 2           a peer's PUT wins         the 10, and a snapshot of the 12
+* A peer's PUT overwrites it at 13:00. The 10 is kept until 13:00 tomorrow.
+* It was to expire at 12:00, but is renewed and expires at 13:00. The 10 and a snapshot with the renewed TTL
+  are kept until 13:00 tomorrow. If the 10 already has a record, that must now last an hour longer.
+* It is incremented by 2, and a peer's PUT overwrites the 12 at 13:00. The 10 and a snapshot of the 12 are
+  kept until 13:00 tomorrow.
 
 Data without a history, such as a set, gets only a *change marker* with the time of its last change. A revert
 uses that to report what it cannot restore.
@@ -66,13 +68,16 @@ class HistoryBackfill:
         now = self._correct_skew(now)
         discarded = [write for write in old_writes if write.value is not None and write not in new_writes]
         snapshot = snapshot_of(old, now.wall_ms, retention)
-        if snapshot is None:  # row 1
+        if snapshot is None:
+            # No increment or TTL change followed the PUT, so only the PUT itself needs saving.
             for write in discarded:
                 self._save_if_unrecorded(key, write, _ended_ms(write, new), now)
-        elif _has_expired(old, new, now.wall_ms):  # row 2
+        elif _has_expired(old, new, now.wall_ms):
+            # The value was incremented or given a new TTL, and has now expired.
             self._retain_expired(key, discarded, snapshot, now)
-        else:  # row 3
-            # Unlike in row 1, the PUT's own TTL may be out of date, so only the time of the overwrite counts.
+        else:
+            # The value was incremented or given a new TTL, and is now overwritten. Retention counts from the
+            # overwrite: the PUT still shows its original expiry of 12:00, even if it was renewed past that.
             overwritten_ms = stamp_ms(max(old.last_stamp, new.last_stamp))
             if not _is_still_in_effect(snapshot, new, now.wall_ms):
                 discarded.append(snapshot)

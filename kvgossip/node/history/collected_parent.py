@@ -72,7 +72,11 @@ class CollectedParentFinder:
         return Ancestry((parent,), unknown_until, record_count)
 
     def _vanished_until(self, written: VersionId, policy: Policy) -> Stamp:
-        """Return the timestamp up to which a version may have lost both its tombstone and its record."""
+        """Return the timestamp up to which a version may have lost both its tombstone and its record.
+
+        If GC has collected tombstones up to 11:00 and the history is complete since 9:00, that is 9:00. Even
+        if the search finds a parent from 8:00, the true parent may be a vanished version from 8:30.
+        """
         tombstones_collected_until = self._horizon_state.latest.stable_stamp
         # Before ``complete_since_ms``, history was disabled or its records may have expired.
         records_missing_until = stamp_at(policy.complete_since_ms(stamp_ms(written.stamp)))

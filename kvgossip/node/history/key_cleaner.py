@@ -100,7 +100,8 @@ class KeyCleaner:
             if not is_within_limit and self._record_cleaner.is_removable(row_key, client_key.entry):
                 self._trim(self._rows.find(row_key, page), now)
             elif client_key.was_purged or not has_updated_ttl(encoded_row):
-                # Once a record's TTL is set, only a purge changes it, so most records need no decoding.
+                # A record's TTL is updated when its version is replaced. After that, only a purge changes the
+                # record, so most records need no decoding.
                 row = self._rows.find(row_key, page)
                 self._record_cleaner.expire_or_purge(
                     row, client_key, now, is_history_disabled=cursor.is_history_disabled

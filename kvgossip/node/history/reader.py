@@ -72,6 +72,8 @@ class HistoryReader:
     def finish(self) -> list[Version]:
         """The versions, newest first. Current ones that have no record are included, without an author."""
         # Only last-write-wins (``KV``) keys have losers. A multi-value key keeps concurrent writes.
+        # Only stored records are judged. A write derived from the entry has unknown parents, so it might have
+        # replaced any earlier write, and none of those could be reported as lost.
         lost_to = find_losers(self._records) if self.key[0] == Kind.KV else {}
         in_entry = _versions_in_entry(self.view.entry, self._wall_ms)
         for record in in_entry:

@@ -69,6 +69,10 @@ class RecordScan:
                     yield record
 
     def _is_visible(self, version: VersionId) -> bool:
+        """True for a current sibling, or a version that has been counted and fits within the limit.
+
+        Once the limit is reached, no further version can fit, so the answer is valid without counting.
+        """
         assert self._limit is not None
         return self._limit.keeps(version) or version in self._current_siblings
 

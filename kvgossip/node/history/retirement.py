@@ -5,10 +5,6 @@ stopped being visible. With a period of a day, a value that is overwritten at 6:
 tomorrow. If it had already expired at 5:00, its record is kept until 5:00 tomorrow.
 
 A version without a record gets one here, so even the first overwrite after history was enabled can be undone.
-
-One case needs care. A value is PUT at 1:00 and expires at 5:00. GC turns it into a tombstone that keeps the
-PUT's timestamp, so to a write at 6:00 it looks like a DELETE at 1:00. Its record, however, is already set to
-expire at 5:00 tomorrow. An existing expiry is therefore kept if it is plausible: here, between 1:00 and 6:00.
 """
 
 from kvgossip.model.causality.hlc import stamp_ms
@@ -42,12 +38,17 @@ def retire_versions(
         if row is None:
             rows.save(key, version, ended_ms + keep_ms, now)
         else:
+            # ``ended_ms`` can be too early. A value that was PUT at 1:00 and expired at 5:00 becomes a
+            # tombstone with the PUT's timestamp, so to a write at 6:00 it looks like a DELETE at 1:00. Its
+            # record already has the right expiry, 5:00 tomorrow. An expiry between 1:00 tomorrow and 6:00
+            # tomorrow is therefore left as it is.
             rows.clamp_expiry(row, now, earliest_ms=ended_ms + keep_ms, latest_ms=overwritten_ms + keep_ms)
         record_count = max(record_count, _running_count(row))
     return record_count
 
 
 def _visible_until_ms(version: Record, snapshot: Record | None, overwritten_ms: int, now: Now) -> int:
+    """Return the time of the overwrite or, if the value was already gone, of its deletion or expiry."""
     final_state = snapshot or version  # the TTL may have changed since the PUT
     if final_state.is_live(now.wall_ms):
         return overwritten_ms

@@ -61,7 +61,8 @@ class SnapshotRecorder:
     ) -> None:
         """Save the states before and after a touch, unless it is a mere renewal.
 
-        The last PUT still supplies the key's value, so the retention period of its record does not start yet.
+        A PUT's record is set to expire when the PUT is replaced. A touch does not replace it, and so leaves
+        that record alone.
         """
         assert isinstance(old, LwwRegister | CounterEntry)
         old_value = old.live(now.wall_ms)
@@ -83,7 +84,8 @@ class SnapshotRecorder:
             retention,
             self._node,
             parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
-            last_increment_stamp=parents[-1].last_increment_stamp,  # when the value became 12
+            # When the value became 12. A point-in-time read must not return the 12 for an earlier time.
+            last_increment_stamp=parents[-1].last_increment_stamp,
         )
         self._insert(touch.key, after_touch, keep_until_ms, now)
 

@@ -7,8 +7,8 @@ Each version of a key is described by a ``Record``, in a row of its own. When a 
 3. If the key now has too many records, the background cleaner is asked to trim the oldest. Each record
    carries an approximate running ``record_count``, which saves counting rows.
 
-Parents are found in the overwritten entry or, if GC has already collected A, in the history. If that goes
-back only to Monday, B's record notes that it may have older parents (``unknown_parents_until``).
+Parents are found in the overwritten entry or, if GC has already collected A, in the history. If the history
+is incomplete, B's record notes up to what time it may have unknown parents (``unknown_parents_until``).
 
 If A was incremented or given another TTL after its PUT, the resulting value is a further version, a
 *snapshot*. B then has both as parents.

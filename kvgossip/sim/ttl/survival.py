@@ -7,8 +7,12 @@ A write may disappear as soon as any TTL runs out that it has not escaped. It es
 * It is *rescued* if any node replaced the TTL before it ran out. In ``SADD x; EXPIRE short; EXPIRE long``,
   the short TTL must not remove x either, even if the last command ran on another node.
 
-They are kept apart because losing the write violates a different rule in each case (``rules.py``). Each
-request is an ``Event``, and has *observed* the events that had reached its node.
+They are kept apart because losing the write violates a different rule in each case (``rules.py``).
+
+Each request is an ``Event``. A *change* is one that sets or clears the TTL: an ``EXPIRE`` or ``PERSIST`` (a
+*touch*), a ``SET``, an increment that creates a counter with a TTL, or a delete that leaves the key empty.
+``x.has_observed(y)`` means that y had reached x's node. ``x.is_after(y)`` is the last-write-wins order, which
+also holds if x merely has the later timestamp.
 """
 
 from math import inf
@@ -29,6 +33,10 @@ class Survival(NamedTuple):
 
 
 def required_survival(log: EventLog, write: Event) -> Survival:
+    """Find the first TTLs that may remove ``write``.
+
+    Clock skew can delay an expiry, but the write is only guaranteed until the requested one, ``earliest_ms``.
+    """
     protected_until_ms = visible_until_ms = inf
     for ttl in log.ttls_ending_after(write):
         changes = [change for change in log.changes_since(ttl) if not _is_overruled(log, change, write, ttl)]
@@ -41,13 +49,13 @@ def required_survival(log: EventLog, write: Event) -> Survival:
 
 
 def _protects(change: Event, write: Event, ttl: Ttl) -> bool:
-    """Return True if ``write`` was made under ``change``, which renewed or cleared ``ttl``."""
+    """Return True if ``write`` is or has observed ``change``, and that renewed or cleared ``ttl``."""
     if change is not write and not write.has_observed(change):
         return False
     if change.action is Action.DELETE:
         # A delete clears only a running TTL that it knows of.
         return change.has_observed(ttl.set_by) and ttl.is_running_at(change)
-    return change.is_after(ttl.set_by)
+    return change.is_after(ttl.set_by)  # any other change wins by being later, even without knowing the TTL
 
 
 def _rescues(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
@@ -68,17 +76,20 @@ def _rescues(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
 def _is_overruled(log: EventLog, change: Event, write: Event, ttl: Ttl) -> bool:
     """Return True if ``change`` lost a conflict on a ``kv`` key, so that ``ttl`` stayed in force.
 
-    In both examples, nodes a and b are partitioned until the sync, and ``write`` may expire with ``ttl``.
+    In both examples, nodes a and b run one command each during a partition. After it heals, an ``INCR``
+    (``write``) has observed ``change``, and yet may expire with ``ttl``.
     """
-    if is_element(write.key):
+    if is_element(write.key):  # a set member or map field
         return False
     if change.action is Action.DELETE:
-        # Both nodes have a counter with ``ttl``. Then "a: INCR; b: DEL (change); sync; a: INCR (write)".
-        # The DEL missed the first INCR, which keeps the counter alive, and its TTL with it.
+        # Both nodes have a counter with ``ttl``. Node a runs INCR, and node b runs DEL (``change``). That
+        # INCR survives the DEL, and keeps the counter and its TTL alive. So look for an increment that was
+        # still undeleted (present) on the node of ``write``. It must not have observed the DEL, or it would
+        # belong to a new counter.
         return any(
             present.action is Action.INCREMENT and not present.has_observed(change)
             for present in log.writes_present_at(write)
         )
-    # "a: SET EX short (ttl); b: PERSIST (change); sync; b: INCR (write)".
-    # The PERSIST applied to the value that the SET replaced.
+    # Node a runs SET with ``ttl``, and node b runs PERSIST (``change``). The PERSIST applied to the old
+    # value, so the new one keeps its TTL. The call returns False unless its arguments are a touch and a SET.
     return log.has_touch_lost_to_put(touch=change, put=ttl.set_by)
