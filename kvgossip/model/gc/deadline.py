@@ -74,8 +74,9 @@ def _earliest_sibling_expiry(register: MvRegister) -> int:
 def _counter_deadline(counter: CounterEntry) -> int:
     """A counter is the value of its last PUT plus increments.
 
-    The row cannot be removed while it holds that value, so the value's deadline applies, even ``NEVER``. Once
-    the value has become a tombstone, the row gets the deadline of its increments.
+    The row cannot be removed while it holds that value, so the value's deadline applies, even ``NEVER``. It
+    is untagged even under a shared TTL: the value expires by the wall clock, and only the increments wait for
+    the horizon. Once the value has become a tombstone, the row gets the deadline of its increments.
     """
     last_put = counter.effective_register()  # with the TTL that reads apply, normally the whole counter's
     if last_put is not None and not last_put.is_tombstone:
@@ -86,11 +87,11 @@ def _counter_deadline(counter: CounterEntry) -> int:
 def _increments_deadline(counter: CounterEntry, expiry: Expiry) -> int:
     """Return the deadline of the last increment, which is the last one to expire.
 
-    An expiry removes only the writes made before it. Take a counter that expired for good at 10:00
-    (``permanent_cutoff``), expired again at 12:00, and has a new TTL until 14:00:
+    An expiry removes only the writes made before it. Take a counter whose writes before 10:00 count as
+    deleted, which no renewal can undo (``permanent_cutoff``). It expired at 12:00, and has a TTL until 14:00:
 
         last increment   state                                  deadline
-        09:00            gone permanently                       that of a tombstone
+        09:00            deleted                                that of a tombstone
         11:00            expired, unless a renewal arrives      12:00
         13:00            expires with the current TTL           14:00
         15:00            starts a new count, without a TTL      never

@@ -83,8 +83,9 @@ class GcHorizon:
         Suppose that A and B are partitioned, remove each other from the cluster, and reach horizons 5 and 6.
         When A hears of 6, it makes a horizon 7 with the writes of both. That tells B to fetch A's deletes.
 
-        ``earlier`` must be in effect on this node, which can thus supply its writes. If horizons were always
-        merged, a write that all disks have lost would stay in ``seen``, and none could take effect again.
+        ``earlier`` must be in effect on this node, which can thus supply its writes. Merging horizons in
+        all cases would keep a write in ``seen`` even after all disks have lost it. No node could apply that
+        write, so no later horizon could ever take effect.
         """
         if self.seen.includes(earlier.seen) or self.number == HORIZON_NUMBER_MAX:
             return self
@@ -110,7 +111,8 @@ class GcHorizon:
         """Return True if all members have deleted the elements that this expiry row hides.
 
         A row that says "expires at noon" hides the elements written before noon (``at_ms``). A row that says
-        "the whole set was deleted" hides those written before the row itself (``stamp``).
+        "the whole set was deleted" hides those written before the row itself (``stamp``). Its ``at_ms`` is 0,
+        which always passes the first test.
         """
         return entry.expiry.at_ms <= self.cleared_ms and entry.stamp < stamp_at(self.cleared_ms)
 

@@ -1,14 +1,20 @@
 """Recognizes and revokes a peer's copy of a TTL that this node has already garbage-collected.
 
-1. A set is due to expire at noon, and a client removes that TTL.
-2. Garbage collection (GC) drops the row that stored the removal.
-3. A peer that was away sends "expires at noon". Nothing here overrides it, so a merge would empty the set.
+1. At 11:00, a set gets a TTL until 12:00. That write has the dot (write ID) A:7.
+2. At 11:30, a client removes the TTL. Garbage collection (GC) later drops the row that stored the removal.
+3. A peer that was away sends A:7 again. Nothing here overrides it, so the set would be emptied at 12:00.
 
-Such a TTL of a counter, set or map is *outdated*: this node has applied it before, as its dot (write ID)
-shows, and yet a merge would put it into effect again. Without GC, merging a write twice changes nothing.
+Such a TTL of a counter, set or map is *outdated*. The node *revokes* it, by recreating the removal::
 
-An ``Expiry`` holds the current TTL and a short history of *periods*, each a TTL with its timely renewals. A
-gap between two periods means that the data expired, so an earlier TTL can do harm too.
+                     dot   stamp            at_ms   ttl_history
+    the peer's TTL   A:7   11:00            12:00   from 11:00 to 12:00
+    its revocation   A:7   11:00 + 1 tick   never   from 11:00 on
+
+The history lists *periods*, each a TTL with its timely renewals. A gap between two means that the data
+expired, so a TTL can do harm even if it is no longer the current one.
+
+A caller therefore lists all TTLs in the peer's ``Expiry`` with ``split_by_period``, and tests each with
+``is_outdated``. If it decides to revoke one, it merges ``revocation_of`` that TTL into the peer's entry.
 """
 
 from collections.abc import Callable
@@ -19,7 +25,10 @@ from kvgossip.model.crdt.expiry import NO_TTL, Expiry
 
 
 def is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], bool]) -> bool:
-    """Return True if ``remote`` was applied here before, and yet a merge would put it into effect."""
+    """Return True if ``remote`` was applied here before, and yet a merge would put it into effect.
+
+    Merging a write twice normally changes nothing, so this shows that GC has removed a row in between.
+    """
     if remote.at_ms == NO_TTL or not has_seen(remote.dot):
         return False
     if local is None or local.loses_to(remote):
@@ -29,7 +38,10 @@ def is_outdated(local: Expiry | None, remote: Expiry, has_seen: Callable[[Dot], 
 
 
 def split_by_period(expiry: Expiry) -> list[Expiry]:
-    """Return each earlier TTL as an expiry of its own, and then ``expiry``, to be checked one by one."""
+    """Return each earlier TTL as an expiry of its own, and then ``expiry``, to be checked one by one.
+
+    ``permanent_cutoff``, normally the time of the last delete, belongs to no period. Only ``expiry`` has it.
+    """
     earlier = [
         Expiry(
             period.dot, period.last_stamp, period.at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=(period,)
@@ -49,21 +61,25 @@ def revocation_of(ttl: Expiry) -> Expiry:
     never = ttl._replace(stamp=stamp, at_ms=NO_TTL)
     if not ttl.ttl_history:  # the format of release 0.4.0 has none
         return never
-    # The current period, "11:00 to noon", becomes "from 11:00 on", or a later TTL would leave a gap after it.
+    # The history needs the same change. If its period still ended at 12:00, a new TTL that is set at 12:05
+    # would leave a gap, and the set would count as expired at 12:00 after all.
     current_period = ttl.ttl_periods()[-1]
     unending_period = current_period._replace(last_stamp=stamp, at_ms=NO_TTL)
     renewal = never._replace(ttl_history=(unending_period,))
-    return ttl.merge(renewal)  # keeps the earlier periods
+    # Of two periods with the same start, a merge keeps the one that was written last. "From 11:00 on" thus
+    # replaces "from 11:00 to 12:00", and any earlier periods stay.
+    return ttl.merge(renewal)
 
 
 def _would_expire_retroactively(local: Expiry, older: Expiry) -> bool:
     """Return True if ``older`` would expire data by entering the history, although ``local`` stays current.
 
-    For example::
+    ``previously_emptied_at`` is when the data was last deleted, or expired in a gap of the history::
 
-        older    set at 11:00, expires at 12:00
-        local    set at 12:05, expires at 14:00
-        merged   expires at 14:00, and was emptied at 12:00, because no TTL was set in time to prevent that
+                 at_ms   ttl_history                       previously_emptied_at
+        older    12:00   11:00 to 12:00                    0
+        local    14:00   12:05 to 14:00                    0
+        merged   14:00   11:00 to 12:00, 12:05 to 14:00    12:00
     """
     emptied_at = local.merge(older).previously_emptied_at
     is_caused_by_older = emptied_at == stamp_at(older.at_ms)  # rather than by a delete or by another TTL

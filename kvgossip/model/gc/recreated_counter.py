@@ -54,7 +54,8 @@ def _would_expire(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bo
     expires_at = stamp_at(ttl.at_ms)
     if any(shard.stamp < expires_at for shard in local.shards if not shard.is_reset):
         return True  # like B's increment at 11:00
-    # B may have written "PUT 1" instead. A key has only one TTL, so a pending expiry could apply to that too.
+    # B may have written "PUT 1" instead. Of the PUT's own TTL and the counter's ``expiry``, the one written
+    # last applies to the whole key, so a pending expiry could remove that value too.
     is_expiry_pending = ttl.at_ms > gc_horizon.expired_ms
     return is_expiry_pending and _has_put_without_ttl(local)
 

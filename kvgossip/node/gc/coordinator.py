@@ -182,8 +182,8 @@ class GcCoordinator:
         """Record a peer's horizon, and sync with the peer if this node lacks some of its writes.
 
         Horizons are ordered by ``id``: the round's number, then a hash to break ties. One from the other side
-        of a partition may lack writes of this node's horizon. ``observe`` then adds them under the next
-        number, and the peer gets the result.
+        of a partition may lack writes of this node's horizon. ``observe`` then builds the union of the two as
+        a new horizon with the next number, which is sent back to the peer.
         """
         state = self._horizon_state
         is_new = gc_horizon.id > state.latest_id

@@ -132,7 +132,7 @@ class ExpirySweeper:
     def _check_for_missed_sweep(self, now: Now) -> None:
         """Request anti-entropy if the local clock says that some stored value should have been swept.
 
-        A wrong local clock costs only one extra exchange.
+        ``estimate`` reads that clock, without consulting the peers. A wrong time costs only one exchange.
         """
         # The subtraction places each check ``MISSED_SWEEP_CHECK_MS`` after the time of a sweep.
         local_wall_ms = self._cluster_time.estimate(now) - MISSED_SWEEP_CHECK_MS

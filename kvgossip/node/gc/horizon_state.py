@@ -86,9 +86,9 @@ class GcHorizonState:
         """True from the first stale row that a peer identifies until this node has caught up.
 
         While the node is dropping these stale rows, some are gone and others remain. Reads then reflect
-        deletes that the node clock does not cover. A client that has read here can therefore continue its
-        session only on a node that has the later horizon, and a watch cannot resume here until this node has
-        caught up.
+        deletes that the node clock does not cover, so that clock understates what a client has seen here. To
+        keep the deleted values from reappearing, such a client can continue its session only on a node that
+        has the later horizon, and a watch cannot resume here until this node has caught up.
         """
         return self._has_dropped_stale_rows and self.is_behind
 
@@ -102,8 +102,8 @@ class GcHorizonState:
         """Record a horizon that was just agreed on or that a peer has announced."""
         if gc_horizon.id > self.latest.id:
             # A later horizon can lack writes of the effective one, if the two sides of a partition removed
-            # each other and went on separately. ``including`` then adds them under a higher ID, so the other
-            # side accepts the result as its latest horizon, and is behind until it has this side's deletes.
+            # each other and went on separately. If this side has 5 and hears of 6, ``including`` returns a 7
+            # with the writes of both. The other side accepts 7, and is behind until it has our deletes.
             gc_horizon = gc_horizon.including(self.effective)
             self.latest = gc_horizon
             self._group_commit.stage_meta(META_LATEST_GC_HORIZON, gc_horizon.encode())

@@ -5,6 +5,8 @@ Data leaves the disk by two kinds of scan:
 * A periodic *sweep* replaces expired values by tombstones. ``expiry_sweeper.py`` decides when.
 * A *GC pass* removes tombstones and expired counters, sets and maps. ``pass_schedule.py`` decides when. It
   removes only what the *GC horizon* allows, the cluster's agreement on which writes every node has seen.
+  Each new horizon triggers a pass. So does, after a short delay, a *late row*: one that is already garbage
+  when it is stored, such as a tombstone that was recreated for a peer that missed the delete.
 
 This module runs the scans in small steps, between which the node serves clients. They find their rows in the
 *GC index*. If that is incomplete, as after an upgrade, the steps rebuild it first.
@@ -94,7 +96,8 @@ class TombstoneCollector:
             return False
         if self._pause.is_active:
             return True
-        # The pause normally starts in ``handle_timer``, but some new horizons cannot wait for that.
+        # The pause normally starts in ``handle_timer``. It starts at once if a new horizon lets peers remove
+        # the TTL of an expired set: any elements that this node still sent them would look live.
         is_about_to_collect = self._pause.must_start_early(self._horizon_state.effective)
         return is_about_to_collect and not self._commit_failed
 
@@ -102,12 +105,14 @@ class TombstoneCollector:
     def cleared_ms(self) -> int:
         """The expiry time up to which this node has emptied expired sets and maps.
 
-        The next horizon confirms the minimum over all nodes.
+        Suppose that the horizon lets nodes empty the sets that expired by 12:05 (``horizon.expired_ms``), and
+        says that all have done so up to 12:00 (``horizon.cleared_ms``). This node reports 12:00 until its
+        scans are finished, and then 12:05. The lowest report becomes the next horizon's ``cleared_ms``.
         """
         horizon = self._horizon_state.effective
         if self._has_work or self._commit_failed:
-            return horizon.cleared_ms  # how far all nodes had got before this horizon
-        return horizon.expired_ms  # all that this horizon allows
+            return horizon.cleared_ms
+        return horizon.expired_ms
 
     def handle_timer(self, now: Now) -> None:
         """Queue the scans that are due, run one step, and decide whether anti-entropy stays paused."""
@@ -123,7 +128,7 @@ class TombstoneCollector:
         self._pause.update(self._horizon_state.effective_id, now_ms, is_scanning=is_scanning)
 
     def handle_discarded(self) -> None:
-        """Stop after a failed commit, until the node calls ``stage``.
+        """Stop GC because a commit has failed and its changes were discarded. ``stage`` resumes it.
 
         That commit may have contained the horizon. No tombstone may go before the horizon is on disk, because
         a restarted node must know under which one its tombstones were removed.
@@ -134,7 +139,11 @@ class TombstoneCollector:
         self.schedule.request_repeat()
 
     def stage(self) -> None:
-        """Resume GC. ``GcHorizonState`` saves the horizon again, and the sweeper its cutoff."""
+        """Resume GC after a failed commit.
+
+        The node calls ``stage`` on its components so that they add their metadata to the next commit again.
+        Here that is the sweep's cutoff. ``GcHorizonState.stage`` adds the horizon.
+        """
         self._commit_failed = False
         self.sweeper.stage_cutoff()
 

@@ -66,7 +66,10 @@ class DeletedWriteFilter:
         remote: Register | CounterEntry,
         policy: StalePolicy,
     ) -> Entry | None:
-        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it."""
+        """Return ``remote`` without the writes that were deleted and collected here, or None to skip it.
+
+        Depending on ``policy``, this also records a verdict in ``job`` or requests an exchange.
+        """
         deleted = find_deleted_dots(
             read_local_entry(self._group_commit, key, summary),
             remote,
@@ -92,9 +95,9 @@ class DeletedWriteFilter:
     ) -> Entry | None:
         """Return the TTL row of a set or map without the TTLs that were canceled here, or None to skip it.
 
-        For example, the peer sends "expires at noon", but a client has removed that TTL. *Revoking* it writes
-        a "never expires" over it, which acts as its tombstone. Omitting the TTL would not be enough, because
-        the sender merges the corrected row into its own.
+        For example, the peer sends "expires at noon", but a client has canceled that TTL. ``revoke_ttls``
+        writes a "never expires" over it, which acts as its tombstone. Omitting the TTL would not be enough,
+        because the sender merges the corrected row into its own.
 
         The row holds the current TTL and a few earlier ones, any of which may have been canceled.
         """

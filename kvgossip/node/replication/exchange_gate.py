@@ -99,8 +99,9 @@ class ExchangeGate:
         may_receive = may_start and self._zone_router.may_continue(sender, now_ms)
         exchange.handle_opened(response, now_ms, may_receive=may_receive, link=self._limits.link_to(sender))
         if exchange.is_peer_behind:
-            # Both nodes are behind. The peer needs the horizon that covers this node's deletes, or it would
-            # accept the deleted values again from the nodes that were on its side of the partition.
+            # Only an initiator that is itself behind sets this flag, so both nodes are. The peer needs the
+            # latest horizon, which covers this node's deletes, or it would accept the deleted values again
+            # from the nodes that were on its side of the partition.
             self._outbox.send(sender, messages.FrontierShare(self._horizon_state.latest.encode()))
         if exchange.is_receiving:
             self._zone_router.handle_difference(sender, now_ms)

@@ -147,7 +147,7 @@ class ExchangeMerges:
         Raises ``CorruptRowError``, which ends that exchange.
         """
         # The initiator pushed ``newer_keys`` because this node listed an older row at each key's hash. That
-        # row could belong to a different key with the same hash, so the responder reports such collisions.
+        # row could belong to a different key with the same hash, so this node reports such collisions.
         newer_positions = [(self._group_commit.hash_of(key), key) for key in origin.newer_keys]
         try:
             repaired_count = self._responder.handle_merged(

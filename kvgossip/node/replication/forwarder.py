@@ -4,14 +4,15 @@ By default, each update becomes a rumor (``make_hot``), which this node gossips 
 three special cases:
 
 * **Defer.** In a small cluster, A pushes its writes to both B and C from its replication log. Gossip from B
-  to C would usually be redundant, so B holds it back. Every such push has a ``confirmation`` header, with
-  a hash of A's peers and the part of the log that they all have. If no later push confirms the write in time,
-  B gossips it after all.
+  to C would usually be redundant, so B holds it back. Such a push has a ``RumorOrigin`` like gossip, but
+  with a ``confirmation`` header. The header says who A's peers are (as a hash), and how much of the log they
+  all have. If no later push confirms the write in time, B gossips it after all.
 * **Skip.** A *replay* resends the part of a log that only this node has missed, so it is not forwarded. Its
   header is a special marker.
 * **Relay.** A sender that cannot reach another zone asks this node to forward its writes there.
 
-An update travels with its *lineage*, which has the IDs of the writes that it has overwritten.
+An update travels with its *lineage*, the IDs of the writes that it has overwritten. Those are no longer
+sent, so the receiver needs their IDs to avoid gaps in its version vector.
 """
 
 from collections.abc import Mapping, Sequence

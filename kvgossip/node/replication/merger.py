@@ -15,6 +15,7 @@ left unacknowledged, so that its sender treats it as lost::
 
     problem                                       is the push acknowledged?
     the disk is full                              only if it needs to store nothing but deletes
+    the fetcher has no memory for the transfer    yes
     a transfer failed                             no
     the sender overwrote the offered version      only if the push is from another zone
 

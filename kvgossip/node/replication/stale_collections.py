@@ -84,16 +84,20 @@ def without_expired_element(
 def _is_presumed_canceled(
     group_commit: GroupCommit, gc_horizon: GcHorizon, set_or_map: Key, ttl: Expiry
 ) -> bool:
-    """Return True if a collected TTL seems to have been canceled, and False if it may have run out."""
+    """Return True if a collected TTL seems to have been canceled, and False if it may have run out.
+
+    If a TTL runs out, GC first deletes the elements on all nodes, and then the TTL row. A row that went
+    sooner, or an element that has outlived the TTL, is therefore evidence that it was canceled.
+    """
     if ttl.at_ms > gc_horizon.cleared_ms:
-        return True  # its row is gone before step 2, which is too early for a TTL that ran out
+        return True  # had it run out, its row would still be here
     elements = group_commit.scan(*element_bounds(set_or_map))
     for scanned_count, (key, data) in enumerate(elements):
         if scanned_count == SCANNED_ELEMENTS_MAX:
             return True  # the safer guess: it may keep expired elements, but never deletes live ones
         for dot, stamp in _live_writes(decode_entry(key, data)):
             if stamp < stamp_at(ttl.at_ms) and gc_horizon.seen.covers(dot):
-                return True  # all nodes had this write from before noon, and step 1 did not delete it
+                return True  # all nodes had this write from before the expiry, yet GC did not delete it
     return False
 
 

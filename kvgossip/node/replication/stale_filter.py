@@ -1,17 +1,23 @@
 """Keeps deleted and expired data from returning when a peer sends an old copy of it.
 
-Tombstones are garbage-collected once the *GC horizon*, the set of writes that all members have seen, covers
-them. A delayed message or a peer that was away could then resurrect the data. Before a peer's entry is
-merged, ``apply`` therefore takes out:
+Suppose that a client deletes ``x``. Once all members have seen the delete, they add it to the *GC horizon*,
+the agreed set of writes whose tombstones may be garbage-collected. Later, a peer is restored from a backup
+and sends the old ``x``. No tombstone is left to win the merge, so ``x`` would be back.
 
-1. Writes that were deleted here (``deleted_write_filter.py``).
+A horizon is *effective* on a node that has applied all its writes. The restored peer has not, so it is
+*behind*. A delayed message from any peer can carry stale data too. Before a merge, ``apply`` takes out:
+
+1. Writes that were deleted here, like ``x`` (``deleted_write_filter.py``).
 2. A value that has expired and was collected here.
 3. The totals and the TTL of an earlier counter with the same key.
 4. An element of a set or map that has expired.
 
-The filter neither stores nor sends anything. Its caller, ``entry_stager.py``, stores the corrected entry, and
-anti-entropy takes it to the peer. If this node fetched the entry, it pushes the correction back. If the peer
-pushed it (a ``GiveOrigin``), the response can mark it ``ROW_REPLACED``, which asks the peer to fetch the row.
+The caller, ``entry_stager.py``, stores the corrected entry. The peer must lose its stale copy too:
+
+* If this node fetched the entry, anti-entropy pushes the correction back.
+* If the peer pushed it (a ``GiveOrigin``), the response can carry a verdict such as ``ROW_REPLACED``, which
+  means "fetch my row". Step 2 gives one to any peer, and steps 1 and 3 only to a peer that is behind. Step 4
+  gives none. Without a verdict, the corrected row replicates like any other change.
 """
 
 from collections.abc import Callable
@@ -41,7 +47,10 @@ from kvgossip.node.write_path.merge_job import GiveOrigin, MergeJob, Origin, Rum
 from kvgossip.store.interface import RowSummary
 
 _LAST_REGISTER_KIND = int(Kind.MV)
-"""The first byte of a key is its kind. The kinds of set and map rows come after this one."""
+"""The first byte of a key is its kind. Sets and maps come after this one.
+
+So do idempotency records and history rows, which step 4 returns unchanged.
+"""
 
 
 class StaleFilter:
@@ -55,9 +64,10 @@ class StaleFilter:
         *,
         swept_until_ms: Callable[[int], int],
     ) -> None:
-        """``swept_until_ms(wall_ms)`` returns the time up to which expired values may be tombstones by now.
+        """``swept_until_ms(wall_ms)`` returns the latest expiry time of a value that may already be gone.
 
-        The TTL sweep, here or on a peer, makes those tombstones (``node/gc/expiry_sweeper.py``).
+        A periodic *sweep* turns expired values into tombstones (``node/gc/expiry_sweeper.py``). A result of
+        12:05 means that this node or a peer may have swept the values that expired by 12:05.
         """
         self._group_commit = group_commit
         self._horizon_state = horizon_state
@@ -68,11 +78,11 @@ class StaleFilter:
         self._deletes = DeletedWriteFilter(group_commit, horizon_state, sync_with=self._request_sync)
 
     def may_be_stale(self, origin: Origin) -> bool:
-        """Return True if even a plain LWW value from ``origin`` may have been deleted and collected.
+        """Return False if the caller can skip step 1 for plain last-write-wins values from ``origin``.
 
-        That is possible if the sender has not reached this node's horizon, or if that has advanced since the
-        message arrived. Otherwise the caller can bypass this filter for such values. A gossiped value can
-        always bypass it: the caller drops gossip of writes that it has seen, and so of all collected ones.
+        * Gossip can skip it. A collected write was once applied here, so the caller drops it as a duplicate.
+        * Anti-entropy needs it if the sender is behind. It also does if this node has moved to a new horizon
+          since the message arrived, because the sender may be behind the new one.
         """
         return not isinstance(origin, RumorOrigin) and (
             origin.is_sender_behind or origin.horizon_id != self._horizon_state.effective_id
@@ -92,12 +102,13 @@ class StaleFilter:
 
         Raises ``CorruptRowError`` or ``EncodingError``.
         """
-        if isinstance(remote, CollectionExpiry):  # the TTL row of a set or map needs only step 1
+        if isinstance(remote, CollectionExpiry):
+            # The TTL row of a set or map holds no values. All that can be stale is a TTL that was canceled.
             return self._deletes.without_canceled_ttls(job, index, key, summary, remote), None
         if summary is None and self._horizon_state.can_collect(remote):
-            return None, None  # a tombstone that has nothing to delete here, and is already due for GC
+            return None, None  # a tombstone that is due for GC, and deletes nothing here or on the sender
 
-        # 1. Deleted writes.
+        # 1. Deleted writes. The policies other than ``ACCEPT`` differ in how the peer is corrected.
         policy = choose_policy(job.origin, remote, self._horizon_state.effective.id)
         filtered: Entry | None = remote
         if policy is not StalePolicy.ACCEPT:  # the peer may have missed a delete
@@ -141,10 +152,13 @@ class StaleFilter:
     def _tombstone_if_expired(self, job: MergeJob, index: int, remote: Entry, now: Now) -> Entry:
         """Return a tombstone for an expired value whose row was collected here, or else ``remote``.
 
-        This is called only if the key has no local row. The sender has not yet turned the value into a
-        tombstone, usually because it restarted. If this node accepted the value as a repair, the two nodes
-        would keep removing it and returning it to each other, so the sender gets the tombstone instead.
-        That can happen even if both have the same horizon.
+        For example, a value expired at 12:00. This node has swept it and collected the tombstone, so it has
+        no row. The sender restarted and missed the sweep. An expiry is not a write, so that does not make the
+        sender behind, and step 1 accepts its value as a repair. The two nodes would keep removing the value
+        and returning it to each other.
+
+        The tombstone is stored only so that the sender can receive it. It is already due for GC, which
+        removes it again shortly afterward (``node/gc/pass_schedule.py``).
 
         A wrong wall clock alone cannot make this method drop a live value. ``can_collect`` requires the GC
         horizon to cover the write, which proves that this node once had the value and has since removed it.

@@ -24,9 +24,9 @@ class CutoffChange(Enum):
     EXPIRY_REVEALED = auto()
     """Elements have expired under an earlier TTL of which the client never heard.
 
-    A set is due to expire at 14:00, by a TTL that was set at 12:30. Then an older TTL arrives, which ran out
-    at 12:00. The set still expires at 14:00, but the members from before 12:00 are already gone. Its
-    ``previously_emptied_at`` and its cutoff both become 12:00, while the client's cutoff is still zero.
+    1. At 12:00, a set's TTL runs out on another node. This node has not received that TTL.
+    2. At 12:30, the set gets a TTL until 14:00 here. The client's cutoff is zero.
+    3. The first TTL arrives, and the cutoff becomes 12:00. The members from before then are gone.
     """
 
 

@@ -90,6 +90,7 @@ class Delivery:
         self._start_round(first_round)
 
     def _start_round(self, keys: dict[Key, ChangeReason]) -> None:
+        """Set a new goal, which applies to ``keys`` and to any scan that follows them."""
         self._this_round, self._next_round = keys, {}
         self._position.set_goal()
         self._owes_final_step = True
@@ -157,7 +158,7 @@ class Delivery:
         return self._phase() is _Phase.CAUGHT_UP and not self._source.has_unnotified_rows
 
     def _finish_step(self, changes: list[KeyUpdate], *, read_in: _Phase) -> WatchStep:
-        """Attach the tokens to ``changes``.
+        """Attach the tokens to ``changes``. ``read_in`` is the phase before this step, ``_phase()`` after.
 
         The connection can break in the middle of a step. A scan can then resume after the last key received.
         Any other step must be repeated, so all its changes but the last carry the previous token.

@@ -4,9 +4,15 @@ After each commit, the registry queues every changed key with the watches that f
 without any commit, so a timer polls for expiries and queues those keys in the same way. Each ``Watch`` then
 delivers its queue at its client's pace (``node/watches/cursor.py``).
 
-A client reconnects with a *token*, which has a node clock: the set of writes that the client has seen.
-``RecentChanges`` logs each commit's keys with the node clock before that commit, to find what such a client
-has missed.
+A client that loses its connection must not miss a change, so it resumes with a *token*. For example::
+
+    clock        A:1-7   the writes that it has seen, as a node clock (a version vector)
+    wall_ms      12:00   it has been told of all expiries up to this time
+    expires_ms   12:30   when the last of its values with a TTL expires
+
+This client needs the keys written after A:7, which the registry logs in ``RecentChanges``, and those that
+expired after 12:00. If garbage collection (GC) may have removed such a row, the client gets a *reset*
+instead: it discards its state and reloads it (``node/watches/resume.py``).
 """
 
 from collections.abc import Callable
@@ -49,7 +55,7 @@ class WatchRegistry:
         may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
-        """The two callbacks decide about a *reset*, in which a client discards its state and reloads it.
+        """The two callbacks decide whether and when a client gets a reset.
 
         ``swept_until_ms(wall_ms)`` returns the time up to which GC may have removed expired values. A client
         that has missed such an expiry needs a reset. ``may_reset()`` returns False while resets must wait,
@@ -84,7 +90,11 @@ class WatchRegistry:
         For example, a client has failed over to this node with a token that covers writes yet to arrive here.
         """
         self.base_clocks = BaseClocks(group_commit, horizon_state)
-        """Recent GC horizons and other shared clocks. A token is encoded as its difference from one."""
+        """To stay short, a token encodes its clock as the difference from one of these node clocks.
+
+        Each is either a *GC horizon*, the writes that all nodes had applied at a round of GC, or a clock that
+        was saved for this purpose.
+        """
 
     # -- inputs
 
@@ -152,7 +162,8 @@ class WatchRegistry:
                     reason = ChangeReason.EXPIRED  # the new TTL ran out before it was committed
                 else:
                     reason = ChangeReason.RENEWED
-                # A delete is redundant if the watches were already told that the deleted value has expired.
+                # If a value expired at 12:00 and is deleted at 12:01, the watches already know that it is
+                # gone. They get such a redundant delete by default, but Redis keyspace notifications opt out.
                 expiry_ms = row.deleted_expiry_ms
                 is_redundant = expiry_ms is not None and expiry_ms <= self._expiries.notified_until_ms
                 self._notify(key, reason, is_redundant_delete=is_redundant)
@@ -168,6 +179,7 @@ class WatchRegistry:
         if not is_due or not self._watches or self._source.has_unnotified_rows:
             return
         self._expiries.poll(wall_ms=self._wall_clock.wall_ms(now), monotonic_ms=now.monotonic_ms)
+        # New tokens take ``wall_ms`` from this copy, which advances only once the poll has queued its keys.
         self._source.expiries_notified_until_ms = self._expiries.notified_until_ms
         for watch in self._behind:
             watch.wake()
@@ -184,8 +196,8 @@ class WatchRegistry:
     def current_token(self, target: WatchTarget, now: Now) -> WatchToken:
         """Return a token for a client that wants only future changes, without the initial scan.
 
-        It is unknown which values the client holds, so ``expires_ms``, the latest expiry time among them, is
-        set to the maximum.
+        It is unknown which values the client holds, so ``expires_ms`` is the maximum. When the client
+        resumes, any expiry that it has missed is then assumed to concern it.
         """
         clock = self._group_commit.committed_clock
         return WatchToken(target.scope, clock, self._wall_clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
@@ -205,6 +217,7 @@ class WatchRegistry:
 
         After data loss, the node clock is rebuilt by the same scan as the GC index
         (``node/gc/horizon_state.py``), so the state of the index tells whether the clock is complete.
+        Given None, ``RecentChanges`` still logs the keys, but records no point from which to resume.
         """
         return clock if self._group_commit.gc_index.is_durably_complete else None
 

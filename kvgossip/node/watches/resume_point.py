@@ -65,11 +65,11 @@ class ResumePoint:
     def _relevant_writes(self, entry: Entry) -> tuple[Dot, ...]:
         """Return the dots (IDs) of the writes that the client must have seen to know the entry's state."""
         if isinstance(entry, LwwRegister):
-            # The value and its last TTL change. That change counts whenever it was made, because the entry
-            # does not show the ones before it, under which the client may have seen the value expire.
+            # The value and its last TTL change. Any unseen TTL change may have revived the value.
             return entry.dots()
         if isinstance(entry, CounterEntry):
-            # Likewise, but extending an earlier TTL also revives the increments that had expired under it.
+            # A counter also remembers its earlier TTLs, in its *TTL history*. A late extension of one of them
+            # revives the increments that had expired under it.
             return (*entry.dots(), *self._ttl_history_writes(entry))
         # Only the values. ``cutoff_change.py`` handles the TTL changes of sets and maps.
         return entry.value_dots()
