@@ -11,21 +11,26 @@ For example, an empty node starts in ``DISCOVERING``. Its seed's Hello (the hand
 cluster has data, so the node *joins*: it adopts that cluster's ID, and enters ``COPYING``. After a sync
 with the seed it is ``COMPLETE``, and serves.
 
-    phase         serves   ends when                                          next phase
-    DISCOVERING   no       it joins, or a peer has data                       COPYING
-                           the seeds are silent, or have no data              ALONE
-                           it has synced with a source without data           ALONE
-    ALONE         yes      a live peer appears                                CONFIRMING
-    CONFIRMING    yes      the peers have had time to announce data           COMPLETE
-    COPYING       rarely   it has synced with a source, or none is left       COMPLETE
-    RESTORED      no       it has synced with a peer, or none has survived    COMPLETE
+    phase         serves   ends when                                   next phase   decided in
+    DISCOVERING   no       a peer announces data                       COPYING      handle_hello
+                           rows have arrived by gossip                 COPYING      _advance_discovery
+                           the seeds are silent, or have no data       ALONE        _advance_discovery
+                           it has synced with a complete, empty peer   ALONE        handle_synced
+    ALONE         yes      a live peer appears                         CONFIRMING   advance
+    CONFIRMING    yes      the peers have had time to announce data    COMPLETE     _advance_confirming
+    COPYING       rarely   its syncs have brought all remaining data   COMPLETE     handle_synced
+                           no other node is known or configured        COMPLETE     _advance_copying
+    RESTORED      no       it has synced with a peer                   COMPLETE     handle_synced
+                           no other node has survived                  COMPLETE     _advance_restored
     COMPLETE      yes
 
-A serving node can still enter ``COPYING``: before ``COMPLETE`` if it is empty and a peer announces data, and
-at any time if it joins another cluster. ``copy_progress.py`` has the rules of that phase.
+A join leads to ``COPYING`` from every phase but ``RESTORED`` (``_handle_join``). An empty node also goes
+there from ``ALONE`` or ``CONFIRMING`` if a peer announces data. ``copy_progress.py`` has that phase's rules.
 
 A node announces its bootstrap as a health problem (``troubles``) in its *member record*, the metadata that
 SWIM gossips about it. ``DISCOVERY_MS`` is the time allowed for such a record, or for a Hello, to arrive.
+An old record can make a copying peer look like a source. So when a copy begins or resumes, syncs with peers
+whose records may be old do not count for that long. After that, the records are considered *fresh*.
 """
 
 from collections.abc import Callable, Sequence
@@ -151,7 +156,10 @@ class Bootstrap:
             effects.log("catching-up", reason="bootstrapping is not complete yet")
 
     def _read_phase(self) -> BootstrapPhase:
-        """Return the phase at startup. ``start`` turns ``ALONE`` into ``DISCOVERING`` if there are seeds."""
+        """Return the phase at startup.
+
+        The seeds are not set yet, so a new node is ``ALONE``. If it gets any, ``start`` begins discovery.
+        """
         if self._store.get_meta(META_RESTORED) is not None:
             return BootstrapPhase.RESTORED
         stored = self._store.get_meta(META_BOOTSTRAP)
@@ -184,7 +192,10 @@ class Bootstrap:
 
     @property
     def incomplete_reason(self) -> str | None:
-        """Why this node may be missing data, phrased to follow "the node". None if it is complete."""
+        """Why this node may be missing data, phrased to follow "the node", or None.
+
+        This status text also covers data that may exist at the seeds, which ``is_incomplete`` does not.
+        """
         if self.phase in (BootstrapPhase.COMPLETE, BootstrapPhase.CONFIRMING):
             return None
         if self.phase is BootstrapPhase.ALONE and not self._has_remote_seeds():
@@ -278,7 +289,8 @@ class Bootstrap:
         # While this node is switching to another cluster ID, no peer counts as part of its cluster.
         is_same_cluster = not self._cluster.is_changing and self._peers.has_same_cluster_id(peer)
         if self.is_incomplete and not is_same_cluster:
-            self._sources.doubt(peer)  # the sync is repeated once both nodes are in one cluster
+            # Ignore syncs with this peer for now. Another is requested once both nodes are in one cluster.
+            self._sources.doubt(peer)
             return
         self._sources.handle_synced(peer)
         peer_was_complete = self._sources.was_complete_at(peer, at_ms)
@@ -431,7 +443,8 @@ class Bootstrap:
         """Enter ``COPYING``. ``introducer`` is the peer that announced data. ``data_holder`` is log text."""
         self._copy.begin(introducer, now_ms, keeps_serving=keeps_serving)
         self._enter(BootstrapPhase.COPYING, now_ms)
-        # The peers met so far may have entered the cluster along with this node, and be just as incomplete.
+        # A newcomer has adopted the identity of a cluster with data since startup. The peers that it has met
+        # may have just done the same, and begun copies that their member records do not show yet.
         fellow_newcomers = tuple(self._peers.hellos) if self._cluster.is_newcomer else ()
         self._sources.await_fresh_records(fellow_newcomers, now_ms)
         self.stage_metadata()
@@ -447,7 +460,7 @@ class Bootstrap:
         if self._sources.has_source:
             self._copy.source_wait.restart(now_ms)  # the timeout counts only the time without a source
         elif self._copy.may_source_appear():
-            # Try the other peers first, and eventually time out and serve the partial data.
+            # After one second, sync with the other peers. After 30 seconds, serve the partial data.
             self._copy.source_wait.escalate_if_due(now_ms)
         else:
             self._finish("there is no other node to catch up with")

@@ -72,6 +72,7 @@ class CopyProgress:
 
     def record_sync(self, peer: Address, *, peer_was_complete: bool, at_ms: int, now_ms: int) -> bool:
         """Record that this node has all that ``peer`` had at ``at_ms``. Return True if the copy is done."""
+        # ``has_data`` is only what the peer has announced. The local row count shows whether any arrived.
         if peer_was_complete and self._peers.has_data(peer):
             if self._store.tree.root.row_count > 0:
                 return True
@@ -79,6 +80,7 @@ class CopyProgress:
             self._peers.record_sync_without_rows(peer)
             if self._peers.is_cluster_confirmed_empty():
                 return True
+        # This sync alone proves nothing. The copy can still end if no node has all the data anymore.
         return self._record_partial_sync(peer, at_ms=at_ms, now_ms=now_ms)
 
     def handle_bootstrap_finished(self) -> None:

@@ -109,7 +109,10 @@ class GracefulLeave:
         self._outbox = outbox
         self._effects = effects
         self.estimate = HandoverEstimate(peers, group_commit, exchanges.peer_clocks)
-        """Counts unreplicated writes from the clocks of earlier anti-entropy, until a peer responds."""
+        """Counts unreplicated writes from the clocks of earlier anti-entropy, until a peer responds.
+
+        It also says who could take the writes over: whether any member is known, and which seeds there are.
+        """
         self._is_staying = True
         """False from ``begin`` on, even after the handover has finished."""
         self._leave: _LeaveState | None = None
@@ -224,14 +227,14 @@ class GracefulLeave:
         4. Only seeds are known. Leave once a send to each has failed. The grace period is only for members.
         """
         is_grace_over = now_ms >= leave.started_ms + GRACE_MS
-        if not targets:  # case 1
+        if not targets:  # 1: the whole cluster is stopping
             is_gossiping = self._table.has_live and self._disseminator.unreplicated_count > 0
             return is_grace_over or not is_gossiping
-        if has_response or not leave.to_hand_over.ranges:  # case 2
+        if has_response or not leave.to_hand_over.ranges:  # 2: a response, or nothing to hand over
             return is_replicated
-        if self.estimate.knows_members():  # case 3
+        if self.estimate.knows_members():  # 3: the staying members are silent
             return is_grace_over and (is_replicated or leave.have_all_stayed_down(targets))
-        return leave.have_all_stayed_down(targets)  # case 4
+        return leave.have_all_stayed_down(targets)  # 4: only seeds are known
 
     def _announce_departure(
         self, leave: _LeaveState, targets: list[Address], unreplicated_count: int

@@ -1,21 +1,19 @@
 """Lets a bootstrap finish when no complete copy of the data is left in the cluster.
 
-Suppose that B and C are copying from A, the only node with all the data, and A loses its disk. B and C would
-wait forever for a complete peer. Instead, each syncs with the other, and they accept the union of their
-partial copies as complete.
+Suppose that new nodes B and C are copying keys 1 to 9 from A, the only node that has them all. When A loses
+its disk, B has keys 1 to 4 and C has keys 3 to 6. Both would wait forever for a complete peer. Instead, they
+sync with each other, and accept keys 1 to 6 as all the data that still exists.
 
-That is safe only once no node can have more, including nodes that are unreachable now. So this node waits:
+If A were merely unreachable, that would be a mistake: B and C would tell clients that key 7 does not exist.
+So ``may_any_node_have_all_data`` first looks for a reason to keep waiting. There are four:
 
-    for                                  until
-    the *introducer*, the peer that      it is removed from the cluster, returns with a new disk,
-      said that the cluster has data       or is live and may have joined after this node
-    a non-member that announced data     it becomes a member
-    each member                          it is removed or replaced, or is known to be empty or bootstrapping
-    after a restart: each seed           it has responded, or is a member
-    after a restart: a complete peer     none has been reachable for 30 seconds
+1. The *introducer*, the peer that told this node that the cluster has data, may still supply that data.
+2. This node has restarted during the copy, and may have forgotten who its introducer was.
+3. A node has announced data in the handshake, and gossip has not yet said whether its copy is complete.
+4. A member, even an unreachable one, is not known to be empty, bootstrapping or gone for good.
 
-Then ``copy_progress.py`` calls ``record_sync`` for each sync, and finishes when no peer is left to sync
-with. If a reason to wait reappears, it calls ``discard_syncs`` and starts over.
+While none applies, ``copy_progress.py`` calls ``record_sync`` after each sync, and finishes when
+``unsynced_peers`` is empty. If a reason reappears, it calls ``discard_syncs`` and starts over.
 """
 
 from kvgossip.model.ids import Address, ReplicaId
@@ -66,11 +64,14 @@ class PartialCopies:
     def _may_introducer_have_data(self, introducer: Introducer) -> bool:
         """Return True if this node should wait for the introducer.
 
-        The introducer has the data or knows who does, so it is normally awaited until it is gone for good.
+        Suppose that A introduced B, and B introduced C. C may never have heard of A, so it waits for B even
+        though B is still copying. B does not wait for C. It finishes first, and C then copies from it.
+        The wait also ends if B is removed from the cluster, or returns with a new disk (a new replica ID).
         """
         peer = self._table.peers.get(introducer.replica)
-        # Wait for a live introducer only if it was in the cluster before this node.
-        # Otherwise each may have introduced the other, and the two would wait for each other forever.
+        # ``joined_first`` means that this node took its cluster ID from the introducer, and was not returning
+        # to it. Otherwise the introducer may have taken the ID from this node, and be waiting for it in turn
+        # (``node/membership/join_history.py``). To avoid a deadlock, treat it like any other live member.
         if peer is not None and peer.is_live and not introducer.joined_first:
             return False
         is_removed_from_cluster = peer is not None and peer.is_forgotten
@@ -81,14 +82,14 @@ class PartialCopies:
     def _may_have_unrecorded_introducer(self) -> bool:
         """Return True if this restarted node should wait for a peer that may have been its introducer.
 
-        Releases up to 0.4.0 did not store the introducer. The check runs after every restart, whichever
-        release began the copy.
+        Releases up to 0.4.0 did not store the introducer, so it could have been any seed or member. This
+        check dates from then. It makes no exception for a stored introducer, which errs toward waiting.
         """
         known = {self._table.local_member.peer, *self._peers.hellos, *self._peers.member_addresses()}
         if self._discovery.seeds_other_than(known):
-            return True  # it may have been this silent seed
-        # It may have been a member that is still copying. This wait is limited, because restarted nodes would
-        # otherwise wait for each other forever.
+            return True  # it may have been a seed that has not responded and is not a member
+        # It may have been a member that is still copying. Allow 30 seconds for such a member to finish.
+        # Without a limit, nodes that restarted together would wait for each other forever.
         return not self._source_wait.has_timed_out
 
     def _may_have_all_data(self, peer: TrackedMember, live_addresses: set[Address]) -> bool:

@@ -1,25 +1,28 @@
 """Tells a bootstrapping node which of its peers are complete, and since when.
 
-A bootstrapping node first asks its seeds whether the cluster has data, and then *copies* that data.
-A node is *complete* if it is doing neither. A *source* is a complete peer that has data. The bootstrap
-(``bootstrap.py``) ends with an anti-entropy exchange with a source. If the peer was in fact still copying,
-this node would mistake part of the data for all of it.
+A new node ends its bootstrap (``bootstrap.py``) after an anti-entropy exchange with a *source*: a peer that
+has data and is *complete*, that is, not bootstrapping itself. If that peer was in fact still copying, this
+node would mistake part of the data for all of it. So an exchange *counts* only if ``was_complete_at`` agrees.
 
-A peer announces its bootstrap in its *member record*, the metadata that SWIM gossips about it. That record
-can mislead in two ways:
+A peer announces its bootstrap in its *member record*, the metadata that SWIM gossips about it. Looking at
+that record when the exchange ends is not enough. Suppose that peer B copies from time 1000 to 5000:
 
-* It may be newer than the exchange. Suppose that an exchange covers what B had at 10:00:01, and B finishes
-  its own copy at 10:00:02. B is complete now, but the exchange must not count. This node therefore notes when
-  it saw B become complete, and requests another exchange at that moment.
-* It may be too old to show a bootstrap that has just begun. This node therefore checks it against the peer's
-  Hello (the handshake message). After a restart or a join, it also allows time for fresh records to arrive.
+1. The record may be too new. An exchange that covers what B had at 4000 must not count, even if it ends at
+   6000. So ``_statuses`` remembers since when B has been complete:
 
-Once that time has passed, each peer is in one of three states:
+       time   B's record shows   B's state                        exchanges that count
+       0      no bootstrap       ASSUMED_COMPLETE (the default)   all
+       1000   a bootstrap        IN_DOUBT                         none
+       5000   no bootstrap       BECAME_COMPLETE                  those from 5000 on
 
-    state              entered when                          exchanges that count
-    ASSUMED_COMPLETE   the peer is first seen                all
-    IN_DOUBT           anything suggests it is incomplete    none
-    BECAME_COMPLETE    its record and Hello end that doubt   those from then on
+2. The record may be too old, because gossip takes time. If B's Hello (the handshake message) reveals the
+   bootstrap first, that also puts B in doubt (``_hello_contradicts_record``).
+
+3. Just after this node has restarted or joined a cluster, it has to expect old records. It then lists B in
+   ``awaited_records`` for one second (``DISCOVERY_MS``), during which no exchange with B counts in any state.
+   After that second, B's record is presumed to be *fresh*.
+
+When a doubt or that wait ends, new exchanges are requested in place of those that did not count.
 """
 
 from collections.abc import Callable, Iterable
@@ -61,11 +64,12 @@ class SourceTracker:
     ) -> None:
         self._table = table
         self._peers = peers
+        """Keeps each peer's last Hello, and knows which peers have data."""
         self._scheduler = scheduler
         self._is_local_incomplete = is_local_incomplete
         """Returns True while this node is copying, or catching up after a restore."""
         self._is_local_serving = is_local_serving
-        """Returns True if this node has started to serve because it found nothing to copy."""
+        """Returns True while this node serves provisionally, having found nothing to copy so far."""
         self._statuses: dict[Address, _PeerStatus] = {}
         self.has_source = False
         """True while a source is reachable."""
@@ -118,14 +122,14 @@ class SourceTracker:
             if not reports_complete(peer):
                 self.has_bootstrapping_peer = True
                 self.doubt(address)
-                if DATA_INCOMPLETE in peer.member.troubles:  # it is past asking its seeds
+                if DATA_INCOMPLETE in peer.member.troubles:  # it is copying, not just looking for data
                     self._peers.record_copying(address, now_ms)
             elif not self._peers.has_hello_from(peer):
                 continue  # no Hello yet, or another replica has taken over its address
             elif self._hello_contradicts_record(address):
                 self.doubt(address)
             else:
-                self._peers.record_complete(address)
+                self._peers.record_complete(address)  # if it was seen copying, it now has data
                 self.has_source |= self._peers.has_data(address)
                 self._end_doubt(address, now_ms)
 
@@ -158,7 +162,10 @@ class SourceTracker:
             self._scheduler.request(address, now_ms)
 
     def _hello_contradicts_record(self, address: Address) -> bool:
-        """Return True if the peer may be incomplete even though its member record shows no bootstrap."""
+        """Return True if the peer's Hello is a reason to distrust a member record that shows no bootstrap.
+
+        That is so if the Hello names another cluster, or reveals a copy that the record is too old to show.
+        """
         if not self._is_local_incomplete():
             return False  # this node has no copy in progress that a wrong record could end too early
         if not self._peers.has_same_cluster_id(address):
@@ -167,8 +174,8 @@ class SourceTracker:
         # A sender that is copying puts the version of its member record in its Hello. Any other sends 0.
         if hello.incomplete_version == 0:
             return False
-        # The Hello may have overtaken the gossip, so only a later member record counts. Member records are
-        # ordered by generation (which increases with each restart), then by version.
+        # If the Hello says "copying as of version 7", a record of version 6 predates the copy, and only 8 or
+        # later can show its end. The generation, which increases with each restart, is compared first.
         incomplete_as_of = (hello.sender.generation, hello.incomplete_version)
         member = self._table.find(hello.sender.replica)
         return member is None or (member.generation, member.version) <= incomplete_as_of

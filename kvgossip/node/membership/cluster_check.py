@@ -7,9 +7,14 @@ Peers compare identities in the Hello, the handshake message. ``identity_arbiter
 reject the peer, to keep this node's identity or to adopt the peer's. This module acts on that verdict. Only
 an *admitted* peer receives anything other than Hellos.
 
-For example, an empty node A contacts its seed node B, which has data. B's identity wins. A plans to adopt it,
-and does not admit B yet. Once the identity is on disk (``local_cluster.py``), A repeats the handshake, and
-each admits the other.
+For example, an empty node A with the ID Y contacts its seed node B, which has data under the ID X:
+
+1. B's Hello arrives, and X wins. A plans to adopt it (``is_adoption_planned``), and does not admit B yet.
+2. A switches to X (``local_cluster.py``). It is now *settled*: it has found its cluster, and its other seeds
+   can no longer lead it into a different one. It has not copied any data yet.
+3. Once X is on disk, A repeats the handshake, and each admits the other.
+
+``is_changing`` is True from step 1 until step 3.
 """
 
 from collections.abc import Sequence
@@ -72,12 +77,13 @@ class ClusterCheck:
 
         ``admitted_replica`` is the replica that this node has admitted at ``to``, if any.
 
-        Either node may have changed its cluster ID since that admission, so the Hello proposes a merge to
-        keep the two together. Two nodes that have each found a cluster with data ignore such a proposal,
-        unless it is *unconditional*, as after ``kvgossip join`` (``merge_rules.py``).
+        Every Hello to an admitted peer proposes a merge, which matters only if their cluster IDs differ.
+        Suppose that A has admitted C, and that both had the ID Y before A adopted X. Without the proposal, C
+        might reject A as a node of an unrelated cluster. With it, C can follow A to X. If both are settled,
+        C accepts only an *unconditional* proposal, as after ``kvgossip join`` (``merge_rules.py``).
         """
         identity, member = self.local_cluster.identity, self._table.local_member
-        peer_process = hello.receiver_start
+        peer_process = hello.receiver_start  # identifies the last known run of the peer's process
         is_unconditional = self._rules.is_unconditional(to, admitted_replica, peer_process)
         has_partial_copy = DATA_INCOMPLETE in member.troubles
         return replace(
@@ -98,11 +104,12 @@ class ClusterCheck:
         )
 
     def _should_announce_data(self) -> bool:
+        """Return True if the Hello should say that this node's cluster has data."""
         if self.seed_discovery.is_settled:
             return True  # this node has found a cluster with data, even if it has not copied the data yet
         if self.local_cluster.is_adoption_planned:
             return False  # the peer could otherwise commit to the identity that this node is giving up
-        return self.seed_discovery.has_ever_had_data
+        return self.seed_discovery.has_ever_had_data  # an unsettled node can speak only for its own store
 
     # -- incoming Hellos
 

@@ -65,9 +65,9 @@ class IdentityArbiter:
             # The hash keys may still differ, as after a restore.
             return Verdict.ADOPT if remote.beats(local) else Verdict.KEEP
         if self._is_only_link_to_cluster(hello.sender.replica):
-            return Verdict.ADOPT
+            return Verdict.ADOPT  # rule 1
         if not self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled):
-            return Verdict.REJECT
+            return Verdict.REJECT  # rule 2
         return self._resolve_merge(sender, hello, local=local, remote=remote)
 
     def _resolve_merge(
@@ -77,7 +77,7 @@ class IdentityArbiter:
         is_separate_cluster = remote.has_data and hello.sender.replica not in self._table.peers
         if is_separate_cluster:
             self._log_cluster_merge(sender, remote.identity)
-        if not remote.beats(local):
+        if not remote.beats(local):  # rule 4 goes first, because rule 3 is needed only if this node loses
             return Verdict.KEEP
         if is_separate_cluster and self._is_older_and_much_larger(local, remote, hello.entry_count):
             self._settle_to_keep_identity(hello.sender.start_number)
@@ -101,7 +101,8 @@ class IdentityArbiter:
         """Settle early, so that this node's older ID wins the current merge.
 
         A node without peers, or with a dead seed, stays unsettled however long it runs. It would lose its
-        identity to any settled cluster, even a new and tiny one.
+        identity to any settled cluster, even a new and tiny one. This node's next Hello says that it is
+        settled, so the peer sees a tie under rule 4, and adopts the older ID.
         """
         self._rules.continue_merge_with(peer_process)  # two settled nodes would normally stay apart
         self._discovery.settle()

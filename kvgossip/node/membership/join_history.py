@@ -4,13 +4,18 @@ Every new node creates its own cluster ID. It *joins* when it replaces that ID w
 has data. The peer from which it takes the ID is its *introducer*. A node is *settled* once it has found its
 cluster: it has joined one, or it has data and peers and has heard from all of its seeds.
 
-If the introducer is still copying too, this node waits for it to finish. That is safe only if the introducer
-was in the cluster first, because otherwise each could wait for the other. It normally was, unless this node
-is returning to an ID that it had before:
+If the introducer is still copying too, this node waits for it to finish, provided that the introducer was in
+the cluster first (``joined_first``). It was, unless this node is returning to an ID that it had before. That
+can happen because in a merge a settled node's ID beats an unsettled node's, whereas between settled nodes the
+older ID wins. Suppose that X is older than Y:
 
-1. B takes the ID X from A. Neither has settled.
-2. A joins a settled cluster with the younger ID Y. Meanwhile B gains data, and settles on X.
-3. The two clusters merge. Between settled nodes the older ID wins, so B introduces A to X.
+1. A has data under the ID X, but is unsettled because one of its seeds is silent.
+2. B joins X, which settles it, and starts to copy. It waits for its introducer A.
+3. A's seed responds, and is settled on Y. So A joins Y, settles, and notes ``former_id = X``.
+4. A and B meet again. Both are settled now, so X wins. A joins X, with B as its introducer.
+
+Both are now copying, and if A waited for B, they would deadlock. But A recognizes X as its ``former_id``,
+records ``joined_first=False``, and does not wait for B to finish.
 """
 
 from typing import NamedTuple
@@ -33,7 +38,7 @@ class JoinHistory:
         self.former_id = former_id
         """The ID that this node gave up in the join that settled it (X in the example).
 
-        A settled node moves only to older IDs, so it cannot return to any ID that it gives up later.
+        One ID is enough. Every later join leads to an older ID, so A can never return to Y.
         """
         self.unhandled: Join | None = None
         """The last join, until the bootstrap takes it."""
@@ -54,8 +59,10 @@ class JoinHistory:
         return join
 
     def _is_established(self, *, old: ClusterIdentity, new: ClusterIdentity) -> bool:
+        """Return True if this node was probably in use before the join, and not just started for it."""
         if not self._discovery.has_ever_had_data:
             return False
-        # Even a node that was just started to extend a cluster may have accepted some writes. But such a
-        # node is unsettled, and its ID is younger than that cluster's.
+        # Data alone proves little, because a new node may accept a few writes before it finds its cluster.
+        # Such a node is unsettled, and has the younger ID. A long-running single node is unsettled too, for
+        # lack of peers, so an older ID also counts.
         return self._discovery.is_settled or is_older(old, than=new)

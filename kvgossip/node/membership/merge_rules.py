@@ -16,6 +16,8 @@ Two nodes merge if either has a reason to. There are two kinds of reason:
 Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
 proposes the merge in its Hello, and says whether its reason is unconditional. B accepts the proposal.
 ``identity_arbiter.py`` then decides which of the two IDs survives.
+
+A ``StartNumber`` identifies one run of a node's process, from its start to its exit.
 """
 
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
@@ -57,6 +59,15 @@ class MergeRules:
         return is_member or is_join_target or process == self._merging_process
 
     def _is_eligible_seed(self, sender: Address, hello: Hello, *, is_settled: bool) -> bool:
+        """Return True if ``sender`` is a seed with which this node may merge.
+
+        An unsettled node merges with any seed, and a restored one with none. For other settled nodes:
+
+            the seed is                   merge
+            without data, or LOOKING      yes
+            ALONE, with data              only if a member has its address and name
+            SETTLED (always with data)    no
+        """
         if not self._discovery.is_seed(sender):
             return False
         if self._discovery.is_restored:

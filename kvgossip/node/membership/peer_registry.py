@@ -111,7 +111,7 @@ class PeerRegistry:
         cluster = self.local_cluster
         if not cluster.is_next_step_ready:
             return False
-        if not cluster.is_adoption_planned:
+        if not cluster.is_adoption_planned:  # the plan has been carried out, and the identity is on disk
             self._announce_adopted_identity()
             return False
         drops_members = cluster.must_drop_members
@@ -220,6 +220,7 @@ class PeerRegistry:
         peer = self.membership.table.peers.get(replica)
         name = f"{META_MEMBERS}{format_id(replica)}"
         since_ms = self.absent_members.gone_since_ms.get(replica, 0)
+        # ``claim`` is SWIM's view of the member, such as alive or dead.
         row = None if peer is None else MemberRow(peer.member, peer.claim, since_ms)
         self._group_commit.stage_meta(name, None if row is None else encode_member(row))
 

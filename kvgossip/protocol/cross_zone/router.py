@@ -170,24 +170,24 @@ class ZoneRouter:
         """Update reachability and reservations from a received message."""
         if not self._map.has_other_zones:
             return
-        self._reachability.record_heard(sender, now_ms)
+        self._reachability.record_heard(sender, now_ms)  # a failover prefers peers heard from recently
         peer = self._map.find_in_other_zone(sender)
         if peer is None:
             return
-        self._delegation.handle_contact(peer.zone, now_ms)
-        self._reservations.observe(peer, message, now_ms)
+        self._delegation.handle_contact(peer.zone, now_ms)  # resumes a request that waited for this zone
+        self._reservations.observe(peer, message, now_ms)  # tracks the progress of the peer's transfer
 
     def handle_synced(self, address: Address, at_ms: int) -> None:
         """Record that an exchange, started by either side at ``at_ms``, left no differences."""
         peer = self._find_if_multi_zone(address)
         if peer is None:
             return
-        self._reachability.record_reached(address)
+        self._reachability.record_reached(address)  # clears any earlier failure
         if peer.is_bootstrapped and not self._read_local_member().is_bootstrapped:
-            self._bootstrap_sources.record_copied(address)
+            self._bootstrap_sources.record_copied(address)  # if the bootstrap goes on, it tries other peers
         if peer.zone == self._map.zone:
             self._rejoin_delay.end()
-            self._delegation.handle_synced(address, at_ms)
+            self._delegation.handle_synced(address, at_ms)  # delegating begins with a sync with the gateway
         else:
             self._role.end_bypass(peer.zone)
             self._gateway_syncs.record_synced(peer, at_ms)
@@ -234,7 +234,7 @@ class ZoneRouter:
 
     def _fail_over(self, failed: ZoneMember, now_ms: int) -> None:
         self._reachability.record_failed(failed.address, now_ms)
-        self._delegation.handle_failed(failed.address, now_ms)
+        self._delegation.handle_failed(failed.address, now_ms)  # if it is the gateway, all requests fail
         if failed.zone in self._map.other_zones:
             self._gateway_syncs.record_failed(failed.zone, now_ms)
             self._role.try_another_node(failed.zone, now_ms)

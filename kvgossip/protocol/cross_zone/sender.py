@@ -1,22 +1,25 @@
 """Sends new writes to one node in each other zone, which then gossips them within its zone.
 
-A write enters the queue of every other zone (``zone_queue.py``). Shortly afterward, each queue is sent in
-batches called *pushes* to one node of its zone, the *receiver*. A key stays queued until its push is
-acknowledged. Small and large entries have separate send windows, so that large ones delay no others.
+Traffic between zones is expensive, so a write should enter each zone only once. Suppose that this node, A2,
+accepts a write. Zone B has the nodes B1 and B2. A1 and B1 are their zones' *gateways*, the nodes that run
+anti-entropy between zones. A2 keeps a ``RemoteZone`` for B, with three parts:
 
-Suppose that a push to zone B fails. Its keys are queued again, and this node sends probes (empty pushes) to
-several nodes of B. There are three outcomes:
+* ``queue`` says what to send. ``add`` queues the key, ``_flush`` sends it shortly afterward in a batch called
+  a *push*, and ``handle_ack`` removes it. Large entries have their own send window, so they delay no others.
+* ``receivers`` says which node gets the pushes. This *receiver* is normally B's gateway, B1.
+* ``route`` says whether they go directly to B, or through a *relay*, a third zone that forwards them.
 
-* A node of B responds. It becomes the receiver, and the pushes continue (``receivers.py``).
-* A third zone reports that it can reach B, and becomes B's *relay* (``relay_selector.py``). New writes then
-  enter only the relay's queue, marked for forwarding.
-* Neither happens. B is unreachable, and its writes are left to anti-entropy.
+If a push to B1 fails, ``_fail_pushes`` queues its keys again, and two searches run side by side:
 
-In the last two cases, B's ``accepts_pushes`` is False until any frame arrives from B. A queue that overflows
-also leaves its oldest key to anti-entropy.
+1. In case B1 is at fault, ``receivers`` sends *probes* (empty pushes) to B1 and B2. The result is
+   ``RECOVERED`` if B1 responds, ``REPLACED`` if only B2 does, and otherwise ``UNREACHABLE``.
+2. In case the link is at fault, ``relays`` asks other zones whether they can reach B. If zone C can, the
+   probing stops, and B's writes enter C's queue instead, marked for forwarding.
 
-Each ``RemoteZone`` has a ``queue`` (what to send), ``receivers`` (to which node) and a ``route`` (directly or
-through a relay).
+While B is unreachable or relayed, its ``accepts_pushes`` is False. Any frame from B ends both conditions.
+
+Writes that have no way to B are *left to anti-entropy*, as is the oldest key of a queue that overflows. A2
+drops them from the queue and requests a sync with B1, which ``router.py`` normally delegates to A1.
 """
 
 from itertools import count
@@ -180,6 +183,7 @@ class ZoneSender:
             self._fail_pushes(zone, window, to, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
+        """Run what is due: push timeouts, delayed sync requests, probes, relay searches and the flush."""
         for zone in self._zones.values():
             self._fail_overdue_pushes(zone, now_ms)
         is_flush_due = self._flush_ms is not None and self._flush_ms <= now_ms
@@ -236,10 +240,11 @@ class ZoneSender:
     def _enqueue(self, zone: RemoteZone, update: Update, now_ms: int) -> None:
         """Queue an update. If the zone accepts no pushes, request anti-entropy a little later instead.
 
-        Callers pass the relay in place of a relayed zone, so only an unreachable zone misses updates.
+        ``zone`` is the next hop: if C relays for B, callers pass C. So a zone that accepts no pushes here is
+        unreachable and has no relay.
         """
         if not zone.accepts_pushes:
-            # Anti-entropy may still get through, because our zone's gateway node runs it.
+            # This node cannot reach the zone, but the local gateway, which runs the sync, may be able to.
             if zone.anti_entropy_due_ms is None:
                 zone.anti_entropy_due_ms = now_ms + self._tuning.rumor_timeout_ms
             return
@@ -259,8 +264,9 @@ class ZoneSender:
         for window in zone.queue.windows:
             while window.unsent and window.has_capacity(self._tuning.batch_bytes_max):
                 self._push(zone, window, to, now_ms)
-        # If a queued large entry has been overwritten by a small one, the loop moves its key to the small
-        # window too late to send it. Flush again, unless the ack of a push in flight will do that.
+        # The loop serves the small window first. While serving the large one, it may find that an entry has
+        # become small, and move its key to the small window. That key needs another flush. The next ack
+        # triggers one, but if no small push is in flight, it must be scheduled here.
         if zone.queue.small_window.unsent and not zone.queue.small_window.pushes:
             self._flush_by(now_ms)
         self.relays.schedule_search(zone, now_ms)  # look for a relay unless an ack arrives in time
@@ -318,6 +324,6 @@ class ZoneSender:
             self._leave_to_anti_entropy(zone)
 
     def _leave_to_anti_entropy(self, zone: RemoteZone) -> None:
-        """Have the caller of ``take_peers_to_sync`` sync with the zone's default receiver, its gateway."""
+        """Request a sync with the remote zone's gateway. ``take_peers_to_sync`` hands the request over."""
         if zone.gateway not in self.peers_to_sync:
             self.peers_to_sync.append(zone.gateway)

@@ -86,8 +86,9 @@ class ZoneQueue:
     def add(self, update: Update) -> None:
         """Queue an update, which takes the place of any earlier update of its key.
 
-        It always inherits the earlier update's ``lineage``, but its ``relay_to`` only if that update is
-        unsent. One in flight does its own forwarding, and ``requeue`` hands that over if its push fails.
+        Suppose that write 8 replaces write 7, which was to be forwarded to zone C. The ``lineage`` of 8
+        always gains the ID of 7. If 7 is unsent, it will never be sent, so 8 also inherits C in ``relay_to``.
+        If 7 is in flight, its push already names C, and 8 inherits C only if that push fails (``requeue``).
         """
         key = update.key
         earlier = self.unacked.get(key)  # either unsent or in flight
