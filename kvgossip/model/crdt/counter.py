@@ -12,15 +12,21 @@ A read returns the *base* (the integer in the register, or 0) plus all shards th
 expired. After a PUT of 10 and concurrent increments of 1 and 2, it returns 13. A value that is no integer is
 returned as is.
 
-Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. The *effective* TTLs are:
+Concurrent writes can leave ``register`` and ``expiry`` with different TTLs. Suppose that node A puts 10,
+until 12:00. At 11:30, node B has not seen that, and adds 3, until 13:00. Which TTL is *effective* depends on
+the kind of key, which the code tells by the type of the register:
 
-                                     for the base           for the increments
-    map field                        its own                ``expiry``
-    ``kv`` key without increments    its own
-    ``kv`` key with increments       the one written last   the one written last
+* In a map field (``MvRegister``), each part keeps its own TTL. Reads return 13 until 12:00, and then 3.
+* At a ``kv`` key (``LwwRegister``), the TTL that was set last applies to both. Reads return 13 until 13:00.
 
-So at a ``kv`` key, "10 until 12:00" and a later "+3 until 13:00" read as 13 until 13:00. ``counter_base.py``
-makes two exceptions, for a base that had already expired and for the format of release 0.4.0.
+A later TTL never revives a base: had B written at 12:05, reads would return 3 (``counter_base.py``). The base
+of a ``kv`` key also keeps its own TTL if there are no increments, or in the format of release 0.4.0.
+
+Expired data goes away in three steps, each of which takes its own time argument. For a TTL of 12:00:
+
+1. Reads hide the data once ``wall_ms`` reaches 12:00 (``live``).
+2. The local sweep replaces the base with a tombstone once ``expired_ms`` does (``after_expiry``).
+3. GC may drop the shards once ``final_ms`` does, when no node can renew the TTL any more (``is_empty_at``).
 """
 
 from dataclasses import dataclass
@@ -136,12 +142,12 @@ class CounterEntry:
         register = self.register
         if register is None:
             return None
-        if isinstance(register, MvRegister):
+        if isinstance(register, MvRegister):  # a map field: the latest of its concurrent PUTs
             latest = latest_sibling(register, wall_ms, cutoff=map_cutoff)
             return None if latest is None else latest.value
         if self.expiry is not None and self.has_increments:
-            return live_base(register, self.expiry, wall_ms)
-        return register.live(wall_ms)
+            return live_base(register, self.expiry, wall_ms)  # a kv counter: the TTL that was set last
+        return register.live(wall_ms)  # only the PUT's own TTL applies
 
     def version(self, stored_version: str, wall_ms: int) -> str:
         """Return the version string (the ETag) that a read at ``wall_ms`` reports.
@@ -277,6 +283,7 @@ def with_shared_ttl(register: LwwRegister) -> CounterEntry:
     """Convert a value to a counter whose ``expiry`` is a copy of the value's TTL.
 
     A tombstone has no TTL. With this copy, increments from other nodes still expire after the value is gone.
+    The TTL also enters the expiry's history, so that it is remembered when a later TTL replaces it.
     """
     expiry = merge_register_ttl(None, register)
     assert expiry is not None, "the value has no TTL"

@@ -1,15 +1,21 @@
 """Decides when the *base* of a ``kv`` counter expires: the value of the PUT to which increments are added.
 
-The PUT has its own TTL, and the increments of all nodes have a *shared* one. Clients see a single TTL, the
-one that was written last, but a later TTL must not revive a base that had already expired. Suppose that node
-A puts 10 at 11:00, until 12:00. Node B has not seen that, and adds 3, until 13:00:
+The PUT has its own TTL, and the increments of all nodes have a *shared* one. Clients must see a single TTL,
+so the two are merged into one ``Expiry``. Its ``at_ms`` comes from the TTL that was set last. If the other
+TTL had run out by then, the counter was *emptied* in between, and ``previously_emptied_at`` says when.
 
-    B writes at   the counter                                      the 10 expires   a read at 12:30
-    11:30         lives without a break                            at 13:00         13
-    12:05         is emptied at 12:00, and starts again at 12:05   at 12:00         3
+The rule is that a base from before the counter was emptied ends at that moment, so that a later TTL cannot
+revive it. Any other base ends at ``at_ms``.
 
-An ``Expiry`` tells the two apart by its history of past TTLs. In both rows, its ``at_ms`` is 13:00. Its
-``previously_emptied_at`` is zero in the first row, and the timestamp of 12:00 in the second.
+Suppose that node A puts 10, until 12:00. Node B has not seen that, and adds 3, until 13:00 (``at_ms``):
+
+    A's timestamp   B's timestamp   emptied at   the 10 expires at   a read at 12:30
+    11:00           11:30           never (0)    13:00               13
+    11:00           12:05           12:00        12:00               3
+    12:01           12:05           12:00        12:00               3
+
+The third row shows clock skew. A computed the expiry time from its wall clock, but timestamps come from the
+hybrid logical clock, which a peer's fast clock had pulled ahead.
 """
 
 from kvgossip.model.causality.hlc import stamp_at, stamp_ms
@@ -30,8 +36,8 @@ def live_base(base: LwwRegister, shared: Expiry, wall_ms: int) -> Value | None:
     expiry = _counter_expiry(base, shared)
     if expiry is None:
         return base.live(wall_ms)
-    # In the second row, B's write can reach a node whose slow clock still says 11:59. That node must read as
-    # of 12:00, or it would add the old 10 to the new 3.
+    # In the second row, B's 3 can reach a node whose slow clock still says 11:59, and counts there at once.
+    # That node must treat the 10 as expired, or it would return 13, although the two never existed together.
     read_ms = max(wall_ms, stamp_ms(expiry.previously_emptied_at))
     return _apply_expiry(base, expiry).live(read_ms)
 
@@ -46,10 +52,12 @@ def _counter_expiry(base: LwwRegister, shared: Expiry) -> Expiry | None:
 
 
 def _apply_expiry(base: LwwRegister, expiry: Expiry) -> LwwRegister:
+    """Make ``base`` end when the counter was emptied if it existed by then, and otherwise at ``at_ms``."""
     value, emptied_at = base.value, expiry.previously_emptied_at
     assert value is not None, "a tombstone has no TTL"
     was_put_before = base.last_stamp < emptied_at
-    # Clock skew can give "10 until 12:00" the timestamp 12:01. It still ended with the counter at 12:00.
+    # In the third row, the timestamp makes the base look newer. But the counter was emptied at exactly the
+    # base's own expiry time, which shows that this is the TTL that ran out.
     was_due_then = value.expires_ms != NO_TTL and stamp_at(value.expires_ms) == emptied_at
     expires_ms = stamp_ms(emptied_at) if was_put_before or was_due_then else expiry.at_ms
     return base._replace(value=value._replace(expires_ms=expires_ms))

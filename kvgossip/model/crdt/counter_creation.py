@@ -1,11 +1,16 @@
 """Sets the TTL of a counter that an increment creates, because the key is absent, deleted or expired.
 
-A counter is the value of its last PUT (``register``), the increments (``shards``) and their TTL (``expiry``).
-Until garbage collection, the entry still holds these parts of the previous counter.
+A client that adds 1 to such a key expects to read 1, with the TTL that it requested. But until garbage
+collection, the entry still holds the old counter: the value of its last PUT (``register``), its increments
+(``shards``) and their TTL (``expiry``). Neither the old data nor the old TTL may carry over.
 
-Old data can normally stay. A DELETE has already canceled it, and an ``Expiry`` remembers when it last ran
-out: if that was at 12:00, it keeps hiding the writes before 12:00, even after it gets a new TTL. Such data is
-needed again if another node turns out to have renewed the old counter in time.
+The old data can normally stay. A DELETE has already canceled it, and an ``Expiry`` that ran out at 12:00
+keeps hiding the writes before 12:00, even after it gets a new TTL. That data is needed again if another node
+turns out to have renewed the old counter in time.
+
+The old TTL is called the *leftover*. ``effective_expiry`` returns it: of the PUT's TTL and ``expiry``, the
+one that was set last. "Never" is stored as 0 (``NO_TTL``), so ``at_ms > wall_ms`` is true only for a TTL that
+is still counting down.
 """
 
 from kvgossip.model.crdt.counter import CounterEntry
@@ -28,6 +33,8 @@ def _new_expiry(old: CounterEntry, expires_ms: int, write: WriteEvent) -> Expiry
     if expires_ms != NO_TTL:
         return write.set_ttl(leftover, expires_ms)
     if leftover is None:
+        # An old TTL may still arrive from another node. If the key was deleted at 11:30, record "no TTL since
+        # 11:30", so that "until 12:00", set at 11:00, loses the merge and cannot end the new counter.
         return explicit_no_ttl(old, write)
     if leftover.at_ms > write.wall_ms:
         # The old counter was deleted before its TTL ran out. The new one must not inherit that TTL.
@@ -38,13 +45,14 @@ def _new_expiry(old: CounterEntry, expires_ms: int, write: WriteEvent) -> Expiry
 def _could_revive_value(old: CounterEntry, wall_ms: int) -> bool:
     """Return True if an expired PUT could become visible again as part of the new counter.
 
-    Once a counter has increments, its PUT follows the counter's TTL instead of its own. The two can differ:
+    A PUT follows its own TTL until the key has increments, and the counter's TTL from then on:
 
         11:00   Node A puts 7, until 12:00.
-        11:01   Node B has not seen the 7, and changes the key's TTL to "never" (an *overruled touch*).
-        12:05   The 7 has expired, but following B's TTL would bring it back.
+        11:01   Node B has not seen the 7, and *touches* the previous value: it changes its TTL to 15:00.
+        11:02   They merge. The PUT *overrules* the touch, but 15:00 is left over in ``expiry``.
+        12:05   The 7 has expired, and a client adds 1. Unless the 7 is removed, the key now reads 8.
 
-    The same goes for any leftover TTL that has yet to run out.
+    Had B changed the TTL to "never", no TTL would be running, but the 7 would return all the same.
     """
     leftover = old.effective_expiry()
     is_ttl_running = leftover is not None and leftover.at_ms > wall_ms

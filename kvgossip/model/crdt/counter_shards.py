@@ -92,10 +92,10 @@ class CounterShard(NamedTuple):
         )
 
     def reset_before(self, cutoff: Stamp) -> "CounterShard":
-        """Cancel the increments that are known to precede ``cutoff``. Return ``self`` if there are none.
+        """Return a copy without the increments known to precede ``cutoff``, or ``self`` if there are none.
 
         Single increments are not stored, so the baseline can move only to a snapshot: the newest one that
-        precedes ``cutoff``.
+        precedes ``cutoff``. A delete stores the copy, while a read only takes its ``net_total``.
         """
         if self.stamp < cutoff:
             return self.after_reset()
@@ -148,6 +148,8 @@ def with_increment(
         own = _new_shard(dot, stamp, amount)
     else:
         if own.stamp < cutoff:
+            # Unlike a shard that was found reset, an expired one keeps its running total. Reads subtract the
+            # expired part, which becomes a snapshot or the baseline here.
             own = _with_expired_snapshot(own) if keep_expired else own.after_reset()
         total = _wrap_int64(own.total + amount)
         own = CounterShard(

@@ -3,16 +3,20 @@
 A counter is the value of its last PUT plus increments. The PUT is stored in a register with its own TTL, and
 the increments of all nodes have a *shared* ``Expiry``. Clients see only one TTL, so the later write wins.
 
-A later TTL must not revive expired increments. Suppose that they expire at 12:00, and that at 12:05 a node
-that has not seen them puts 10, until 13:00. The expiry time becomes 13:00, and the earlier expiry is
-remembered in one of two formats:
+A later TTL must not revive expired increments. Suppose that node A adds 3 at 11:00, until 12:00. At 12:05,
+node B has not seen that, and puts 10, until 13:00. A read must return 10, not 13, so the shared expiry has to
+remember that it ran out at 12:00. It has two formats for that:
 
-* Normally, ``ttl_history`` lists the *period* that each TTL covered. The gap from 12:00 to 12:05 hides
-  everything that was written before it.
-* Release 0.4.0 has no history. Instead, ``permanent_cutoff`` becomes 12:00, which deletes all earlier writes.
+                              at_ms   ttl_history                permanent_cutoff
+    before the merge          12:00   11:00-12:00                0
+    after                     13:00   11:00-12:00, 12:05-13:00   0
+    after, in 0.4.0's format  13:00   (always empty)             12:00
 
-These functions keep the format that they find, and default to the old one. Their callers convert it once all
-nodes can read a history.
+The history lists the *period* that each TTL covered. The gap shows that the counter expired at 12:00, so
+reads ignore the increments from before then. ``permanent_cutoff`` has the same effect, but cannot be undone.
+
+These functions keep the format that they find, and default to that of release 0.4.0. Their callers convert it
+once all nodes can read a history.
 """
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, stamp_ms
@@ -34,7 +38,8 @@ def merge_register_ttl(shared: Expiry | None, register: LwwRegister) -> Expiry |
         return shared
     set_by = register.touch or register  # a touch is a later change of the PUT's TTL
     expires_ms = register.value.expires_ms
-    # The period starts at the PUT, or just before its expiry time if clock skew stamped the PUT after that.
+    # A period has three times: when the TTL was first set (the PUT), when it was last set, and when it ends.
+    # If clock skew stamped the PUT after that end, ``period_start`` moves the start to just before it.
     first_stamp = period_start(register.stamp, expires_ms)
     return merge_put_ttl(shared, TtlPeriod(first_stamp, register.last_stamp, set_by.dot, expires_ms))
 
@@ -55,5 +60,5 @@ def _merge_without_history(shared: Expiry, put_expiry: Expiry) -> Expiry:
     """Keep the later TTL. Increments that had expired before it was set are deleted, or they would return."""
     if not shared.loses_to(put_expiry):
         return shared
-    expired_before = shared.read_cutoff(stamp_ms(put_expiry.stamp))  # 12:00 in the example
+    expired_before = shared.read_cutoff(stamp_ms(put_expiry.stamp))  # as of 12:05, it had run out at 12:00
     return put_expiry.with_permanent_cutoff(expired_before)

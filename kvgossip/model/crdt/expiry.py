@@ -1,29 +1,24 @@
 """The TTL of a counter, set or map, as a CRDT.
 
-Many nodes write to these types concurrently, so the TTL cannot be part of any one value. Instead, one
-``Expiry`` yields a *cutoff*, and readers ignore every write whose HLC timestamp is below it.
+When a set expires at 12:00, all members added before then must disappear, even those that are still on their
+way from other nodes. An ``Expiry`` therefore gives readers a *cutoff*, here 12:00, and they ignore every
+write whose HLC timestamp is below it.
 
-The expiry time is last-write-wins. To keep a new TTL from reviving old data, a history lists the *periods*
-that TTLs have covered, and whatever was written before a gap between two periods stays hidden. A renewal
-that was made in time but arrives late closes the gap, and so undoes the expiry. For a set:
+The expiry time, ``at_ms``, is last-write-wins. On its own, that would let a new TTL bring the old members
+back. So ``ttl_history`` lists the *periods* that TTLs have covered, and whatever was written before a gap
+between two periods stays hidden:
 
-    time    event                          ttl_history                 read_cutoff
-    11:00   a TTL is set                   11:00-12:00                 0
-    12:00   it runs out                    11:00-12:00                 12:00, from at_ms
-    12:02   a new TTL is set               11:00-12:00, 12:02-13:00    12:00, from the gap
-    12:03   a renewal from 11:30 arrives   11:00-12:30, 12:02-13:00    0
+    time    event                          at_ms   ttl_history                read_cutoff
+    11:00   a TTL is set                   12:00   11:00-12:00                0
+    12:00   it runs out                    12:00   11:00-12:00                12:00, from at_ms
+    12:02   a new TTL is set               13:00   11:00-12:00, 12:02-13:00   12:00, from the gap
+    12:03   a renewal from 11:30 arrives   13:00   11:00-12:30, 12:02-13:00   0
 
-The renewed period has ``first_stamp`` 11:00 (set), ``last_stamp`` 11:30 (renewed) and ``at_ms`` 12:30.
+In the last row, another node turns out to have renewed the TTL in time. The gap closes, and the old members
+are visible again. GC must therefore wait for late renewals before it removes hidden writes (``gc_cutoff``).
 
-The cutoffs build on each other:
-
-    permanent_cutoff        the last delete of the whole set, which no renewal can undo
-    previously_emptied_at   that, or the start of the last gap if it is later
-    read_cutoff             that, or ``at_ms`` if it is later and has passed
-    gc_cutoff               ``read_cutoff`` as of a time up to which all renewals have arrived
-
-Releases up to 0.4.0 cannot read a history. While a node runs one of them, the write at 12:02 raises
-``permanent_cutoff`` to 12:00 instead, and the late renewal has no effect.
+Releases up to 0.4.0 cannot read a history. While a node runs one of them, the write at 12:02 deletes the old
+members for good instead (``permanent_cutoff``), and the late renewal has no effect.
 
 A counter embeds its ``Expiry``. A set or map stores it in a separate ``CollectionExpiry`` row.
 """
@@ -58,7 +53,11 @@ class Expiry(NamedTuple):
     ttl_history: TtlHistory = ()
     """Normally the current period and the one before it. Empty in the format of release 0.4.0."""
     history_start: Stamp = STAMP_ZERO
-    """A merge prunes the periods with a ``last_stamp`` below this. TTL writes advance it after a gap."""
+    """Bounds the history: a merge prunes the periods that were last set or renewed before this timestamp.
+
+    If the example continues with a new TTL at 13:05, this becomes 12:02. The period 11:00-12:30 is pruned,
+    while 12:02-13:00 stays and marks the new gap.
+    """
 
     @property
     def is_delete(self) -> bool:
@@ -67,7 +66,7 @@ class Expiry(NamedTuple):
 
     @property
     def previously_emptied_at(self) -> Stamp:
-        """When the data was last deleted, or expired under an earlier TTL. Zero if that never happened."""
+        """The cutoff apart from ``at_ms``: the later of the last delete and the last gap's start, or zero."""
         if not self.ttl_history:
             return self.permanent_cutoff
         return max(self.permanent_cutoff, last_gap_start(self.ttl_periods()))
@@ -84,7 +83,8 @@ class Expiry(NamedTuple):
     def gc_cutoff(self, final_ms: int) -> Stamp:
         """Return the timestamp below which GC may remove writes, because no renewal can bring them back.
 
-        All renewals made before ``final_ms`` must have arrived. A gap that began later may still be closed.
+        All renewals made before ``final_ms`` must have arrived. In the example's third row, the result is
+        12:00 once ``final_ms`` reaches 12:00. Until then the gap may still close, so only deletes count.
         """
         cutoff = self.read_cutoff(final_ms)
         is_final = cutoff <= stamp_at(final_ms)
@@ -109,7 +109,11 @@ class Expiry(NamedTuple):
         return self._replace(ttl_history=self.ttl_periods())
 
     def ttl_periods(self) -> TtlHistory:
-        """Return the history, plus a period for the current TTL if the history does not end with it."""
+        """Return all periods, including that of the current TTL.
+
+        ``ttl_history`` lacks that period if the TTL was set in the format of release 0.4.0, or has just been
+        copied from a PUT. It is then derived from ``stamp`` and ``at_ms``.
+        """
         includes_latest_write = self.ttl_history and self.ttl_history[-1].last_write == self._lww_order()
         if includes_latest_write:
             return self.ttl_history

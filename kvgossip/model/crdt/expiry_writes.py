@@ -7,6 +7,9 @@ periods hides everything written before it. Take a set that got a TTL at 11:00, 
     set the TTL to 13:00 at 11:30:   [11:00 ................ 13:00)         the period is extended
     or do the same at 12:05:         [11:00 ... 12:00)  [12:05 ... 13:00)   the old members stay hidden
 
+A renewal that arrives late can still close such a gap. In contrast, ``permanent_cutoff`` hides earlier writes
+for good. A delete of the whole set raises it, and ``is_delete`` says that this was the latest write.
+
 A write builds a delta and merges it into the old state, like an update from another node. The merge takes
 the delta's expiry time and unites the histories, where an extended period replaces its shorter version. It
 then prunes the periods that were last written before the delta's ``history_start``.
@@ -35,14 +38,14 @@ def next_expiry(
         )
         return Expiry(dot, stamp, at_ms, permanent_cutoff=STAMP_ZERO, ttl_history=history)
 
-    emptied_at = old.read_cutoff(wall_ms)  # when the data last expired or was deleted
+    emptied_at = old.read_cutoff(wall_ms)  # the last expiry or delete: 12:00 in the second example
     if not use_ttl_history and not old.ttl_history:
         # Without a history, the only way to keep expired data hidden is to delete it for good.
         return old.merge(Expiry(dot, stamp, at_ms, permanent_cutoff=emptied_at))
 
     if old.has_passed(wall_ms) or old.is_delete:
         # Start a new period.
-        ended = old.ttl_periods()
+        ended = old.ttl_periods()  # the history, including the latest TTL
         first_stamp = stamp
     else:
         # Extend the running period. Concurrent writes can leave several that overlap, so span them all.

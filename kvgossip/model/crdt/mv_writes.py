@@ -5,8 +5,11 @@ version vector). The next context covers what the client had read and the new wr
 sibling that survives. No value can therefore vanish before some client has seen it, except by a delete
 without a context.
 
-For example, a key has the siblings x and y. A client that has read only x writes z. The key now has y and z,
-and the client's next context covers x and z.
+For example, a key has the siblings x and y, with the dots (write IDs) B:1 and A:3. A client that has read
+only x writes z, as A:9. The key now has y and z, and two version vectors *cover* different dots:
+
+* The register's covers what it has seen, including the siblings that survive: B:1 and A:1-9.
+* The client's next context covers what its next write may supersede: B:1 and A:4-9, which leaves out y.
 
 Equal values are treated as one: writing the value of an existing sibling counts as having read that sibling.
 A duplicated request therefore has the effect of a single write. A sibling whose value is None is a delete.
@@ -58,8 +61,7 @@ def write_mv(
     previous_counter = old.version_vector.max_counter(writer)
     assert previous_counter < counter, "a dot that its own writer has covered already"
     # Cover this writer's counters from 1. This node has applied all of its own earlier writes, even if GC has
-    # since removed the key's row, and with it the version vector that listed them. In the register,
-    # "covered" means seen, not superseded: a covered write survives as long as it is listed as a sibling.
+    # since removed the key's row, and with it the version vector that listed them.
     version_vector = old.version_vector.join(context).with_interval(writer, 1, counter)
     entry = MvRegister(version_vector, tuple(sorted([*concurrent, written], key=lambda sibling: sibling.dot)))
     if not concurrent:

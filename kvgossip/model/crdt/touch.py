@@ -25,12 +25,13 @@ def touch_entry(
     counter = as_counter(entry)
     register = counter.register
     assert register is None or isinstance(register, LwwRegister), "an element cannot be touched"
-    value = counter.base_value(write.wall_ms)
+    value = counter.base_value(write.wall_ms)  # the live value of the last PUT, without increments
     if register is not None and value is not None:
         register = register.with_touch(write.dot, write.stamp, expires_ms)
         is_counter = isinstance(entry, CounterEntry)
         if not is_counter and parse_integer(value) is None:
-            return register
+            return register  # the first row of the table
+    # The new TTL continues from the current one: the register's or the shared expiry, whichever was set last.
     old_expiry = counter.effective_expiry() or explicit_no_ttl(counter, write)
     return CounterEntry(register, counter.shards, write.set_ttl(old_expiry, expires_ms))
 
@@ -38,14 +39,15 @@ def touch_entry(
 def explicit_no_ttl(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
     """For a ``kv`` key without a TTL, return an expiry that says "no TTL since the last PUT or DELETE".
 
-    An expiry keeps a history of the periods that its TTLs have covered, and a gap between two periods means
-    that the counter expired. Time without a TTL must therefore be recorded too. During a partition:
+    This lets that write cancel an older TTL that has yet to arrive. For example, during a partition:
 
-        11:00   A creates the counter, until 12:00.
-        11:30   B puts 7 without a TTL, which supersedes A's TTL.
-        12:30   B touches the 7.
+        11:00   Node A adds 3, until 12:00.
+        11:30   Node B puts 7 without a TTL. This is the later write, so the key must not expire at 12:00.
+        12:30   B touches the 7, until 13:00.
 
-    If B's history began only at 12:30, the merge would conclude that everything expired at 12:00, even the 7.
+    An expiry remembers the time that its TTLs have covered, and a gap means that the counter expired. Here,
+    the result has ``stamp`` 11:30, so B's touch covers 11:30-13:00, and the merged counter reads 10. Without
+    it, the touch would cover only 12:30-13:00. The gap after 12:00 would drop A's 3.
     """
     if not write.use_ttl_history:
         return None  # some node may still run release 0.4.0, which cannot read a history

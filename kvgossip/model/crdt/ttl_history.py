@@ -14,8 +14,8 @@ renews the TTL at 11:30. Node B sees the set expire, and recreates it at 12:30. 
                                         w---------------|        no gap, so nothing expired
 
 A merge takes the union of both sides, and drops each period that another one contains. X *contains* Y if
-Y's writes all lie between X's first and last write. Above, A's period contains B's first period, but not its
-second. Containment is a partial order, so the merge is a semilattice join.
+Y's writes (``w``) all lie between X's first and last write, wherever the two expire (``|``). Above, A's
+period contains B's first, but not its second. This is a partial order, so the merge is a semilattice join.
 
 A ``Stamp`` is a hybrid logical clock timestamp, and ``stamp_at`` converts a wall time to one.
 """
@@ -60,8 +60,9 @@ TtlHistory = tuple[TtlPeriod, ...]
 def period_start(stamp: Stamp, at_ms: int) -> Stamp:
     """Return the start of the period of a value that was written at ``stamp`` and expires at ``at_ms``.
 
-    This is normally ``stamp``, but clock skew can give "until 12:00" the timestamp 12:01. The period then
-    starts just before 12:00. Starting at 12:01, it could not close a gap at 12:00 even if it were renewed.
+    This is normally ``stamp``. But under clock skew, node A's PUT "until 12:00" can be stamped 12:01, and its
+    period then starts just before 12:00. Suppose that B's increments also last until 12:00, and that A renews
+    the key in time. A period that started at 12:01 would leave a gap, and B's increments would expire anyway.
     """
     return min(stamp, Stamp(stamp_at(at_ms) - 1)) if at_ms else stamp
 
