@@ -169,7 +169,9 @@ class ChunkSource:
             return
         self._backoff_exponent = 0
         delay_ms = now_ms - request.sent_ms
-        self.window.handle_response(len(chunk.data), delay_ms=delay_ms, in_flight=self._bytes_in_flight)
+        self.window.handle_response(
+            len(chunk.data), delay_ms=delay_ms, in_flight=self._bytes_in_flight, now_ms=now_ms
+        )
         # The timer cannot notice a lost chunk while others keep arriving. So resend every request that is
         # older than the one just answered by more than a slow link can explain (``STALL_MS_MAX``).
         while self._oldest_request.sent_ms < request.sent_ms - STALL_MS_MAX:

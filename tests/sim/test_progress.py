@@ -24,6 +24,22 @@ def test_keys_advance_over_every_route(route: str, seed: int) -> None:
     assert outcome.metrics["versions"] >= 20
 
 
+def test_large_values_regain_their_speed_after_the_round_trip_has_grown() -> None:
+    harness = Harness(2, seed=0, wan_link=WanLink(5 * MS, 100_000_000))
+    writer, reader = harness.nodes
+    harness.network.zones.update({writer.address: "a", reader.address: "b"})
+
+    def replicate(name: bytes) -> int | None:
+        key = make_key(Kind.KV, name)
+        harness.cluster.requests.write(writer, key, Value(bytes(1 << 20)), None, lambda _: None)
+        return harness.wait(lambda: harness.has_key(reader, key), 20_000)
+
+    replicate(b"before")
+    harness.network.wan_link = WanLink(250 * MS, 100_000_000)
+    replicate(b"during")
+    assert replicate(b"after") < 2_000  # two chunks per round trip would take over 4 s
+
+
 def test_stall_is_reported_with_its_parameters(capfd: pytest.CaptureFixture[str]) -> None:
     command = ["sim", "progress", "gateways", "--first", "5", "--seeds", "1"]
     assert main([*command, "--mutant", "offered-version-not-kept"]) == 1

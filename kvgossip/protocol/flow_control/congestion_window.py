@@ -4,6 +4,10 @@ The shortest response time so far is taken as the delay of an idle link. While r
 ``QUEUE_DELAY_MS`` longer, the window doubles every round trip; otherwise it shrinks at the same rate. It
 therefore saturates a high-latency link and keeps the queue short on a low-bandwidth one. The underlying TCP
 connection handles loss and fairness.
+
+A route may change to one with a longer round trip, which looks like a queue that never drains. The spacing of
+responses tells the two apart (packet pair, Keshav 1991): on a narrow link, each takes long to transmit. If
+the window is at its minimum and late responses still arrive close together, their delay is the new baseline.
 """
 
 from kvgossip.config import CHUNK_BYTES
@@ -13,6 +17,8 @@ WINDOW_BYTES_MIN = 2 * CHUNK_BYTES
 INITIAL_WINDOW_BYTES = 4 * CHUNK_BYTES
 QUEUE_DELAY_MS = 250
 """The queueing delay that a window may cause."""
+FAST_BYTES_PER_MS = 1_000
+"""At 8 Mbit/s, the smallest window causes only half of ``QUEUE_DELAY_MS``."""
 HIGH_LATENCY_MS = 50
 """A link has high latency if no response has taken less than this."""
 
@@ -23,6 +29,7 @@ class CongestionWindow:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._min_delay_ms: int | None = None
+        self._responded_ms = 0
         self.size = min(INITIAL_WINDOW_BYTES, bytes_max)
         self.delay_ms = 0
 
@@ -35,14 +42,18 @@ class CongestionWindow:
         """True if some response took less than ``HIGH_LATENCY_MS``. False before the first response."""
         return self._min_delay_ms is not None and self._min_delay_ms < HIGH_LATENCY_MS
 
-    def handle_response(self, size: int, *, delay_ms: int, in_flight: int) -> None:
+    def handle_response(self, size: int, *, delay_ms: int, in_flight: int, now_ms: int) -> None:
         """Adjust the window after ``size`` of the ``in_flight`` bytes were delivered.
 
         ``delay_ms`` is the time since their request, which must not have been retransmitted.
         """
         self.delay_ms = delay_ms
         self._min_delay_ms = delay_ms if self._min_delay_ms is None else min(self._min_delay_ms, delay_ms)
+        is_link_fast = size >= FAST_BYTES_PER_MS * (now_ms - self._responded_ms + 1)
+        self._responded_ms = now_ms
         if delay_ms > self._min_delay_ms + QUEUE_DELAY_MS:
+            if is_link_fast and in_flight <= WINDOW_BYTES_MIN:
+                self._min_delay_ms = delay_ms
             self.size = max(self.size - size, WINDOW_BYTES_MIN)
         elif 2 * in_flight >= self.size:  # a window that is hardly used says nothing about the link
             self.size += size

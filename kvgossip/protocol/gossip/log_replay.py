@@ -155,7 +155,7 @@ class LogReplay:
             return False
         in_flight = self._bytes_in_flight() + push.size
         delay_ms = now_ms - push.sent_ms
-        self._window.handle_response(push.size, delay_ms=delay_ms, in_flight=in_flight)
+        self._window.handle_response(push.size, delay_ms=delay_ms, in_flight=in_flight, now_ms=now_ms)
         self._allowance.record_delivery(push.bytes_ahead + push.size, delay_ms=delay_ms, now_ms=now_ms)
         self._awaits_first_ack = False
         self._tries_left = TRIES_MAX

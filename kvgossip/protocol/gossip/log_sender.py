@@ -294,7 +294,9 @@ class LogCursor:
         """Measure the round trip of ``push``, and advance ``acked`` up to the first unacknowledged push."""
         push.is_acked = True
         delay_ms = now_ms - push.sent_ms
-        self.window.handle_response(push.size, delay_ms=delay_ms, in_flight=self.bytes_in_flight)
+        self.window.handle_response(
+            push.size, delay_ms=delay_ms, in_flight=self.bytes_in_flight, now_ms=now_ms
+        )
         self.round_trip_ms = max(delay_ms, self.round_trip_ms * 7 // 8)
         self.allowance.record_delivery(push.bytes_in_flight, delay_ms=delay_ms, now_ms=now_ms)
         pushes = self.pushes

@@ -20,9 +20,9 @@ A, B = Address("a:1"), Address("b:1")
 BYTES_MAX = 2 << 20
 
 
-def respond(window: CongestionWindow, count: int, delay_ms: int) -> int:
-    for _ in range(count):
-        window.handle_response(CHUNK_BYTES, delay_ms=delay_ms, in_flight=window.size)
+def respond(window: CongestionWindow, count: int, delay_ms: int, gap_ms: int = 250) -> int:
+    for number in range(1, count + 1):
+        window.handle_response(CHUNK_BYTES, delay_ms=delay_ms, in_flight=window.size, now_ms=number * gap_ms)
     return window.size
 
 
@@ -34,9 +34,18 @@ def test_a_window_grows_until_responses_queue_and_stays_within_its_limits() -> N
     assert respond(window, 100, 301 + QUEUE_DELAY_MS) == WINDOW_BYTES_MIN
 
 
+def test_a_longer_route_becomes_the_baseline_but_a_narrower_link_does_not() -> None:
+    longer, narrower = CongestionWindow(BYTES_MAX), CongestionWindow(BYTES_MAX)
+    for window in (longer, narrower):
+        assert respond(window, 100, 5) == BYTES_MAX
+    assert respond(longer, 100, 500, gap_ms=1) == BYTES_MAX
+    assert longer.is_high_latency
+    assert respond(narrower, 100, 500, gap_ms=250) == WINDOW_BYTES_MIN
+
+
 def test_a_window_that_is_hardly_used_does_not_grow() -> None:
     window = CongestionWindow(BYTES_MAX)
-    window.handle_response(5_000, delay_ms=1, in_flight=5_000)
+    window.handle_response(5_000, delay_ms=1, in_flight=5_000, now_ms=1)
     assert window.size == INITIAL_WINDOW_BYTES
 
 
