@@ -37,7 +37,7 @@ it omits writes that the node has; it never claims a write that the node lacks."
 
 WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different versions reject each other."""
-FEATURES = 8
+FEATURES = 9
 """The protocol feature level of this release.
 
 Each node publishes it as ``wire_version`` in its member record. Release 0.3.0, the oldest that can connect,
@@ -66,6 +66,8 @@ TTL_HISTORY_SINCE = 8
 """A node with at least this feature level reads the TTL periods in the TTL of a counter, set or map."""
 PUBSUB_SINCE = 8
 """A node with at least this feature level receives and relays subscriptions and published messages."""
+ACCOUNTS_SINCE = 9
+"""A node with at least this feature level enforces replicated accounts, and publishes its account mode."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

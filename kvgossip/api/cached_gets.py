@@ -66,6 +66,7 @@ class CachedGets:
         self._find_caller = find_caller
         self._requests = node.measures.requests
         self._eligible_headers: dict[bytes, tuple[FastPathHeaders, bool]] = {}
+        node.accounts.on_required(self._eligible_headers.clear)
         """Maps raw header blocks that allow a hit to their parsed form and whether to check the caller."""
         self._date_second = 0.0
         self._date = b""

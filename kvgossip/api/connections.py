@@ -50,6 +50,7 @@ class Connections:
         self._active: set[Connection] = set()
         """The connections that the node has not started to close, whether idle or busy."""
         self._lingering: set[Connection] = set()
+        node.accounts.on_required(self.abort)  # all open connections are anonymous
 
     def __call__(self) -> Connection:
         return Connection(self)

@@ -28,7 +28,7 @@ from kvgossip.cli.flags.parser import (
     reject_unknown_arguments,
 )
 from kvgossip.cli.flags.setting import Setting
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, ClientCredentials, find_token
@@ -143,7 +143,9 @@ def _run(argv: Sequence[str] | None) -> int:
                 _without_secrets(settings), arguments.find_defaults() if "find_defaults" in arguments else {}
             )
             return ExitCode.OK
-        if "url" in arguments:
+        if arguments.path[0] == "account":
+            _check_account_target(arguments, settings)
+        if "url" in arguments and getattr(arguments, "is_cluster_wide", True):
             arguments.url = _connection_settings(arguments, arguments.url, settings)
         # This is the --url of `bench`, which partitions the cluster and so takes no URL from the environment.
         if getattr(arguments, "explicit_url", None) is not None:
@@ -189,6 +191,18 @@ class _TopParser(Parser):
         from kvgossip.cli.overview import overview
 
         return self.format_usage() + overview(self, GROUPS)
+
+
+def _check_account_target(arguments: argparse.Namespace, settings: Mapping[Setting, ResolvedSetting]) -> None:
+    """Reject a flag that names the other target. Variables are shared by all commands, so they may."""
+    flags = {setting.key for setting, resolved in settings.items() if resolved.source.startswith("flag")}
+    if not getattr(arguments, "is_cluster_wide", False):
+        if flags & {"url", "token_file", "ca_file"}:
+            raise usage_error(
+                "without --cluster, this command edits a file and contacts no node: add --cluster"
+            )
+    elif "accounts" in flags:
+        raise usage_error("use either --cluster or --accounts, not both")
 
 
 def _connection_settings(

@@ -65,6 +65,23 @@ class MemberState(IntEnum):
     """It was removed from the cluster. The claim acts as a tombstone for its record."""
 
 
+class AccountMode(IntEnum):
+    """Which accounts a node accepts. ``runtime/accounts.py`` has the transitions."""
+
+    UNKNOWN = 0
+    """The member, or a peer that passed its record on, runs release 0.5.0 or older."""
+    OPEN = 1
+    """It serves anonymous clients."""
+    FILE = 2
+    SUSPENDED = 3
+    """The cluster replicates its accounts, but this node's copy of them may lack a revocation."""
+    CLUSTER = 4
+
+    @property
+    def is_replicated(self) -> bool:
+        return self >= AccountMode.SUSPENDED
+
+
 @dataclass(frozen=True, slots=True)
 class MemberClaim:
     generation: Generation
@@ -151,6 +168,9 @@ class Member:
     """Its row count at the time of ``root``, including tombstones."""
     staleness_ms: int = 0
     """The time since its last complete sync with any peer, rounded down to 0, 1, 2, 4, ... minutes."""
+    account_mode: AccountMode = AccountMode.UNKNOWN
+    accounts_digest: int = 0
+    """Equal on members that accept the same credentials with the same permissions."""
 
     @property
     def is_fit(self) -> bool:
@@ -205,7 +225,7 @@ class Member:
         """Order by generation and version. The other fields only make a tie resolve equally everywhere."""
         load = self.load
         metrics = (load.keys, load.writes_per_s, load.cpu_permille, load.memory_bytes, load.disk_free_bytes)
-        data_summary = (self.root, self.entries, self.staleness_ms)
+        data_summary = (self.root, self.entries, self.staleness_ms, self.account_mode, self.accounts_digest)
         return (
             self.generation,
             self.version,

@@ -24,6 +24,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.commit_handler import CommitAnnouncer, CommitFailure, CommitHandler
 from kvgossip.node.component_hooks import build_registry
@@ -274,6 +275,16 @@ class Replica(ReplicaQueries):
         local = replace(table.local_member, tags=tags)
         local.check()
         table.set_local_member(local)
+        self._react(now)
+
+    def set_accounts(self, mode: AccountMode, digest: int, now: Now) -> None:
+        """Announce which accounts this node accepts."""
+        self._local_member.set_account_mode(mode)
+        self._local_member.accounts_digest = digest
+        table = self._peers.membership.table
+        local = replace(table.local_member, account_mode=mode, accounts_digest=digest)
+        if local != table.local_member:
+            table.set_local_member(local)
         self._react(now)
 
     def move(self, peer: Address, api: str, now: Now) -> None:

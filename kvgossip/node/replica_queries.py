@@ -16,6 +16,7 @@ from kvgossip.model.digest import format_digest
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.session_token import Session
 from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken
 from kvgossip.node.components import Components
@@ -286,6 +287,11 @@ class ReplicaQueries:
     @property
     def cluster_id(self) -> bytes:
         return self._peers.local_cluster.identity.id
+
+    @property
+    def account_mode(self) -> AccountMode:
+        """The mode of ``set_accounts``, or at least ``SUSPENDED`` once a peer has required accounts."""
+        return self._local_member.account_mode
 
     def members(self, now: Now) -> list[MemberStatus]:
         """Return the status of this node, followed by the other members sorted by name."""

@@ -87,6 +87,7 @@ class RedisConnections:
         self._rejected: set[RedisConnection] = set()
         self.memory = MemoryBudget[RedisConnection](min(node.streams.bytes_max, BUFFERED_BYTES_MAX))
         self._timer: asyncio.TimerHandle | None = None
+        node.accounts.on_required(self._abort_connections)  # all open connections are anonymous
 
     def __call__(self) -> RedisConnection:
         return RedisConnection(self)
@@ -149,9 +150,12 @@ class RedisConnections:
     def abort(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+        self._abort_connections()
+        self.server.interpreter.close()
+
+    def _abort_connections(self) -> None:
         for connection in (*self._activity, *self._rejected):
             connection.abort()
-        self.server.interpreter.close()
 
     def _close_for_memory(self, connection: RedisConnection, cause: str) -> None:
         self.memory.remove(connection)

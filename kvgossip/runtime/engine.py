@@ -28,6 +28,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Commit, Done, Effect, Event, Notify, Send
@@ -56,7 +57,7 @@ from kvgossip.runtime.write_batcher import (
     TransactionBody,
     WriteBatcher,
 )
-from kvgossip.store.interface import Batch, Store
+from kvgossip.store.interface import Batch, RowChange, Store
 
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
@@ -101,6 +102,10 @@ class Engine:
         """True if the node has started and is not bootstrapping. Cached because every request reads it."""
         self.disk_changed = asyncio.Event()
         """Set whenever the node becomes read-only or writable again."""
+        self.on_committed: Callable[[Sequence[RowChange]], None] = lambda changes: None
+        """Receives the rows of each commit, before any client or peer learns that they are durable."""
+        self.on_accounts_required: Callable[[], None] = lambda: None
+        """Called when a peer's Hello changes the account mode."""
         self.internal_errors = 0
         self.nx_conflicts = NxConflicts(log.write)
         self.replaced_collections = ReplacedCollections(replica, store, drift_ms_max=drift_ms_max)
@@ -267,6 +272,9 @@ class Engine:
         self._replica.set_tags(tags, read_now())
         self._schedule_pump()
 
+    def set_accounts(self, mode: AccountMode, digest: int) -> None:
+        self._feed(self._replica.set_accounts, mode, digest, read_now())
+
     def change_address(self, peer: Address, api: str) -> None:
         """Change the advertised addresses. Raises ``EncodingError`` with state unchanged."""
         self._replica.move(peer, api, read_now())
@@ -294,7 +302,10 @@ class Engine:
 
     def receive(self, sender: Address, data: bytes) -> None:
         self._commit_delay.record_input()
+        account_mode = self._replica.account_mode
         self._feed(self._replica.receive, sender, data, read_now())
+        if self._replica.account_mode is not account_mode:
+            self._feed(self.on_accounts_required)
 
     def handle_advertised(self, dialed: Address, advertised: Address) -> None:
         self._replica.handle_advertised(dialed, advertised)
@@ -347,6 +358,7 @@ class Engine:
             self._read_cache.invalidate(batch.changes)
             self.nx_conflicts.handle_committed(batch.changes)
             self._feed_even_if_closing(self._replica.handle_committed, batch, read_now())
+            self._feed_even_if_closing(self.on_committed, batch.changes)
             self._commit_delay.handle_committed(len(batch.changes), time.monotonic())
             # Delete the elements that arrived for a hash or set which a Redis SET has already replaced.
             for element in self.replaced_collections.find_replaced(batch.changes):

@@ -18,6 +18,7 @@ from kvgossip.node.interface.results import Rejected
 from kvgossip.node.interface.status import ConvergenceReport, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.replica import Replica
+from kvgossip.runtime.accounts import NodeAccounts
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import SeedResolver, SeedStatus
@@ -40,7 +41,6 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.startup import (
     listen_for_peers,
     make_replica,
-    open_authenticator,
     open_store,
     open_tls,
     open_trace,
@@ -57,7 +57,6 @@ from kvgossip.runtime.telemetry.watchdog import Watchdog
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.peer_state import LinkState
 from kvgossip.runtime.watch_feed import WatchFeed
-from kvgossip.security.auth.authenticator import Authenticator
 from kvgossip.security.tls.contexts import ReloadableTls
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
@@ -124,7 +123,9 @@ class Node(ClientWrites):
         """The origins allowed by CORS. With ``--allow-faults``, they include all members' APIs."""
         self._owns_log = log is None
         self._log = log or Log(node=settings.node, cluster=settings.cluster)
-        self.guard: Authenticator | None = open_authenticator(settings, self._log_fields)
+        self.accounts = NodeAccounts(settings, self._log_fields)
+        self.accounts.on_required(self._require_accounts)
+        self.guard = self.accounts.authenticator if self.accounts.is_required else None
         """Authenticates clients. None if the node has no accounts, in which case access is unrestricted."""
         self.client_tls, self._peer_tls = open_tls(settings, self._log_fields)
         self._rng = SystemRandom()  # makes peer selection unpredictable
@@ -313,6 +314,9 @@ class Node(ClientWrites):
         warn_if_moved(self.settings, self.replica, self._log)
         self.members_at_start = self.replica.members(read_now())
         engine = self._assemble(advertised)
+        has_lost_rows = isinstance(self._store, RocksStore) and self._store.data_loss_reason is not None
+        self.accounts.attach(self.replica, engine, has_lost_rows=has_lost_rows)
+        self._log_security_warnings()
         self._watchdog.start()
         self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
         await self._network.transport.start(sock)
@@ -351,7 +355,6 @@ class Node(ClientWrites):
             )
             cleanup.callback(self._store.close)
             self.peer_bound = Endpoint.from_socket(sock)
-            self._log_security_warnings()
             if self.settings.data_dir is not None:
                 self.data_dir_inode = self.settings.data_dir.stat().st_ino
             advertised = await choose_advertised_addresses(
@@ -371,7 +374,8 @@ class Node(ClientWrites):
 
     def _log_security_warnings(self) -> None:
         warn_without_secret(self.settings, self.peer_bound, self._log)
-        warn_if_unauthenticated(self.settings, self._api_bound, self._log)
+        if self.guard is None:
+            warn_if_unauthenticated(self.settings, self._api_bound, self._log)
         if self.secret.others:
             reason = (
                 "the secret file lists more than one secret: remove the others once all nodes use the first"
@@ -425,8 +429,9 @@ class Node(ClientWrites):
     def _start_maintenance(self, engine: Engine) -> None:
         self._tasks.append(asyncio.create_task(self._report_resource_usage(engine)))
         self._tasks.append(asyncio.create_task(self.compactor.run()))
-        if self.guard is not None:
-            self._tasks.append(asyncio.create_task(self.guard.reload_on_change()))
+        self._tasks.append(asyncio.create_task(self.accounts.run()))
+        if self.settings.accounts is not None:
+            self._tasks.append(asyncio.create_task(self.accounts.authenticator.reload_on_change()))
         for tls in self._reloadable_tls():
             self._tasks.append(asyncio.create_task(tls.reload_on_change()))
 
@@ -476,6 +481,10 @@ class Node(ClientWrites):
             self._log.close()
 
     # -- background work and logging
+
+    def _require_accounts(self) -> None:
+        self.guard = self.accounts.authenticator
+        self.read_cache.clear()
 
     def _reloadable_tls(self) -> list[ReloadableTls]:
         return [tls for tls in (self.client_tls, self._peer_tls) if isinstance(tls, ReloadableTls)]

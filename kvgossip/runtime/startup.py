@@ -1,4 +1,4 @@
-"""Startup steps: opening the peer port, TLS, the accounts and the store, and logging warnings.
+"""Startup steps: opening the peer port, TLS and the store, and logging warnings.
 
 Every failure raises an error with a one-line message that says how to fix it.
 """
@@ -22,8 +22,7 @@ from kvgossip.runtime.settings import DEFAULT_CLUSTER, Settings, SettingsError
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.replica_reporter import VisibilityTrace
 from kvgossip.runtime.transport.websocket import bind
-from kvgossip.security.auth.accounts_file import AccountsError
-from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
+from kvgossip.security.auth.authenticator import ReportEvent
 from kvgossip.security.tls.certificate import CertificateError, CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, ReloadableTls
 from kvgossip.security.tls.self_signed import make_self_signed
@@ -38,14 +37,6 @@ def listen_for_peers(settings: Settings) -> socket.socket:
         return bind(Endpoint.parse(address))
     except OSError as error:
         raise SettingsError(f"peer-listen {address} cannot be used: {bind_failure_reason(error)}") from None
-
-
-def open_authenticator(settings: Settings, report: ReportEvent) -> Authenticator | None:
-    """Load the accounts file, or return None if none is configured. Raises ``SettingsError``."""
-    try:
-        return None if settings.accounts is None else Authenticator(settings.accounts, report)
-    except AccountsError as error:
-        raise SettingsError(str(error)) from None
 
 
 def open_tls(settings: Settings, report: ReportEvent) -> tuple[ReloadableTls | None, PortTls | None]:
@@ -96,8 +87,8 @@ def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
 
 
 def warn_if_unauthenticated(settings: Settings, bound: Endpoint | None, log: Log) -> None:
-    """Warn about each client port that other hosts can use without authentication."""
-    if settings.accounts is None and settings.redis_listen is not None:
+    """Warn about each client port of a node without accounts that other hosts can use."""
+    if settings.redis_listen is not None:
         redis = Endpoint.parse(settings.redis_listen)
         if not redis.is_loopback:
             reason = (
@@ -106,7 +97,7 @@ def warn_if_unauthenticated(settings: Settings, bound: Endpoint | None, log: Log
             )
             log.write(Event("port-is-open", {"reason": reason}))
     address = bound or Endpoint.parse(settings.listen)
-    if settings.accounts is None and not address.is_loopback:
+    if not address.is_loopback:
         reason = (
             f"anyone who can reach {address} can read, write and delete all data, and stop this node: set"
             " --accounts, or --listen on 127.0.0.1"

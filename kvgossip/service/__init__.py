@@ -18,5 +18,5 @@ In reading order:
 * ``ranges``, ``bulk_delete``, ``key_browser`` and ``watch``: operations on ranges of keys.
 * ``cached_reads`` and ``read_recorder``: the read cache.
 * ``keyspace`` is the Redis data model, ``history`` has versions and reverts, and ``mirror_markers`` records
-  which prefixes are mirrored.
+  which prefixes are mirrored. ``accounts`` changes the replicated accounts.
 """

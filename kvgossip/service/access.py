@@ -1,14 +1,16 @@
 """Authentication and authorization, including revocation during a running request.
 
-When the accounts are reloaded, the requests that have lost a permission in use are notified. On a node
-without accounts, every request gets ``UNRESTRICTED``.
+When the accounts change, the requests that have lost their credential or a permission in use are notified.
+On a node without accounts, every request gets ``UNRESTRICTED``.
 """
 
 from collections.abc import Callable, Collection, Sequence
 
 from kvgossip.model.ids import COLLECTIONS, Key, collection_of, is_element
-from kvgossip.model.permissions import ALL_PERMISSIONS, Action, Permission
+from kvgossip.model.member import AccountMode
+from kvgossip.model.permissions import ALL_PERMISSIONS, Action, Permission, Permissions
 from kvgossip.node.write_path.operations import Change, Purge, SetPolicy, Write
+from kvgossip.runtime.accounts import SUSPENDED_REASON
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.accounts_file import Account
 from kvgossip.security.auth.authenticator import AuthenticationError, Authenticator
@@ -24,15 +26,24 @@ class Permit:
     The ``require`` methods raise ``OperationError`` for the first missing permission.
     """
 
-    __slots__ = ("_account", "_in_use", "_on_revoked", "_revoked", "is_restricted", "permissions")
+    __slots__ = (
+        "_account",
+        "_in_use",
+        "_is_exempt",
+        "_on_revoked",
+        "_revoked",
+        "is_restricted",
+        "permissions",
+    )
 
     def __init__(self, account: Account | None) -> None:
         self._account = account
         self.is_restricted = account is not None
         self.permissions = ALL_PERMISSIONS if account is None else account.permissions
         self._on_revoked: Callable[[], None] | None = None
-        self._in_use: Sequence[Permission] = ()
-        self._revoked: Permission | None = None
+        self._in_use: set[Permission] = set()
+        self._is_exempt = False
+        self._revoked: tuple[Reason, str] | None = None
 
     @property
     def account_name(self) -> str:
@@ -42,12 +53,11 @@ class Permit:
     def require(self, actions: Collection[Action], name: bytes = b"") -> None:
         """Check permissions for the key or prefix ``name``, and track them for revocation."""
         if self.is_restricted:
-            self._in_use = [
-                Permission(action, name.decode() if action in KEY_ACTIONS else "") for action in actions
-            ]
-            for permission in self._in_use:
+            for action in actions:
+                permission = Permission(action, name.decode() if action in KEY_ACTIONS else "")
                 if not self.permissions.allows(permission):
                     raise _permission_error(permission)
+                self._in_use.add(permission)
 
     def require_range(self, actions: Collection[Action], prefix: bytes) -> None:
         """Require write access to all keys with ``prefix``, or read access to at least some of them."""
@@ -60,16 +70,18 @@ class Permit:
                 return
             self.require(actions, prefix)
             return
-        self._in_use = [
-            Permission(Action.READ, granted.decode()) for granted in self.readable_prefixes(prefix)
-        ]
-        if not self._in_use:
+        readable = self.readable_prefixes(prefix)
+        if not readable:
             raise _permission_error(Permission(Action.READ, prefix.decode()))
+        self._in_use.update(Permission(Action.READ, granted.decode()) for granted in readable)
 
-    def track_key_permissions(self) -> None:
-        """Track all key permissions of the account for revocation. ``require_key`` then checks each key."""
+    def track_permissions(self, actions: Collection[Action]) -> None:
+        """Track all of the account's permissions for ``actions``, which the caller then checks itself."""
         if self.is_restricted:
-            self._in_use = [permission for permission in self.permissions if permission.action in KEY_ACTIONS]
+            self._in_use.update(permission for permission in self.permissions if permission.action in actions)
+
+    def exempt_from_revocation(self) -> None:
+        self._is_exempt = True
 
     def require_key(self, action: Action, key: Key) -> None:
         """Check the permission for one key or element, without tracking it for revocation."""
@@ -122,18 +134,27 @@ class Permit:
 
     def check(self) -> None:
         if self._revoked is not None:
-            raise _permission_error(self._revoked)
+            raise OperationError(*self._revoked)
 
     def revalidate(self, authenticator: Authenticator) -> OperationError | None:
         """Notify the request if it has lost a permission, and return the error that ``check`` will raise."""
-        assert self._account is not None
-        for permission in self._in_use:
-            if not authenticator.is_allowed(self._account, permission):
-                self._revoked = permission
-                if self._on_revoked is not None:
-                    self._on_revoked()
-                return _permission_error(permission)
-        return None
+        account = self._account
+        assert account is not None
+        held = {*self.permissions, *self._in_use}
+        lost = {permission for permission in held if not authenticator.is_allowed(account, permission)}
+        if lost:  # the request may check further permissions later
+            self.permissions = Permissions(held - lost)
+        if self._is_exempt:
+            return None
+        if lost & self._in_use:
+            self._revoked = (Reason.MISSING_RIGHT, str(min(lost & self._in_use)))
+        elif not authenticator.is_valid(account):
+            self._revoked = (Reason.UNKNOWN_ACCOUNT, "the account or its credential was revoked")
+        else:
+            return None
+        if self._on_revoked is not None:
+            self._on_revoked()
+        return OperationError(*self._revoked)
 
 
 UNRESTRICTED = Permit(None)
@@ -149,8 +170,7 @@ class AccessControl:
         self._node = node
         self._active: dict[Permit, Callable[[Permit, OperationError], None]] = {}
         self._cache: dict[tuple[str, str], Permit] = {}
-        if node.guard is not None:
-            node.guard.on_change(self._revalidate_permits)
+        (node.guard or node.accounts.authenticator).on_change(self._revalidate_permits)
 
     async def authenticate(
         self, credentials: str | None, address: str, on_revoked: Callable[[Permit, OperationError], None]
@@ -161,6 +181,10 @@ class AccessControl:
         try:
             permit = Permit(await self._node.guard.authenticate(credentials, address))
         except AuthenticationError as error:
+            if credentials is not None and self._node.accounts.mode is AccountMode.SUSPENDED:
+                # The credentials may be valid, so the client should try another node.
+                detail = f"the node {SUSPENDED_REASON}; try another node"
+                raise OperationError(Reason.NOT_READY, detail) from None
             reason = Reason.UNKNOWN_ACCOUNT if error.retry_after_s is None else Reason.TOO_MANY_GUESSES
             raise OperationError(reason, str(error), retry_after_s=error.retry_after_s) from None
         self._active[permit] = on_revoked
@@ -192,9 +216,9 @@ class AccessControl:
         self._active.pop(permit, None)
 
     def _revalidate_permits(self) -> None:
-        assert self._node.guard is not None
         self._cache.clear()
         for permit, on_revoked in list(self._active.items()):
+            assert self._node.guard is not None
             if (error := permit.revalidate(self._node.guard)) is not None:
                 on_revoked(permit, error)
 

@@ -40,6 +40,8 @@ class Reason(Enum):
     TOO_MANY_GUESSES = "too-many-guesses"
     """Authentication is throttled after repeated failures."""
     MISSING_RIGHT = "missing-right"
+    NO_SUCH_ACCOUNT = "no-such-account"
+    ACCOUNT_CONFLICT = "account-conflict"
     PRECONDITION_FAILED = "precondition-failed"
     TOO_MANY_SIBLINGS = "too-many-siblings"
     STAMPS_EXHAUSTED = "stamps-exhausted"

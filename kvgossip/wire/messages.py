@@ -123,6 +123,9 @@ class Hello:
     record that still shows the sender as complete.
     """
 
+    requires_accounts: bool = False
+    """The sender's cluster replicates its accounts, so none of its nodes may serve anonymous clients."""
+
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------
 

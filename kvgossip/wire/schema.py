@@ -29,6 +29,7 @@ from kvgossip.model.member import (
     TAG_VALUE_CHARS_MAX,
     TAGS_MAX,
     ZONE_CHARS_MAX,
+    AccountMode,
     Load,
     Member,
     MemberClaim,
@@ -124,11 +125,11 @@ def _make_mass(*fields: Any) -> Mass:
 def _make_member_record(*fields: Any) -> messages.Record:
     """Build a membership record.
 
-    The wire order is ``_MEMBER_FIELDS``, the claim, and then three fields that later releases appended. That
-    is why ``entries`` and ``staleness_ms`` are separated from the other attributes of ``Member``.
+    The wire order is ``_MEMBER_FIELDS``, the claim, and then the fields that later releases appended. That is
+    why the last attributes of ``Member`` are separated from the others.
     """
-    *member_fields, incarnation, state, entries, staleness_ms, gone_ms = fields
-    attributes = (*member_fields, entries, staleness_ms)
+    *member_fields, incarnation, state, entries, staleness_ms, gone_ms, mode, digest = fields
+    attributes = (*member_fields, entries, staleness_ms, mode, digest)
     member = Member(*attributes)
     member.check()
     return messages.Record(member, MemberClaim(member.generation, incarnation, state), gone_ms)
@@ -137,7 +138,8 @@ def _make_member_record(*fields: Any) -> messages.Record:
 def _write_member_record(record: messages.Record) -> tuple[Any, ...]:
     member, claim = record.member, record.claim
     fields = (*_write_member(member), claim.incarnation, claim.state)
-    return trim_empty_fields((*fields, member.entries, member.staleness_ms, record.gone_ms), len(fields))
+    later = (member.entries, member.staleness_ms, record.gone_ms, member.account_mode, member.accounts_digest)
+    return trim_empty_fields((*fields, *later), len(fields))
 
 
 # The field types of the messages. A blob with a ``multiple`` is a packed list of items of that many bytes.
@@ -214,6 +216,8 @@ _member_record = array_of(
         appended(_metric, 0),  # entries
         appended(_metric, 0),  # staleness_ms
         appended(_metric, 0),  # gone_ms
+        appended(enum_of(AccountMode, "an account mode"), AccountMode.UNKNOWN),
+        appended(_u64, 0),  # accounts_digest
     ),
     _write_member_record,
 )
@@ -257,6 +261,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         repair_bytes_per_s=appended(_u64, 0),
         entry_count=appended(_u64, 0),
         incomplete_version=appended(_u64, 0),
+        requires_accounts=appended(flag, False),
     ),
     _message(2, messages.Ping, sequence=_u64, target=_replica, wall_ms=_wall_ms),
     _message(3, messages.Ack, sequence=_u64, table=_u64, wall_ms=_wall_ms),

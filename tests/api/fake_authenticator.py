@@ -86,6 +86,9 @@ class TrustingAuthenticator(Authenticator):
     def is_allowed(self, account: Account, permission: Permission) -> bool:
         return permission not in self.revoked and account.permissions.allows(permission)
 
+    def is_valid(self, account: Account) -> bool:
+        return True
+
     def on_change(self, hook: Callable[[], None]) -> None:
         self._hooks.append(hook)
 

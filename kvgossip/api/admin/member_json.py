@@ -80,6 +80,8 @@ def member_json(member: Member) -> dict[str, Json]:
         "api": member.api,
         "software": member.software,
         "wire_version": member.features,
+        "account_mode": member.account_mode.name.lower(),
+        "accounts_digest": f"{member.accounts_digest:016x}",
     }
 
 

@@ -6,6 +6,7 @@ gaps.
 
 from contextlib import suppress
 
+from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import lag_json, reported_problems, stall_json
 from kvgossip.api.admin.member_json import join_status_json
@@ -41,6 +42,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
             "serve_incomplete": node.settings.serve_incomplete,
             **join_status_json(node),
             "members": _members_json(node),
+            "accounts": accounts.status_json(node),
             "unencrypted_links": list(node.unencrypted_links()),
             "bbr_refused_because": node.why_bbr_refused(),
             "unsupported_redis_commands": dict(node.measures.redis_unsupported.most_common()),
@@ -118,7 +120,7 @@ def _deployment_json(node: Node) -> dict[str, Json]:
     protections = (
         ("secret", settings.secret_file),
         ("tls-ca", settings.tls_ca),
-        ("accounts", settings.accounts),
+        ("accounts", node.guard),
     )
     return {
         "data_dir": None if settings.data_dir is None else str(settings.data_dir.absolute()),

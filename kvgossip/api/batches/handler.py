@@ -29,6 +29,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
+from kvgossip.service.access import KEY_ACTIONS
 from kvgossip.service.caller import Caller
 from kvgossip.service.pipeline import Pipeline
 from kvgossip.service.validation import BatchIdempotency
@@ -49,7 +50,7 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
         handle_expect_header(request)
     # A batch may use any of the account's key permissions, so revoking any of them must abort it. Register
     # them before the first await, or a revocation during that await would be missed.
-    caller.permit.track_key_permissions()
+    caller.permit.track_permissions(KEY_ACTIONS)
     response = StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE})
     session = request.get(SESSION)
     pipeline = Pipeline[bytes](caller)

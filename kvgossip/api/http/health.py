@@ -9,6 +9,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
+from kvgossip.model.member import AccountMode
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
@@ -25,6 +26,8 @@ async def livez(node: Node, request: Request) -> BufferedResponse:
 async def readyz(node: Node, request: Request) -> BufferedResponse:
     """Return 200 if the node is ready, with a line for each warning that an operator should see."""
     check_ready(node)
+    if node.accounts.mode is AccountMode.SUSPENDED:
+        raise ProblemError(Problem.NOT_READY, f"the node {node.accounts.problem}")
     stall = node.replica.commit_stall
     if stall is not None:
         # A client that only reads may go on, so it must still learn whether data is missing.

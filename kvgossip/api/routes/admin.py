@@ -2,6 +2,7 @@
 
 from kvgossip.api.admin import (
     account,
+    accounts,
     aggregate,
     backup,
     cluster,
@@ -18,6 +19,7 @@ from kvgossip.api.http import health
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import writes
 from kvgossip.api.routes.adapters import (
+    AdminAdapter,
     DataAdapter,
     Handler,
     admin_endpoint,
@@ -26,6 +28,7 @@ from kvgossip.api.routes.adapters import (
 )
 from kvgossip.api.routes.route import (
     ANY_ACCOUNT,
+    BODY_PROBLEMS,
     OBSERVE,
     OPERATE,
     PUBLIC,
@@ -40,6 +43,8 @@ from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
 from kvgossip.model.permissions import Action
 
 _BODY_PROBLEMS = (Problem.REQUEST_TIMEOUT, Problem.UNKNOWN_EXPECTATION)
+_ACCOUNT_PROBLEMS = (Problem.ACCOUNT_CONFLICT, Problem.NOT_READY, Problem.INCOMPLETE)
+_ADMINISTER = (Action.OPERATE, Action.WRITE)
 
 
 def _json_spec(status_code: int, description: str, schema: str = "Object") -> ResponseSpec:
@@ -54,6 +59,19 @@ def _event_stream_routes(path: str, handler: Handler, summary: str) -> tuple[Rou
     stream = ResponseSpec(200, "A stream of server-sent events", (), EVENT_STREAM_TYPE, "")
     problems = (Problem.TOO_MANY_LISTENERS, Problem.NOT_READY)
     return get_and_head(path, admin_endpoint(handler), OBSERVE, summary, stream, problems=problems)
+
+
+def _account_route(method: str, adapter: AdminAdapter, summary: str, schema: str | None = None) -> Route:
+    responses = (
+        _json_spec(200, "All members enforce the change. `token` is a new token, which is shown only once"),
+        _json_spec(202, "The change is stored, but the members in `unconfirmed` may not enforce it"),
+    )
+    problems: tuple[Problem, ...] = (*_ACCOUNT_PROBLEMS, *WRITE_PROBLEMS, Problem.NO_SUCH_ACCOUNT)
+    if schema is not None:
+        problems += (Problem.BAD_BODY, *BODY_PROBLEMS)
+    body = None if schema is None else ("application/json", schema)
+    path = "/v1/accounts/{account}"
+    return Route(method, path, adapter, _ADMINISTER, summary, responses, problems, ("max-wait",), body=body)
 
 
 ADMIN_ROUTES: tuple[Route, ...] = (
@@ -109,6 +127,35 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         ANY_ACCOUNT,
         "Get the caller's account name and permissions",
         _json_spec(200, "The account name and permissions"),
+    ),
+    *get_and_head(
+        "/v1/accounts",
+        admin_endpoint(accounts.get),
+        OPERATE,
+        "List the accounts, without their secrets",
+        _json_spec(200, "The accounts, and whether they are replicated"),
+    ),
+    _account_route(
+        "PUT",
+        AdminAdapter(accounts.put),
+        "Create a replicated account, or grant it permissions",
+        "NewAccount",
+    ),
+    _account_route(
+        "PATCH",
+        AdminAdapter(accounts.patch),
+        "Change the credentials or permissions of a replicated account",
+        "AccountPatch",
+    ),
+    _account_route("DELETE", AdminAdapter(accounts.delete), "Remove an account from all nodes"),
+    Route(
+        "POST",
+        "/v1/cluster/confirm-accounts",
+        admin_endpoint(accounts.confirm),
+        _ADMINISTER,
+        "Accept the replicated accounts of a restored node as current",
+        (_json_spec(200, "The node accepts the replicated accounts"),),
+        _ACCOUNT_PROBLEMS,
     ),
     *get_and_head(
         "/v1/mirrors",

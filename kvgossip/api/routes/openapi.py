@@ -43,7 +43,7 @@ _COMMON_PROBLEMS = (
     Problem.HTTP_VERSION,
 )
 """Problems that any endpoint can return."""
-_AUTH_PROBLEMS = (Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
+_AUTH_PROBLEMS = (Problem.UNKNOWN_ACCOUNT, Problem.NOT_READY, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _DATA_PATH = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
 _RANGE_VERBS = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}

@@ -100,6 +100,7 @@ PARAMETERS: Mapping[str, Json] = {
         "The name or replica ID of a node or, for a join, its peer address as host:port",
         {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
     ),
+    "account": _path_parameter("account", "The name of the account", {"type": "string", "minLength": 1}),
     "watch": _query("watch", "Stream the current values and subsequent changes", _FLAG),
     "wait": _query(
         "wait",
@@ -207,7 +208,7 @@ PARAMETERS: Mapping[str, Json] = {
     "max-wait": _query(
         "max-wait",
         "How many seconds the node may wait to satisfy `copies`, `max-staleness` or a session. The default"
-        " is 1",
+        " is 1. A change of an account waits for all members, by default for 5",
         {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S_MAX},
     ),
     "max-staleness": _query(
@@ -520,6 +521,10 @@ SCHEMAS: Mapping[str, Json] = {
                 ),
             },
         }
+    ),
+    "NewAccount": _object({}, grant=_STRINGS, token=_FLAG, password=_STRING),
+    "AccountPatch": _object(
+        {}, grant=_STRINGS, revoke=_STRINGS, token=_FLAG, password=_STRING, keep_old=_FLAG, drop_old=_STRING
     ),
     "Tags": {
         "type": "object",

@@ -42,6 +42,7 @@ _ACCOUNT_FLAGS = (
     "password_file",
     "keep_old",
     "drop_old",
+    "is_cluster_wide",
 )
 _APPLY_FLAGS = ("apply_prefix", "prune", "checks_drift")
 _INVITATION_FLAGS = ("lasts_ms", "at", "list", "take_back")

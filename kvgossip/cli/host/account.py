@@ -1,18 +1,27 @@
-"""``kvgossip account``: manage the accounts and permissions in the file of ``serve --accounts``.
+"""``kvgossip account``: manage the accounts in the file of ``serve --accounts``, or those of a cluster.
 
-The file may also be edited by hand, so each command changes only the lines that it must, and then replaces
-the file atomically. Running nodes reload it automatically.
+``account_cluster.py`` runs the commands that have ``--cluster``. The file may also be edited by hand, so each
+command changes only the lines that it must, and then replaces the file atomically. Running nodes reload it.
 """
 
 import argparse
 import sys
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.flags.arguments import Commands, add_output
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.flags.arguments import Commands, add_output, add_url
+from kvgossip.cli.host.account_text import (
+    describe_permissions,
+    name_of,
+    permissions_of,
+    print_accounts,
+    print_result,
+    read_credential,
+)
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 from kvgossip.cli.terminal.output import escape
 from kvgossip.formats.text import pluralize
 
@@ -23,6 +32,7 @@ if TYPE_CHECKING:
 DEFAULT_FILE = "accounts"
 
 
+Run = Callable[[argparse.Namespace], ExitCode]
 Edit = Callable[[str, "dict[str, AccountDefinition]"], str]
 """Maps the file's text and its parsed accounts to the new text. May raise ``CommandError``."""
 
@@ -50,8 +60,7 @@ def add_command(commands: Commands) -> None:
         help="generate a token and print it, for use by a program",
     )
     _add_password_file(add)
-    _add_file(add)
-    add.set_defaults(run=run_add)
+    _add_target(add, run_add)
     password = actions.add_parser(
         "password",
         help="change the password of an account",
@@ -61,8 +70,7 @@ def add_command(commands: Commands) -> None:
     _add_name(password)
     _add_password_file(password)
     _add_rotation_flags(password, "password")
-    _add_file(password)
-    password.set_defaults(run=run_password)
+    _add_target(password, run_password)
     token = actions.add_parser(
         "token",
         help="generate a new token for an account, and print it",
@@ -73,8 +81,7 @@ def add_command(commands: Commands) -> None:
     )
     _add_name(token)
     _add_rotation_flags(token, "token")
-    _add_file(token)
-    token.set_defaults(run=run_token)
+    _add_target(token, run_token)
     remove = actions.add_parser(
         "remove",
         help="remove an account, or only the given permissions",
@@ -83,16 +90,32 @@ def add_command(commands: Commands) -> None:
     )
     _add_name(remove)
     _add_permission_flags(remove)
-    _add_file(remove)
-    remove.set_defaults(run=run_remove)
+    _add_target(remove, run_remove)
     listing = actions.add_parser(
         "list",
         help="list the accounts with their credentials and permissions",
         epilog="example: kvgossip account list",
     )
     add_output(listing, "table")
-    _add_file(listing)
-    listing.set_defaults(run=run_list)
+    _add_target(listing, run_list)
+    replicate = actions.add_parser(
+        "replicate",
+        help="opt in to replicated accounts, starting with those in the file",
+        description="Marks the file. The node that reads it copies its accounts to the cluster, and from then"
+        " on every node requires them. This cannot be undone. Change them with --cluster afterward.",
+        epilog="example: kvgossip account replicate --accounts /etc/kvgossip/accounts",
+    )
+    _add_file(replicate)
+    replicate.set_defaults(run=run_replicate)
+    confirm = actions.add_parser(
+        "confirm",
+        help="make a restored node accept the replicated accounts of its backup",
+        description="Needed only if no member has survived. Log in with a new account from the node's file,"
+        " and first repeat the revocations that were made after the backup.",
+        epilog="example: kvgossip account confirm --token-file rescue.token",
+    )
+    add_url(confirm)
+    confirm.set_defaults(run=partial(_run, None), is_cluster_wide=True)
 
 
 def _add_name(parser: argparse.ArgumentParser) -> None:
@@ -130,6 +153,18 @@ def _add_rotation_flags(parser: argparse.ArgumentParser, credential: str) -> Non
     )
 
 
+def _add_target(parser: argparse.ArgumentParser, run_on_file: Run) -> None:
+    parser.add_argument(
+        "--cluster",
+        dest="is_cluster_wide",
+        action="store_true",
+        help="use the replicated accounts of the cluster, through the node at --url, instead of a file",
+    )
+    _add_file(parser)
+    add_url(parser)
+    parser.set_defaults(run=partial(_run, run_on_file))
+
+
 def _add_file(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--file",
@@ -143,10 +178,32 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def _run(run_on_file: Run | None, arguments: argparse.Namespace) -> ExitCode:
+    options = vars(arguments)
+    if options.get("password_file") is not None and options.get("make_token"):
+        raise usage_error("use either --token or --password-file for a new account, not both")
+    if options.get("password_file") is not None and options.get("drop_old"):
+        raise usage_error(
+            "--drop-old does not create a password, so it cannot be combined with --password-file"
+        )
+    if run_on_file is None or arguments.is_cluster_wide:
+        from kvgossip.cli.host import account_cluster
+
+        return account_cluster.run(arguments)
+    before = _load_accounts(arguments.accounts).get(name_of(arguments)) if "name" in arguments else None
+    code = run_on_file(arguments)
+    if before is not None and before.is_replicated:
+        raise CommandError(
+            f"only {arguments.accounts} has changed, but a cluster that has copied {before.name} from it"
+            " ignores that: repeat the command with --cluster"
+        )
+    return code
+
+
 def run_add(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_file import format_permission, with_account, with_lines
 
-    path, name, permissions = arguments.accounts, _name_of(arguments), _permissions_of(arguments)
+    path, name, permissions = arguments.accounts, name_of(arguments), permissions_of(arguments)
     existing = _load_accounts(path).get(name)
     if existing is not None:
         _check_only_adds_permissions(arguments, permissions)
@@ -169,7 +226,7 @@ def run_add(arguments: argparse.Namespace) -> ExitCode:
         flag = f"--accounts {quote(str(path.absolute()))}"
         message = f"created {path}: a node started with {flag} accepts only the accounts in this file"
         print(escape(message), file=sys.stderr)
-    _print_result(f"{name} may {_describe_permissions(updated.permissions)}", token)
+    print_result(f"{name} may {describe_permissions(updated.permissions)}", token)
     return ExitCode.OK
 
 
@@ -178,14 +235,9 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_file import PASSWORD, PASSWORDS_MAX
     from kvgossip.security.auth.password_hash import PasswordHash
 
-    name = _name_of(arguments)
+    name = name_of(arguments)
     account = _load_account(arguments.accounts, name)
     if arguments.drop_old:
-        if arguments.password_file is not None:
-            raise CommandError(
-                "--drop-old does not create a password, so it cannot be combined with --password-file",
-                ExitCode.USAGE,
-            )
         return _drop_old(arguments.accounts, account, PASSWORD, account.passwords)
     if arguments.keep_old and len(account.passwords) >= PASSWORDS_MAX:
         raise CommandError(
@@ -194,7 +246,7 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
     credential = PasswordHash.from_password(read_new_password(name, arguments.password_file))
     old = () if arguments.keep_old else account.passwords
     _replace_credentials(arguments.accounts, name, old=old, new=[f"{PASSWORD} {credential}"])
-    _print_result(f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}")
+    print_result(f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}")
     return ExitCode.OK
 
 
@@ -202,7 +254,7 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_file import TOKEN, TOKENS_MAX
     from kvgossip.security.auth.password_hash import make_token, token_hash
 
-    name = _name_of(arguments)
+    name = name_of(arguments)
     account = _load_account(arguments.accounts, name)
     if arguments.drop_old:
         return _drop_old(arguments.accounts, account, TOKEN, account.tokens)
@@ -213,7 +265,7 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
     token = make_token()
     old = () if arguments.keep_old else account.tokens
     _replace_credentials(arguments.accounts, name, old=old, new=[f"{TOKEN} {token_hash(token)}"])
-    _print_result(f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}", token)
+    print_result(f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}", token)
     return ExitCode.OK
 
 
@@ -221,7 +273,7 @@ def run_remove(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.model.permissions import Action
     from kvgossip.security.auth.accounts_file import parse_permission, with_lines, without_account
 
-    path, name, permissions = arguments.accounts, _name_of(arguments), _permissions_of(arguments)
+    path, name, permissions = arguments.accounts, name_of(arguments), permissions_of(arguments)
 
     def edit(text: str, accounts: "dict[str, AccountDefinition]") -> str:
         account = _find_account(accounts, path, name)
@@ -235,8 +287,8 @@ def run_remove(arguments: argparse.Namespace) -> ExitCode:
         for permission in permissions:
             if permission not in set(account.permissions):
                 raise CommandError(
-                    f"{name} does not have the permission {_describe_permissions([permission])!r}; {name} may"
-                    f" {_describe_permissions(account.permissions)}",
+                    f"{name} does not have the permission {describe_permissions([permission])!r}; {name} may"
+                    f" {describe_permissions(account.permissions)}",
                     ExitCode.NOT_FOUND,
                 )
         return with_lines(
@@ -247,8 +299,8 @@ def run_remove(arguments: argparse.Namespace) -> ExitCode:
         )
 
     updated = change_file(path, edit)
-    _print_result(
-        f"{name} may {_describe_permissions(updated[name].permissions)}"
+    print_result(
+        f"{name} may {describe_permissions(updated[name].permissions)}"
         if name in updated
         else f"removed {name}"
     )
@@ -256,27 +308,23 @@ def run_remove(arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_list(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.terminal.output import print_json, print_rows
-
     accounts = _load_accounts(arguments.accounts, may_be_missing=False).values()
-    if arguments.output == "json":
-        print_json(
-            [
-                {
-                    "name": account.name,
-                    "passwords": len(account.passwords),
-                    "tokens": len(account.tokens),
-                    "rights": [str(permission) for permission in account.permissions],
-                }
-                for account in accounts
-            ]
-        )
-        return ExitCode.OK
-    rows = [
-        (account.name, _describe_credentials(account), _describe_permissions(account.permissions))
-        for account in accounts
-    ]
-    print_rows(arguments.output, ("NAME", "CREDENTIALS", "PERMISSIONS"), rows)
+    print_accounts([account.summary() for account in accounts], arguments.output)
+    return ExitCode.OK
+
+
+def run_replicate(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.security.auth.accounts_file import with_replicate_line
+    from kvgossip.security.auth.ledger import is_administrator
+
+    path = arguments.accounts
+    if not any(map(is_administrator, _load_accounts(path, may_be_missing=False).values())):
+        raise CommandError(f"{path} has no account with both --write and --operate, to change the others")
+    accounts = change_file(path, lambda text, _: with_replicate_line(text))
+    print_result(
+        f"a node that reads {path} will copy {pluralize(len(accounts), 'account')} to its cluster; see the"
+        " result with `kvgossip account list --cluster`"
+    )
     return ExitCode.OK
 
 
@@ -287,39 +335,11 @@ def _drop_old(
     old = credentials[:-1]
     if old:
         _replace_credentials(path, account.name, old=old, new=[])
-    _print_result(f"revoked {pluralize(len(old), 'old ' + credential_type)} of {account.name}")
+    print_result(f"revoked {pluralize(len(old), 'old ' + credential_type)} of {account.name}")
     return ExitCode.OK
 
 
 # -- arguments
-
-
-def _name_of(arguments: argparse.Namespace) -> str:
-    from kvgossip.security.auth.accounts_file import AccountsError, check_name
-
-    try:
-        return check_name(arguments.name)
-    except AccountsError as error:
-        raise CommandError(str(error), ExitCode.USAGE) from None
-
-
-def _permissions_of(arguments: argparse.Namespace) -> "list[Permission]":
-    from kvgossip.model.permissions import Action, Permission
-
-    permissions = []
-    for action, prefixes in ((Action.READ, arguments.read), (Action.WRITE, arguments.write)):
-        for prefix in prefixes or ():
-            if prefix == "":  # probably an unset shell variable
-                raise CommandError(
-                    f"the prefix after --{action} is empty: for all keys, use --{action} without a prefix",
-                    ExitCode.USAGE,
-                )
-            permissions.append(Permission(action, prefix or ""))
-    if arguments.observe:
-        permissions.append(Permission(Action.OBSERVE))
-    if arguments.operate:
-        permissions.append(Permission(Action.OPERATE))
-    return list(dict.fromkeys(permissions))
 
 
 def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "list[Permission]") -> None:
@@ -339,18 +359,14 @@ def _check_only_adds_permissions(arguments: argparse.Namespace, permissions: "li
 
 def _new_credential(arguments: argparse.Namespace, name: str) -> tuple[str | None, str]:
     """Create a token or password. Return the token, if any, and the line for the accounts file."""
-    from kvgossip.cli.host.password_prompt import read_new_password
     from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
     from kvgossip.security.auth.password_hash import PasswordHash, make_token, token_hash
 
-    if arguments.make_token:
-        if arguments.password_file is not None:
-            raise CommandError(
-                "use either --token or --password-file for a new account, not both", ExitCode.USAGE
-            )
-        token = make_token()
-        return token, f"{TOKEN} {token_hash(token)}"
-    return None, f"{PASSWORD} {PasswordHash.from_password(read_new_password(name, arguments.password_file))}"
+    password = read_credential(arguments, name)
+    if password is not None:
+        return None, f"{PASSWORD} {PasswordHash.from_password(password)}"
+    token = make_token()
+    return token, f"{TOKEN} {token_hash(token)}"
 
 
 # -- the accounts file
@@ -417,38 +433,3 @@ def _replace_credentials(path: Path, name: str, *, old: Iterable[str], new: list
         return with_lines(text, account, new, replaces=lambda line: line.split()[-1] in revoked)
 
     change_file(path, edit)
-
-
-# -- output
-
-
-def _describe_permissions(permissions: "Iterable[Permission]") -> str:
-    from kvgossip.model.permissions import Action
-
-    descriptions = [
-        f"{permission} all keys"
-        if permission.action in (Action.READ, Action.WRITE) and not permission.prefix
-        else str(permission)
-        for permission in permissions
-    ]
-    return (
-        ", ".join(descriptions)
-        or "do nothing yet: grant permissions with --read, --write, --observe or --operate"
-    )
-
-
-def _describe_credentials(account: "AccountDefinition") -> str:
-    counts = ((len(account.passwords), "password"), (len(account.tokens), "token"))
-    descriptions = [word if count == 1 else f"{count} {word}s" for count, word in counts if count]
-    return ", ".join(descriptions) or "nothing: locked"
-
-
-def _print_result(text: str, token: str | None = None) -> None:
-    """Print ``text``. If there is a token, only the token goes to stdout, for scripts to capture."""
-    from kvgossip.cli.terminal.output import escape
-
-    if token is None:
-        print(escape(text))
-        return
-    print(f"{escape(text)}; this is the token, which is shown only once:", file=sys.stderr, flush=True)
-    print(token)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import kvgossip
 from kvgossip.model.ids import Address
-from kvgossip.model.member import Member
+from kvgossip.model.member import AccountMode, Member
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -24,6 +24,8 @@ from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire import messages
 from kvgossip.wire.messages import ReplicaInfo
 
+META_ACCOUNTS = "accounts"
+"""The ``AccountMode`` as one byte, once the cluster replicates its accounts."""
 BUFFERED_MESSAGES_MAX = 32
 """How many messages are buffered per address until the handshake completes.
 
@@ -54,8 +56,19 @@ class LocalMember:
         self._group_commit = group_commit
         self._profile = profile
         self._rng = rng
+        stored_mode = group_commit.find_meta(META_ACCOUNTS)
+        self.account_mode = AccountMode.UNKNOWN if stored_mode is None else AccountMode(stored_mode[0])
+        self.accounts_digest = 0
+
+    def set_account_mode(self, mode: AccountMode) -> None:
+        """Change the mode. It is staged at once, so no row that arrives later is durable before it."""
+        if mode is not self.account_mode:
+            self.account_mode = mode
+            self.stage()
 
     def stage(self) -> None:
+        if self.account_mode.is_replicated:
+            self._group_commit.stage_meta(META_ACCOUNTS, bytes([self.account_mode]))
         for name, data in self.identity.records().items():
             self._group_commit.stage_meta(name, data)
 
@@ -77,6 +90,8 @@ class LocalMember:
             software=kvgossip.__version__,
             zone=self._profile.zone,
             tags=self._profile.tags,
+            account_mode=self.account_mode,
+            accounts_digest=self.accounts_digest,
         )
 
     def replica_info(self) -> ReplicaInfo:
@@ -124,7 +139,10 @@ class Handshake:
         local = self._local_member.replica_info()
         if hello.sender.replica == local.replica:
             return HelloOutcome(is_new=False, clone_reason=f"the node at {sender} has the same replica ID")
-        if not self._cluster_check.admit(sender, hello, local.start_number, now_ms):
+        is_admitted = self._cluster_check.admit(sender, hello, local.start_number, now_ms)
+        if hello.requires_accounts and sender not in self._cluster_check.foreign_nodes.addresses:
+            self._local_member.set_account_mode(max(self._local_member.account_mode, AccountMode.SUSPENDED))
+        if not is_admitted:
             if self._cluster.will_notify(sender):
                 # This node is switching clusters, and will greet the sender once the switch is on disk.
                 self._address_book.forget(sender)  # responding now would start the handshake twice
@@ -198,4 +216,5 @@ class Handshake:
         return self._with_cluster_info(to, hello)
 
     def _with_cluster_info(self, to: Address, hello: messages.Hello) -> messages.Hello:
+        hello = replace(hello, requires_accounts=self._local_member.account_mode.is_replicated)
         return self._cluster_check.add_cluster_info(hello, to, self._address_book.replica_at(to))

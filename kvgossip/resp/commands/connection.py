@@ -3,6 +3,7 @@
 from base64 import b64encode
 from time import monotonic
 
+from kvgossip.model.permissions import Action
 from kvgossip.model.pubsub import TopicKind
 from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.resp.arguments import SYNTAX_ERROR, parse_database, parse_integer
@@ -211,7 +212,7 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
         client.output.close_gracefully(error_text(error))
 
     permit = await access.authenticate(credentials, address, revoke)
-    permit.track_key_permissions()
+    permit.track_permissions(tuple(Action))
     if client.keyspace_notifier is not None:
         access.release(permit)
         raise CommandError("ERR unsubscribe before you authenticate again")

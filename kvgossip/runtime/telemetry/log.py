@@ -47,6 +47,7 @@ _EVENTS_BY_LEVEL = {
         "tree-mended",
     ),
     Level.WARNING: (
+        "accounts-ignored",
         "accounts-refused",
         "backup-failed",
         "certificate-ends",
@@ -87,7 +88,9 @@ _EVENTS_BY_LEVEL = {
         "writer-renewed",
     ),
     Level.INFO: (
+        "account-edited",
         "accounts-changed",
+        "accounts-waiting",
         "backup-taken",
         "catching-up",
         "caught-up",

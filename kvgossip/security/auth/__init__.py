@@ -6,5 +6,5 @@ guessing is throttled.
 
 In reading order: ``authenticator`` is the entry point. It loads the ``accounts_file`` into
 ``active_accounts``, parses each request's ``credentials``, and has ``password_verifier`` check those that are
-not cached, against a ``password_hash``.
+not cached, against a ``password_hash``. The ``ledger`` holds the accounts that a cluster replicates.
 """

@@ -12,7 +12,8 @@
       operate
 
 An ``account`` line starts an account, and the following lines list its credentials and permissions.
-Indentation is ignored. A comment must be on its own line.
+Indentation is ignored. A comment must be on its own line. The line ``replicate`` opts the cluster in to
+replicated accounts, starting with those above it (``runtime/accounts.py``).
 
 An account may have several passwords and tokens, so that they can be rotated without downtime. An account
 without any is locked: it keeps its permissions, but cannot log in.
@@ -26,9 +27,10 @@ must have been parsed from the text that is edited.
 import json
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
+from typing import Any
 
 from kvgossip.errors import LocalError
 from kvgossip.model.permissions import Action, InvalidPermissionError, Permission, Permissions
@@ -47,7 +49,7 @@ PASSWORDS_MAX = 2
 TOKENS_MAX = 100
 NAME_CHARS_MAX = 64
 
-ACCOUNT, PASSWORD, TOKEN = "account", "password", "token"
+ACCOUNT, PASSWORD, TOKEN, REPLICATE = "account", "password", "token", "replicate"
 _KEYWORDS = (PASSWORD, TOKEN, *Action)
 _COMMENT = " #"
 _QUOTE = '"'
@@ -78,14 +80,21 @@ class AccountDefinition:
     """Password hashes. ``tokens`` also holds hashes."""
     tokens: tuple[str, ...]
     permissions: Permissions
-    first_line: int
+    first_line: int = 0
     """The zero-based index of the ``account`` line."""
-    last_line: int
+    last_line: int = 0
     """The index of the account's last line that is neither blank nor a comment."""
+    is_replicated: bool = False
+    """True if it stands above the line ``replicate``."""
 
     @property
     def credential_hashes(self) -> tuple[str, ...]:
         return self.passwords + self.tokens
+
+    def summary(self) -> dict[str, Any]:
+        """Describe the account for a listing, without its hashes."""
+        counts = {"passwords": len(self.passwords), "tokens": len(self.tokens)}
+        return {"name": self.name, **counts, "rights": [str(permission) for permission in self.permissions]}
 
 
 def read_accounts(
@@ -208,6 +217,11 @@ class _AccountsParser:
             self.end_account()
             self._begin_account(self._check_new_name(rest), index)
             return
+        if content == REPLICATE:
+            self.end_account()
+            self._begin_account("", index)
+            self.accounts = {name: replace(each, is_replicated=True) for name, each in self.accounts.items()}
+            return
         if keyword not in _KEYWORDS:
             raise _LineError(f"the line must begin with one of {', '.join((ACCOUNT, *_KEYWORDS))}")
         if not self.name:
@@ -299,6 +313,12 @@ def with_account(text: str, name: str, lines: Sequence[str]) -> str:
     newline = _newline_of(text)
     block = (f"{ACCOUNT} {name}", *(INDENT + line for line in lines))
     return _with_final_newline(text) + "".join(line + newline for line in block)
+
+
+def with_replicate_line(text: str) -> str:
+    """Return ``text`` with the line ``replicate`` at its end, and nowhere else."""
+    kept = "\n".join(line for line in text.split("\n") if line.strip() != REPLICATE)
+    return _with_final_newline(kept) + REPLICATE + _newline_of(text)
 
 
 def without_account(text: str, account: AccountDefinition) -> str:

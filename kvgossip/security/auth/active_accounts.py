@@ -1,6 +1,9 @@
-"""An immutable, indexed snapshot of the accounts file. A reload replaces it atomically."""
+"""An immutable, indexed snapshot of the accounts that a node accepts. A change replaces it atomically."""
 
+import json
 from collections.abc import Mapping
+from functools import cached_property
+from hashlib import blake2b
 from typing import NamedTuple
 
 from kvgossip.model.permissions import Permissions
@@ -40,6 +43,12 @@ class ActiveAccounts:
         }
         self._decoy_hashes = tuple(account.passwords for account in definitions.values() if account.passwords)
 
+    @cached_property
+    def digest(self) -> int:
+        """A 64-bit hash that ignores the order of accounts and lines."""
+        content = [(name, *_comparison_key(self.definitions[name])) for name in sorted(self.definitions)]
+        return int.from_bytes(blake2b(json.dumps(content).encode(), digest_size=8).digest(), "big")
+
     def find_by_token(self, token: str, name: str | None) -> Account | None:
         """Return the account with this token, or None. If ``name`` is given, it must match."""
         account = self._by_token.get(token_hash(token))
@@ -75,11 +84,12 @@ class ActiveAccounts:
             changed=sorted(
                 name
                 for name in before.keys() & after.keys()
-                if _comparison_key(before[name]) != _comparison_key(after[name])
+                if before[name] is not after[name]
+                and _comparison_key(before[name]) != _comparison_key(after[name])
             ),
         )
 
 
-def _comparison_key(definition: AccountDefinition) -> tuple[frozenset[str], tuple[object, ...]]:
+def _comparison_key(definition: AccountDefinition) -> tuple[list[str], list[str]]:
     """Return an account's credentials and permissions, ignoring its position in the file."""
-    return frozenset(definition.credential_hashes), tuple(definition.permissions)
+    return sorted(definition.credential_hashes), [str(permission) for permission in definition.permissions]

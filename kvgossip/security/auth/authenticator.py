@@ -1,4 +1,4 @@
-"""Authenticates requests against the accounts file, and reloads the file when it changes.
+"""Authenticates requests against a node's accounts, and reloads the accounts file when it changes.
 
 Most requests hit the ``CredentialCache``, which takes a few microseconds. Other credentials are verified one
 at a time.
@@ -9,7 +9,7 @@ one leaves them unchanged.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from time import monotonic
 
@@ -22,6 +22,7 @@ from kvgossip.security.auth.accounts_file import (
 )
 from kvgossip.security.auth.active_accounts import ActiveAccounts
 from kvgossip.security.auth.credentials import AuthenticationError, AuthFailure, Credentials, CredentialsError
+from kvgossip.security.auth.ledger import Accounts
 from kvgossip.security.auth.password_verifier import CredentialCache, PasswordVerifier, ReportEvent
 from kvgossip.security.files import WatchedFiles
 
@@ -39,27 +40,35 @@ class Authenticator:
 
     def __init__(
         self,
-        path: Path,
+        path: Path | None,
         report: ReportEvent,
         *,
+        resolve: Callable[[Accounts], Accounts] = lambda file: file,
         clock: Callable[[], float] = monotonic,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """Raises ``AccountsError`` if the file is missing or broken."""
+        """``resolve`` maps the accounts of the file to those that the node accepts.
+
+        Raises ``AccountsError`` if the file is missing or broken.
+        """
         self.failure_counts: dict[AuthFailure, int] = dict.fromkeys(AuthFailure, 0)
         """The number of failed authentications since startup, by reason."""
         self._path = path
         self._report = report
         self._sleep = sleep
-        self._watched = WatchedFiles([path])
-        self._cache = CredentialCache(ActiveAccounts(read_accounts(path)))
+        self._resolve = resolve
+        self._watched = WatchedFiles([] if path is None else [path])
+        self.file: Accounts = {} if path is None else read_accounts(path)
+        self.on_reload: Callable[[Sequence[str]], None] = lambda names: None
+        """Called after each reload, with the names whose definitions in the file have changed."""
+        self._cache = CredentialCache(ActiveAccounts(resolve(self.file)))
         self._verifier = PasswordVerifier(self._cache, report, clock=clock, sleep=sleep)
         self._reload_error: AccountsError | None = None
         self._hooks: list[Callable[[], None]] = []
 
     @property
-    def account_count(self) -> int:
-        return len(self._cache.accounts.definitions)
+    def accounts(self) -> ActiveAccounts:
+        return self._cache.accounts
 
     @property
     def has_reload_failed(self) -> bool:
@@ -69,8 +78,8 @@ class Authenticator:
     def authenticate_cached(self, authorization: str, client_ip: str) -> Account | None:
         """Authenticate without hashing a password. If this returns None, call ``authenticate``.
 
-        While ``client_ip`` is throttled, a cached password is accepted only if that address has used it
-        before. Otherwise an immediate response would reveal a correct guess and bypass the throttle.
+        A cached password is accepted only if ``client_ip`` has used it before. Otherwise an immediate
+        response would reveal a correct guess and bypass the throttle. Tokens cannot be guessed.
         """
         account = self._cache.find_by_header(authorization, client_ip)
         if account is not None:
@@ -79,11 +88,7 @@ class Authenticator:
             credentials = Credentials.parse(authorization)
         except CredentialsError:
             return None
-        if self._verifier.is_throttled(client_ip):
-            # Tokens cannot be guessed, so they are exempt from the throttle.
-            account = self._cache.accounts.find_by_token(credentials.secret, credentials.name)
-        else:
-            account = self._cache.find(credentials)
+        account = self._cache.accounts.find_by_token(credentials.secret, credentials.name)
         if account is not None:
             self._cache.add_header(authorization, client_ip, account)
         return account
@@ -116,9 +121,27 @@ class Authenticator:
         permissions = self._cache.accounts.permissions_of(account.name, account.credential_hash)
         return permissions is not None and permissions.allows(permission)
 
+    def is_valid(self, account: Account) -> bool:
+        """Return True if an authenticated account still has its credential."""
+        return self._cache.accounts.permissions_of(account.name, account.credential_hash) is not None
+
     def on_change(self, hook: Callable[[], None]) -> None:
-        """Call ``hook`` after each reload that changes the accounts."""
+        """Call ``hook`` whenever the accounts change."""
         self._hooks.append(hook)
+
+    def refresh(self) -> dict[str, str | int]:
+        """Enforce what ``resolve`` returns now. Return the differences as log fields."""
+        resolved = ActiveAccounts(self._resolve(self.file))
+        fields = self._cache.accounts.changes_to(resolved).fields()
+        if fields:
+            self._cache.replace_accounts(resolved)
+            self._verifier.clear_failures()
+            for hook in self._hooks:
+                try:
+                    hook()
+                except Exception:
+                    _log.exception("a callback failed after the accounts changed")
+        return fields
 
     async def reload_on_change(self) -> None:
         """Runs until canceled."""
@@ -135,25 +158,19 @@ class Authenticator:
                     _log.exception("the accounts could not be reloaded")
 
     async def _reload(self) -> None:
+        assert self._path is not None
         try:
-            previous = self._cache.accounts.definitions
-            loaded = await asyncio.to_thread(lambda: ActiveAccounts(read_accounts(self._path, previous)))
+            loaded = await asyncio.to_thread(read_accounts, self._path, self.file)
         except AccountsError as error:
             if str(error) != str(self._reload_error):
                 self._report("accounts-refused", {"reason": f"{error}; the previous accounts stay in effect"})
             self._reload_error = error
             return
-        fields = self._cache.accounts.changes_to(loaded).fields()
+        edits, self.file = ActiveAccounts(self.file).changes_to(ActiveAccounts(loaded)), loaded
+        fields = self.refresh()
         if self._reload_error is not None:
             fields["reason"] = "the file is valid again"
             self._reload_error = None
-        if not fields:
-            return
-        self._cache.replace_accounts(loaded)
-        self._verifier.clear_failures()
-        self._report("accounts-changed", fields)
-        for hook in self._hooks:
-            try:
-                hook()
-            except Exception:
-                _log.exception("a callback failed after the accounts changed")
+        if fields:
+            self._report("accounts-changed", fields)
+        self.on_reload([*edits.added, *edits.removed, *edits.changed])

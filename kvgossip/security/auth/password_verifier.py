@@ -74,6 +74,8 @@ class PasswordVerifier:
         """Recent failures, oldest first."""
         self._queue: dict[bytes, _QueueEntry] = {}
         """The requests that hold or await the lock, by the hash of their credentials."""
+        self._queued_sources: list[str] = []
+        """The source of each of those requests."""
         self._delayed: dict[str, _Attempt] = {}
         """The single attempt per source that is waiting for the throttle."""
         self._lock = asyncio.Lock()
@@ -89,14 +91,17 @@ class PasswordVerifier:
             if wait_s := self._throttle.wait_s(source, self._clock()):
                 await self._delay(attempt, wait_s)
                 continue
-            with self._queued(attempt.credentials_hash) as entry:
+            # An early comparison with the cache is a guess too. It must either succeed or join the queue, so
+            # that the throttle sees its failure before the source's next one.
+            is_alone = source not in self._queued_sources and len(self._queue) < QUEUED_MAX
+            if is_alone and (account := self._cache.find(credentials)):
+                return account
+            with self._queued(attempt) as entry:
                 async with self._lock:
-                    account = self._cache.find(credentials)  # another request may have verified them
-                    if account is not None:
-                        return account
                     # Other attempts may have failed while this one waited for the lock. If so, start over.
                     if attempt not in self._failed_attempts and not self.is_throttled(client_ip):
-                        return await self._check(credentials, attempt, entry)
+                        # Another request may have verified these credentials.
+                        return self._cache.find(credentials) or await self._check(credentials, attempt, entry)
 
     def is_throttled(self, client_ip: str) -> bool:
         """Return True if the next attempt from ``client_ip`` would be delayed or rejected."""
@@ -111,14 +116,8 @@ class PasswordVerifier:
     async def _check(self, credentials: Credentials, attempt: _Attempt, entry: _QueueEntry) -> Account:
         """Verify one attempt under the lock, and record its outcome. Raises ``AuthenticationError``."""
         source, accounts_before = attempt.source, self._cache.accounts
-        if not entry.has_failed:
-            try:
-                account = await self._verify_password(credentials)
-            except asyncio.CancelledError:  # disconnecting must not evade the throttle
-                self._throttle.record_failure(source, self._clock())
-                raise
-            if account is not None:
-                return account
+        if not entry.has_failed and (account := await self._verify_password(credentials)):
+            return account
         # A reload during the check may have made the credentials valid, so the failure is then not cached.
         was_reloaded = self._cache.accounts is not accounts_before
         if not was_reloaded:
@@ -172,8 +171,9 @@ class PasswordVerifier:
             self._delayed.pop(attempt.source, None)
 
     @contextmanager
-    def _queued(self, credentials_hash: bytes) -> Iterator[_QueueEntry]:
+    def _queued(self, attempt: _Attempt) -> Iterator[_QueueEntry]:
         """Count a request as queued. Raises ``AuthenticationError`` if the queue is full."""
+        credentials_hash = attempt.credentials_hash
         if len(self._queue) >= QUEUED_MAX and credentials_hash not in self._queue:
             raise AuthenticationError(
                 "Too many clients are waiting for a password check",
@@ -182,9 +182,14 @@ class PasswordVerifier:
             )
         entry = self._queue.setdefault(credentials_hash, _QueueEntry())
         entry.request_count += 1
+        self._queued_sources.append(attempt.source)
         try:
             yield entry
+        except asyncio.CancelledError:  # disconnecting must not evade the throttle
+            self._throttle.record_failure(attempt.source, self._clock())
+            raise
         finally:
+            self._queued_sources.remove(attempt.source)
             entry.request_count -= 1
             if not entry.request_count:
                 del self._queue[credentials_hash]

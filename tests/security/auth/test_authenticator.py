@@ -345,7 +345,7 @@ def test_reload_applies_changes_and_logs_them_in_one_event(
     authenticator: Authenticator, env: FakeEnvironment, path: Path
 ) -> None:
     changed: list[int] = []
-    authenticator.on_change(lambda: changed.append(authenticator.account_count))
+    authenticator.on_change(lambda: changed.append(len(authenticator.accounts.definitions)))
 
     async def scenario() -> None:
         ada = await authenticator.authenticate(basic("ada", "open sesame"), CLIENT_IP)
@@ -453,7 +453,7 @@ def test_failing_hook_does_not_stop_reloading(authenticator: Authenticator, path
         raise RuntimeError
 
     authenticator.on_change(fail)
-    authenticator.on_change(lambda: changed.append(authenticator.account_count))
+    authenticator.on_change(lambda: changed.append(len(authenticator.accounts.definitions)))
 
     async def scenario() -> None:
         for count in (1, 3):

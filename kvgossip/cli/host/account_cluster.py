@@ -1,0 +1,106 @@
+"""``kvgossip account … --cluster``: changes the replicated accounts through the HTTP API of any node."""
+
+import argparse
+import json
+from typing import Any
+from urllib.parse import quote
+
+from kvgossip.cli.host.account_text import (
+    describe_permissions,
+    name_of,
+    permissions_of,
+    print_accounts,
+    print_result,
+    read_credential,
+)
+from kvgossip.cli.remote.client import Client
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import print_note
+
+PATH = "/v1/accounts"
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    client, action = Client(arguments.url), arguments.path[-1]
+    try:
+        match action:
+            case "list":
+                _list(client, arguments.output)
+            case "confirm":
+                client.request_json("POST", "/v1/cluster/confirm-accounts")
+                print(
+                    f"{client.url} accepts the replicated accounts, and so will the nodes that sync with it"
+                )
+            case "add":
+                _add(client, arguments)
+            case "remove":
+                _remove(client, arguments)
+            case _:
+                _rotate(client, arguments, kind=action)
+    except CommandError as error:
+        if error.status == 404 and error.code is ExitCode.FAILURE:
+            raise CommandError(f"{client.url} runs a release without replicated accounts") from None
+        raise
+    return ExitCode.OK
+
+
+def _list(client: Client, output: str) -> None:
+    listing = client.request_json("GET", PATH)
+    print_accounts(listing["accounts"], output, shows_scope=True)
+    if listing["problem"]:
+        print_note(f"the node {listing['problem']}")
+
+
+def _add(client: Client, arguments: argparse.Namespace) -> None:
+    name, granted = name_of(arguments), [str(permission) for permission in permissions_of(arguments)]
+    body: dict[str, object] = {"grant": granted, "token": arguments.make_token}
+    if not arguments.make_token and arguments.password_file is None:
+        is_new = all(account["name"] != name for account in client.request_json("GET", PATH)["accounts"])
+        body["password"] = read_credential(arguments, name) if is_new or not granted else None
+    else:
+        body["password"] = read_credential(arguments, name)
+    result = _send(client, "PUT", name, body)
+    print_result(f"{name} may {describe_permissions(result['account']['rights'])}", result["token"])
+    _report_unconfirmed(result, retry=None)
+
+
+def _rotate(client: Client, arguments: argparse.Namespace, kind: str) -> None:
+    name = name_of(arguments)
+    body: dict[str, object] = {"keep_old": arguments.keep_old}
+    if arguments.drop_old:
+        body["drop_old"] = kind
+        text = f"revoked all but the latest {kind} of {name}"
+    else:
+        body[kind] = kind == "token" or read_credential(arguments, name)
+        text = f"{name} has a new {kind}{f'; older {kind}s work too' if arguments.keep_old else ''}"
+    result = _send(client, "PATCH", name, body)
+    print_result(text, result["token"])
+    _report_unconfirmed(result, retry=None if arguments.keep_old else "repeat this command with --drop-old")
+
+
+def _remove(client: Client, arguments: argparse.Namespace) -> None:
+    name, revoked = name_of(arguments), [str(permission) for permission in permissions_of(arguments)]
+    result = _send(client, "PATCH", name, {"revoke": revoked}) if revoked else _send(client, "DELETE", name)
+    _report_unconfirmed(result, retry="repeat this command")
+    account = result["account"]
+    print_result(f"{name} may {describe_permissions(account['rights'])}" if account else f"removed {name}")
+
+
+def _send(client: Client, method: str, name: str, body: object = None) -> dict[str, Any]:
+    data = None if body is None else json.dumps(body).encode()
+    target = f"{PATH}/{quote(name, safe='')}"
+    reply = client.request(method, target, body=data, headers={"Content-Type": "application/json"})
+    return reply.check(200, 202).json()
+
+
+def _report_unconfirmed(result: dict[str, Any], retry: str | None) -> None:
+    """Name the members that may lack a change. For a revocation, fail and say how to ``retry``."""
+    members = ", ".join(f"{member['name']} {member['reason']}" for member in result["unconfirmed"])
+    if members and retry is None:
+        print_note(f"the change is stored, but not every member has it yet: {members}")
+    elif members:
+        raise CommandError(
+            f"the revocation is stored, but not every member enforces it yet: {members}. Reconnect or upgrade"
+            f" them, or run kvgossip forget for one that will not return, and then {retry} to confirm it",
+            ExitCode.UNDER_REPLICATED,
+        )

@@ -1,0 +1,99 @@
+"""The arguments and the output that ``kvgossip account`` has in common for a file and for a cluster."""
+
+import argparse
+import sys
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kvgossip.cli.terminal.exit_code import usage_error
+from kvgossip.cli.terminal.output import escape, print_json, print_note, print_rows
+
+if TYPE_CHECKING:
+    from kvgossip.model.permissions import Permission
+
+
+def name_of(arguments: argparse.Namespace) -> str:
+    from kvgossip.security.auth.accounts_file import AccountsError, check_name
+
+    try:
+        return check_name(arguments.name)
+    except AccountsError as error:
+        raise usage_error(str(error)) from None
+
+
+def permissions_of(arguments: argparse.Namespace) -> "list[Permission]":
+    from kvgossip.model.permissions import Action, Permission
+
+    permissions = []
+    for action, prefixes in ((Action.READ, arguments.read), (Action.WRITE, arguments.write)):
+        for prefix in prefixes or ():
+            if prefix == "":  # probably an unset shell variable
+                raise usage_error(
+                    f"the prefix after --{action} is empty: for all keys, use --{action} without a prefix"
+                )
+            if prefix and arguments.path[-1] == "add":
+                _warn_of_surprise(prefix)
+            permissions.append(Permission(action, prefix or ""))
+    if arguments.observe:
+        permissions.append(Permission(Action.OBSERVE))
+    if arguments.operate:
+        permissions.append(Permission(Action.OPERATE))
+    return list(dict.fromkeys(permissions))
+
+
+def _warn_of_surprise(prefix: str) -> None:
+    """Warn of a prefix that grants much less or much more than it seems to."""
+    from kvgossip.cli.flags.key_selection import explain_pattern
+    from kvgossip.model.database_names import DATABASE_PREFIXES
+
+    explain_pattern(prefix)
+    count = sum(database.decode().startswith(prefix) for database in DATABASE_PREFIXES)
+    if count > 1:
+        print_note(
+            f"the prefix {prefix} covers {count} Redis databases; one database has a prefix such as"
+            f" {DATABASE_PREFIXES[1].decode()}"
+        )
+
+
+def read_credential(arguments: argparse.Namespace, name: str) -> str | None:
+    """Read a new password, or return None if the command asks for a token."""
+    from kvgossip.cli.host.password_prompt import read_new_password
+
+    return (
+        None if getattr(arguments, "make_token", False) else read_new_password(name, arguments.password_file)
+    )
+
+
+def describe_permissions(permissions: "Iterable[Permission | str]") -> str:
+    lines = (f"{line} all keys" if line in ("read", "write") else line for line in map(str, permissions))
+    return (
+        ", ".join(lines) or "do nothing yet: grant permissions with --read, --write, --observe or --operate"
+    )
+
+
+def print_accounts(accounts: Sequence[dict[str, Any]], output: str, *, shows_scope: bool = False) -> None:
+    """Print the results of ``AccountDefinition.summary``."""
+    if output == "json":
+        print_json(list(accounts))
+        return
+    rows = [
+        [account["name"], _describe_credentials(account), describe_permissions(account["rights"])]
+        + (["all nodes" if account["is_replicated"] else "this node"] if shows_scope else [])
+        for account in accounts
+    ]
+    print_rows(output, ("NAME", "CREDENTIALS", "PERMISSIONS", "VALID AT")[: 4 if shows_scope else 3], rows)
+
+
+def _describe_credentials(account: dict[str, Any]) -> str:
+    counts = ((account["passwords"], "password"), (account["tokens"], "token"))
+    descriptions = [word if count == 1 else f"{count} {word}s" for count, word in counts if count]
+    return ", ".join(descriptions) or "nothing: locked"
+
+
+def print_result(text: str, token: str | None = None) -> None:
+    """Print ``text``. If there is a token, only the token goes to stdout, for scripts to capture."""
+    if token is None:
+        print(escape(text))
+        return
+    print(f"{escape(text)}; this is the token, which is shown only once:", file=sys.stderr, flush=True)
+    print(token)

@@ -1,0 +1,252 @@
+"""Decides which accounts a node accepts, from its file and the replicated ledger, and publishes its mode.
+
+Each change of the ledger (``security/auth/ledger.py``) is one row, which is never rewritten or deleted. The
+rows borrow ``Kind.RECEIPT``, which older releases replicate and no client can address. A node applies a row
+as its commit ends, before it acknowledges that write to a peer, so an acknowledgment proves enforcement.
+
+A node's ``AccountMode`` moves as follows::
+
+    from          to          when
+    OPEN, FILE    SUSPENDED   a peer's Hello requires accounts, or a row of the ledger arrives
+    FILE          CLUSTER     its file says ``replicate``, and nothing blocks opting in
+    SUSPENDED     CLUSTER     it has all the data of a member in ``CLUSTER``, or an operator confirms
+
+The last two modes are stored, but are not part of a backup. A restored node therefore starts in
+``SUSPENDED``, and so does every node that copies its data from restored nodes alone.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import sha256
+
+import msgspec
+
+from kvgossip.config import ACCOUNTS_SINCE
+from kvgossip.errors import KvGossipError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.model.member import EPHEMERAL_TAG, AccountMode
+from kvgossip.node.history.history_rows import as_register
+from kvgossip.node.interface.results import Rejected, WriteOutcomes
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.node.replica import Replica
+from kvgossip.node.write_path.operations import Write
+from kvgossip.runtime.client_writes import await_reply
+from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.engine import Engine
+from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.security.auth.accounts_file import AccountsError
+from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
+from kvgossip.security.auth.ledger import AccountChange, Accounts, Ledger, Trust, copy_of, is_administrator
+from kvgossip.store.interface import RowChange
+
+ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1faccount/")
+"""No idempotency key starts with a control character, and no change marker with this one."""
+_ROWS_END = Key(ROW_PREFIX + b"\xff")
+POLL_S = 0.1
+SUSPENDED_REASON = (
+    "accepts no replicated account until it has synced with a member that does, because it may lack a"
+    " revocation"
+)
+
+
+class NodeAccounts:
+    """Call ``attach`` before the node meets any peer or client."""
+
+    def __init__(self, settings: Settings, report: ReportEvent) -> None:
+        """Raises ``SettingsError`` if the accounts file cannot be used."""
+        self.ledger = Ledger()
+        self.edit_lock = asyncio.Lock()
+        """Held from planning a change until it is in the ledger."""
+        self.revocations: dict[str, list[Dot]] = {}
+        """The writes that revoked something, by account."""
+        self._settings = settings
+        self._report = report
+        self._trust = Trust.FILE
+        self._required_hooks: list[Callable[[], None]] = []
+        self._has_work = asyncio.Event()
+        self._trusted_since_ms: dict[ReplicaId, int] = {}
+        """When each member was first seen in ``CLUSTER``. An earlier sync with it proves nothing."""
+        self._logged_problem: str | None = None
+        self._write_failure: str | None = None
+        try:
+            self.authenticator = Authenticator(settings.accounts, report, resolve=self._resolve)
+        except AccountsError as error:
+            raise SettingsError(str(error)) from None
+        self.is_required = settings.accounts is not None
+
+    def attach(self, replica: Replica, engine: Engine, *, has_lost_rows: bool) -> None:
+        self._replica, self._engine = replica, engine
+        mode = replica.account_mode
+        try:
+            self._merge(self._read_rows())
+        except KvGossipError:  # a corrupt row, which anti-entropy will repair
+            has_lost_rows = True
+        if mode is AccountMode.CLUSTER and not has_lost_rows:
+            self._trust = Trust.LEDGER
+        elif self.ledger or mode.is_replicated:
+            self._trust = Trust.NONE if self.ledger or has_lost_rows else Trust.FILE
+            mode = AccountMode.SUSPENDED
+        else:
+            mode = AccountMode.FILE if self.is_required else AccountMode.OPEN
+        self._enter(mode)
+        engine.on_committed = self._handle_committed
+        engine.on_accounts_required = lambda: self._enter(replica.account_mode)
+        self.authenticator.on_reload = self._handle_reload
+
+    @property
+    def mode(self) -> AccountMode:
+        return self._replica.account_mode
+
+    @property
+    def problem(self) -> str | None:
+        """Why this node does not use replicated accounts although it should, to follow "the node"."""
+        if self.mode is AccountMode.SUSPENDED:
+            return SUSPENDED_REASON
+        blocker = self._opt_in_blocker() or self._write_failure if self._wants_opt_in else None
+        return None if blocker is None else f"cannot start to replicate its accounts, because {blocker}"
+
+    def on_required(self, hook: Callable[[], None]) -> None:
+        """Call ``hook`` if this node stops serving anonymous clients."""
+        self._required_hooks.append(hook)
+
+    def confirm(self) -> None:
+        """Accept the ledger as current."""
+        self._trust = Trust.LEDGER
+        self._enter(AccountMode.CLUSTER)
+
+    def other_members(self) -> list[MemberStatus]:
+        """Return the members that may serve clients. One that has left counts, as it may be restarting."""
+        return [
+            status
+            for status in self._replica.members(read_now())[1:]
+            if status.replaced_by is None
+            and not (status.state == "left" and EPHEMERAL_TAG in status.member.tags)
+        ]
+
+    def write_for(self, change: AccountChange, author: str) -> Write:
+        data = msgspec.json.encode(msgspec.structs.replace(change, author=author, node=self._settings.node))
+        return Write(Key(ROW_PREFIX + sha256(data).hexdigest()[:32].encode()), Value(data))
+
+    async def run(self) -> None:
+        """Opt in, or end a suspension, as soon as that is possible. Runs until canceled."""
+        while True:
+            await self._has_work.wait()
+            if self.mode is AccountMode.SUSPENDED:
+                self._confirm_if_synced()
+            elif not self._wants_opt_in:
+                self._has_work.clear()
+            elif self._opt_in_blocker() is None:
+                await self._opt_in()
+            problem = self.problem
+            if problem is not None and problem != self._logged_problem:
+                self._report("accounts-waiting", {"reason": f"this node {problem}"})
+            self._logged_problem = problem
+            await asyncio.sleep(POLL_S)
+
+    # -- the mode
+
+    def _resolve(self, file: Accounts) -> Accounts:
+        return self.ledger.resolve(file, self._trust)
+
+    def _enter(self, mode: AccountMode) -> None:
+        """Enforce the current accounts, and publish their digest with ``mode``."""
+        self.authenticator.refresh()
+        self._engine.set_accounts(mode, self.authenticator.accounts.digest)
+        self._has_work.set()
+        if mode.is_replicated and not self.is_required:
+            self.is_required = True
+            for hook in self._required_hooks:
+                hook()
+
+    def _handle_reload(self, changed_names: Iterable[str]) -> None:
+        self._enter(self.mode)
+        if ignored := ", ".join(name for name in changed_names if name in self.ledger):
+            reason = (
+                "these accounts are replicated, so the file has no effect: use kvgossip account --cluster"
+            )
+            self._report("accounts-ignored", {"accounts": ignored, "reason": reason})
+
+    def _confirm_if_synced(self) -> None:
+        now_ms = read_now().monotonic_ms
+        trusted = [
+            status.member.replica
+            for status in self.other_members()
+            if status.member.account_mode is AccountMode.CLUSTER and status.state == "alive"
+        ]
+        since_ms = {replica: self._trusted_since_ms.get(replica, now_ms) for replica in trusted}
+        self._trusted_since_ms = since_ms
+        if any(replica in self._replica.synchronized_since(since_ms[replica]) for replica in trusted):
+            self.confirm()
+        elif trusted and not self._replica.is_incomplete:  # a bootstrap has its own schedule
+            self._engine.refresh()
+
+    # -- opting in
+
+    @property
+    def _wants_opt_in(self) -> bool:
+        return not self.ledger and any(account.is_replicated for account in self.authenticator.file.values())
+
+    def _opt_in_blocker(self) -> str | None:
+        file = self.authenticator.file
+        if self._settings.secret_file is None:
+            return "the cluster has no secret, so anyone who joins could change them: set --secret-file"
+        if not any(account.is_replicated and is_administrator(account) for account in file.values()):
+            return "no account above the line `replicate` has both --write and --operate"
+        if self._replica.why_incomplete is not None:
+            return f"it {self._replica.why_incomplete}"
+        for status in self.other_members():
+            member = status.member
+            if member.features < ACCOUNTS_SINCE:
+                return f"{member.name} runs kvgossip {member.software}, and might be open: upgrade it"
+            if status.state != "alive" or member.account_mode is AccountMode.UNKNOWN:
+                return f"{member.name} is unreachable: start it, or run kvgossip forget"
+            # A file that has missed a revocation must not spread to all nodes.
+            if (
+                member.account_mode is AccountMode.FILE
+                and member.accounts_digest != self.authenticator.accounts.digest
+            ):
+                return f"{member.name} has different accounts: give all nodes the same file first"
+        return None
+
+    async def _opt_in(self) -> None:
+        """Copy the file into the ledger. After a crash in between, the empty ledger causes another try."""
+        self.confirm()
+        copied = [account for account in self.authenticator.file.values() if account.is_replicated]
+        writes = [self.write_for(copy_of(account), author="") for account in copied]
+        result = await await_reply(lambda reply: self._engine.write(writes, reply))
+        outcomes = result.per_change if isinstance(result, WriteOutcomes) else [result]
+        self._write_failure = next((each.detail for each in outcomes if isinstance(each, Rejected)), None)
+
+    # -- the rows
+
+    def _read_rows(self) -> Iterator[tuple[Key, bytes]]:
+        start = ROW_PREFIX
+        while rows := self._replica.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
+            yield from rows
+            start = Key(rows[-1][0] + b"\0")
+
+    def _handle_committed(self, changes: Sequence[RowChange]) -> None:
+        rows = [(row.key, row.data) for row in changes if row.key.startswith(ROW_PREFIX) and row.data]
+        if not rows:
+            return
+        merged = self._merge(rows)
+        self._enter(max(self.mode, AccountMode.SUSPENDED))
+        for change in merged:
+            fields = {"change": change.describe(), "author": change.author, "origin": change.node}
+            self._report("account-edited", {"account": change.name, **fields})
+
+    def _merge(self, rows: Iterable[tuple[Key, bytes]]) -> list[AccountChange]:
+        changes = []
+        try:
+            for key, data in rows:
+                entry = as_register(decode_entry(key, data))
+                if entry.value is not None:
+                    changes.append(change := msgspec.json.decode(entry.value.body, type=AccountChange))
+                    if change.is_revocation:
+                        self.revocations.setdefault(change.name, []).extend(entry.dots())
+        finally:
+            self.ledger.merge(changes)
+        return changes

@@ -1,0 +1,279 @@
+"""The replicated accounts: a CRDT in which a revocation wins, without any clock.
+
+The *ledger* is a grow-only set of immutable *changes*, each of which concerns one account. An account
+consists of *lines*, as in the accounts file: one for each credential and each permission.
+
+Accounts and lines both form causal-length sets (Yu, Rostad: A low-cost set CRDT based on causal lengths,
+2020). The *length* of an element counts how often it was added or removed, so it is odd while the element
+exists, and the greatest length wins. A grant that has not seen a removal therefore loses to it. Only the
+lines that were written at the account's greatest length count, so a removal also cancels concurrent grants,
+and an account that is created again starts empty.
+
+Credentials are random, and are granted only once. They therefore never return.
+
+A name in a node's file is *local* if the ledger does not know it. It then works at that node, whatever the
+ledger contains, so an operator with access to a host can always get in. Accounts from files have the length
+1, so nodes that copy the same file into the ledger agree, and a late copy revives nothing.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+import msgspec
+
+from kvgossip.errors import LocalError
+from kvgossip.model.permissions import Action, Permission, Permissions
+from kvgossip.security.auth.accounts_file import (
+    ACCOUNTS_MAX,
+    PASSWORD,
+    PASSWORDS_MAX,
+    TOKEN,
+    TOKENS_MAX,
+    AccountDefinition,
+)
+
+Accounts = Mapping[str, AccountDefinition]
+_CREDENTIALS_MAX = {PASSWORD: PASSWORDS_MAX, TOKEN: TOKENS_MAX}
+
+
+class AccountChange(msgspec.Struct, frozen=True):
+    """The stored form of a change, as JSON. ``lines`` has the new length of each line that it affects."""
+
+    name: str
+    length: int
+    lines: dict[str, int]
+    serial: int = 0
+    """Greater than that of every change to this account that its node knew. It orders the credentials."""
+    author: str = ""
+    """The account that made the change, or empty if it was copied from a file."""
+    node: str = ""
+
+    @property
+    def is_revocation(self) -> bool:
+        return not all(map(_exists, (self.length, *self.lines.values())))
+
+    def describe(self) -> str:
+        """Summarize the change without its hashes."""
+        if not _exists(self.length):
+            return "removed"
+        return ", ".join(
+            f"{'granted' if _exists(length) else 'revoked'} {_credential_type(line) or line}"
+            for line, length in self.lines.items()
+        )
+
+
+class Edit(NamedTuple):
+    """What an operator asks for. ``granted`` and ``revoked`` are lines."""
+
+    name: str
+    granted: Sequence[str] = ()
+    revoked: Sequence[str] = ()
+    keeps_old: bool = False
+    """Whether a new credential leaves the others of its type valid."""
+    drops_old: str = ""
+    """The type of credential of which only the latest stays valid."""
+    may_create: bool = False
+    removes: bool = False
+
+    @property
+    def is_revocation(self) -> bool:
+        replaces = not self.may_create and not self.keeps_old and any(map(_credential_type, self.granted))
+        return bool(self.removes or self.revoked or self.drops_old or replaces)
+
+
+class EditError(LocalError):
+    """An edit contradicts the current accounts. State is unchanged."""
+
+
+class NotFoundError(EditError):
+    """The account does not exist, or never had the permission to revoke."""
+
+
+class Trust(Enum):
+    """Which accounts a node accepts besides its local ones."""
+
+    LEDGER = auto()
+    FILE = auto()
+    """Those of its file, less the known revocations, because grants may have overtaken other revocations."""
+    NONE = auto()
+    """None, because both the ledger and the file may predate a revocation."""
+
+
+@dataclass(slots=True)
+class _AccountState:
+    length: int = 0
+    lines: dict[str, int] = field(default_factory=dict)
+    granted_at: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """The serial number of the first change that granted each line, and the line's position in it."""
+    serial: int = 0
+
+    def live_lines(self) -> list[str]:
+        """Return the lines that exist, oldest first."""
+        live = (line for line, length in self.lines.items() if _exists(length))
+        return sorted(live, key=lambda line: (self.granted_at[line], line))
+
+
+class Ledger:
+    def __init__(self) -> None:
+        self.accounts: dict[str, AccountDefinition] = {}
+        """The accounts that exist."""
+        self._states: dict[str, _AccountState] = {}
+        self._credentials: set[str] = set()
+        """The lines of all credentials that any change has named, whether or not they are valid."""
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._states
+
+    def __bool__(self) -> bool:
+        return bool(self._states)
+
+    def merge(self, changes: Iterable[AccountChange]) -> None:
+        """Add changes, in any order and any number of times."""
+        for name in {self._merge_one(change) for change in changes}:
+            state = self._states[name]
+            if _exists(state.length):
+                self.accounts[name] = _define(name, state.live_lines())
+            else:
+                self.accounts.pop(name, None)
+
+    def resolve(self, file: Accounts, trust: Trust) -> dict[str, AccountDefinition]:
+        """Return the accounts that a node with this ``file`` accepts."""
+        active = dict(self.accounts) if trust is Trust.LEDGER else {}
+        for name, account in file.items():
+            state = self._states.get(name)
+            if state is None:
+                # Renaming an account in the file must not revive its credentials.
+                active[name] = _without(account, self._credentials)
+            elif trust is Trust.FILE and state.length == 1:
+                active[name] = _without(account, state.lines.keys() - state.live_lines())
+        return active
+
+    def plan(self, edit: Edit, file: Accounts) -> AccountChange | None:
+        """Return the change for ``edit``, or None if it was already made. Raises ``EditError``."""
+        name, state = edit.name, self._states.get(edit.name, _AccountState())
+        is_local = name in file and name not in self._states
+        if edit.removes and is_local:
+            lines = dict.fromkeys(filter(_credential_type, _lines_of(file[name])), 2)
+            change = AccountChange(name, 2, lines)
+        elif is_local:
+            raise EditError(f"{name} exists only in this node's accounts file: edit it there, or remove it")
+        elif edit.removes and name in self._states:
+            if not _exists(state.length):
+                return None
+            change = AccountChange(name, state.length + 1, {}, state.serial + 1)
+        elif _exists(state.length):
+            lines = _plan_lines(edit, state)
+            if not lines:
+                return None
+            change = AccountChange(name, state.length, lines, state.serial + 1)
+        elif edit.may_create:
+            if not any(map(_credential_type, edit.granted)):
+                raise NotFoundError(f"there is no account {name}, and a new one needs a token or a password")
+            if len(self.accounts) >= ACCOUNTS_MAX:
+                raise EditError(f"there are {ACCOUNTS_MAX:,} accounts, the limit: remove unused ones")
+            change = AccountChange(name, state.length + 1, dict.fromkeys(edit.granted, 1), state.serial + 1)
+        else:
+            raise NotFoundError(f"this node knows no account {name}")
+        self._check_administrator_remains(change, file)
+        return change
+
+    def _merge_one(self, change: AccountChange) -> str:
+        state = self._states.setdefault(change.name, _AccountState())
+        self._credentials.update(filter(_credential_type, change.lines))
+        state.serial = max(state.serial, change.serial)
+        if change.length > state.length:
+            state.length, state.lines, state.granted_at = change.length, {}, {}
+        if change.length == state.length:
+            for position, (line, length) in enumerate(change.lines.items()):
+                state.lines[line] = max(state.lines.get(line, 0), length)
+                order = (change.serial, position)
+                state.granted_at[line] = min(state.granted_at.get(line, order), order)
+        return change.name
+
+    def _check_administrator_remains(self, change: AccountChange, file: Accounts) -> None:
+        active = self.resolve(file, Trust.LEDGER)
+        before = active.pop(change.name, None)
+        if before is None or not is_administrator(before) or any(map(is_administrator, active.values())):
+            return
+        lengths = dict.fromkeys(_lines_of(before), 1) | change.lines
+        after = _define(change.name, [line for line, length in lengths.items() if _exists(length)])
+        if not _exists(change.length) or not is_administrator(after):
+            raise EditError(
+                f"{change.name} is the only account that can change accounts: first add another one with"
+                " --write and --operate"
+            )
+
+
+def copy_of(account: AccountDefinition) -> AccountChange:
+    """Return the change that copies an account of a file into the ledger."""
+    return AccountChange(account.name, 1, dict.fromkeys(_lines_of(account), 1))
+
+
+def is_administrator(account: AccountDefinition) -> bool:
+    """Return True if the account can log in and change accounts, which amounts to every permission."""
+    permissions = account.permissions
+    may_change = permissions.may_operate and permissions.allows(Permission(Action.WRITE))
+    return may_change and bool(account.credential_hashes)
+
+
+def _plan_lines(edit: Edit, state: _AccountState) -> dict[str, int]:
+    """Return the new lengths of the lines that ``edit`` changes in an existing account."""
+    live = state.live_lines()
+    revoked = list(edit.revoked)
+    for line in revoked:
+        if line not in state.lines:
+            raise NotFoundError(f"{edit.name} does not have the permission {line!r}")
+    for kind, count_max in _CREDENTIALS_MAX.items():
+        old = [line for line in live if _credential_type(line) == kind]
+        if edit.drops_old == kind:
+            revoked += old[:-1]
+        elif kind not in map(_credential_type, edit.granted):
+            continue
+        elif edit.may_create:
+            raise EditError(f"{edit.name} already exists: `kvgossip account {kind}` gives it a new {kind}")
+        elif not edit.keeps_old:
+            revoked += old
+        elif len(old) >= count_max:
+            raise EditError(f"{edit.name} already has {count_max} {kind}s: first use --drop-old")
+    changed = [
+        *(line for line in edit.granted if line not in live),
+        *(line for line in revoked if line in live),
+    ]
+    return {line: state.lines.get(line, 0) + 1 for line in changed}
+
+
+def _exists(length: int) -> bool:
+    return length % 2 == 1
+
+
+def _credential_type(line: str) -> str:
+    """Return ``token`` or ``password``, or an empty string for a permission."""
+    keyword = line.partition(" ")[0]
+    return keyword if keyword in _CREDENTIALS_MAX else ""
+
+
+def _lines_of(account: AccountDefinition) -> list[str]:
+    return [
+        *(f"{PASSWORD} {hashed}" for hashed in account.passwords),
+        *(f"{TOKEN} {hashed}" for hashed in account.tokens),
+        *map(str, account.permissions),
+    ]
+
+
+def _define(name: str, lines: Sequence[str]) -> AccountDefinition:
+    """Build an account. A line that only a later release understands grants nothing."""
+    words = [line.partition(" ") for line in lines]
+    return AccountDefinition(
+        name,
+        tuple(rest for keyword, _, rest in words if keyword == PASSWORD),
+        tuple(rest for keyword, _, rest in words if keyword == TOKEN),
+        Permissions(Permission.parse(line) for line in lines if line.partition(" ")[0] in tuple(Action)),
+    )
+
+
+def _without(account: AccountDefinition, lines: set[str]) -> AccountDefinition:
+    if not lines or lines.isdisjoint(_lines_of(account)):
+        return account
+    return _define(account.name, [line for line in _lines_of(account) if line not in lines])
