@@ -289,6 +289,42 @@ groups:
           summary: "{{ $labels.instance }} cannot load the changed {{ $labels.kind }} file"
           description: "The previous contents stay in effect, including any permissions that you meant to revoke. The log event accounts-refused or certificate-refused shows the reason."
 
+  # Every node reports on all members, so `max by` merges their reports into one alert.
+  - name: kvgossip-accounts
+    rules:
+      - alert: KvgossipNodeOpen
+        expr: max by (job, members) (kvgossip_account_warnings{kind="open"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No account is required on {{ $labels.members }}, unlike on other nodes"
+          description: "Any client has full access to the cluster there. Stop the node, or restart it with --accounts."
+      - alert: KvgossipAccountsIgnored
+        expr: max by (job, members) (kvgossip_account_warnings{kind="outdated"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicated accounts are ignored on {{ $labels.members }}"
+          description: "Release 0.5.0 or older enforces no revocation, and may require no account at all. Upgrade or stop the node."
+      - alert: KvgossipAccountsDiffer
+        expr: max by (job, members) (kvgossip_account_warnings{kind="differ"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The accounts on {{ $labels.members }} differ from those on other nodes"
+          description: "A revoked credential may still work. Copy the current accounts file to every node. If the cluster replicates accounts, reconnect any node that is down, and look for local accounts with `kvgossip account list --cluster`."
+      - alert: KvgossipAccountsWaiting
+        expr: max by (job, kind, members) (kvgossip_account_warnings{kind=~"suspended|blocked"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replicated accounts are {{ $labels.kind }} on {{ $labels.members }}"
+          description: "Either the node has not synced with a member that accepts them, or it cannot opt in. `kvgossip status` and the node's log event accounts-waiting show the cause."
+
   - name: kvgossip-clocks
     rules:
       - alert: KvgossipClockOff

@@ -715,3 +715,43 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="KvgossipCertificateEndsSoon", alertstate="firing", severity="critical", instance="n2", port="nodes"}'
             value: 1
+  - name: lasting warnings about accounts fire once for the cluster, and brief ones do not fire
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="open",members="n3"}'
+        values: '1x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n2",kind="open",members="n3"}'
+        values: '1x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="outdated",members="n4"}'
+        values: '1x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="differ",members="n5, n6"}'
+        values: '2x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n2",kind="differ",members="n2"}'
+        values: '1 1 1 stale'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="suspended",members="n7"}'
+        values: '1x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n1",kind="blocked",members="n1"}'
+        values: '1x20'
+      - series: 'kvgossip_account_warnings{job="kvgossip",instance="n2",kind="blocked"}'
+        values: '0x20'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeOpen", alertstate="firing", severity="critical", job="kvgossip", members="n3"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipAccountsIgnored", alertstate="firing", severity="critical", job="kvgossip", members="n4"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 16m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNodeOpen", alertstate="firing", severity="critical", job="kvgossip", members="n3"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipAccountsIgnored", alertstate="firing", severity="critical", job="kvgossip", members="n4"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipAccountsDiffer", alertstate="firing", severity="warning", job="kvgossip", members="n5, n6"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipAccountsWaiting", alertstate="firing", severity="warning", job="kvgossip", kind="suspended", members="n7"}'
+            value: 1
+          - labels: 'ALERTS{alertname="KvgossipAccountsWaiting", alertstate="firing", severity="warning", job="kvgossip", kind="blocked", members="n1"}'
+            value: 1

@@ -16,7 +16,7 @@ from tests.docs.markdown import read, rows, section
 from tests.security.accounts import token, write_accounts
 
 LABELS_ALLOWED = {"state", "kind", "direction", "peer", "le", "version", "python", "reason"}
-LABELS_ALLOWED |= {"path", "method", "status", "result", "port"}
+LABELS_ALLOWED |= {"members", "path", "method", "status", "result", "port"}
 
 
 def scrape_all(server: RunningServer) -> str:

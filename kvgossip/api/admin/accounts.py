@@ -9,6 +9,7 @@ from typing import Literal, TypeVar
 import msgspec
 
 from kvgossip.api.access import permit_of
+from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER, MAX_WAIT_S_MAX, Query, read_seconds
@@ -51,7 +52,8 @@ async def get(node: Node, request: Request) -> BufferedResponse:
 
 
 def status_json(node: Node) -> dict[str, Json]:
-    return {"mode": node.accounts.mode.name.lower(), "problem": node.accounts.problem}
+    warnings: list[Json] = [warning._asdict() for warning in account_warnings(node)]
+    return {"mode": node.accounts.mode.name.lower(), "problem": node.accounts.problem, "warnings": warnings}
 
 
 async def put(node: Node, request: Request, name: str, query: Query) -> BufferedResponse:

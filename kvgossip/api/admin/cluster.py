@@ -15,6 +15,7 @@ lost (``service/completeness.py``).
 import json
 
 from kvgossip.api.access import record_audit_details
+from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import reported_problems
 from kvgossip.api.admin.member_json import NO_LINK, join_status_json, statuses_json
@@ -89,6 +90,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
             "converged": is_converged,
             **join_status_json(node),
             "retirement": gc_status_json(node),
+            "accounts": accounts.status_json(node),
             "members": members_json,
         }
     )

@@ -22,6 +22,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
+from kvgossip.api.admin import account_warnings
 from kvgossip.api.admin.lag import lag_gauges, reported_problems
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse
@@ -119,6 +120,7 @@ class NodeCollector(Collector):
         yield _requests(metrics.requests)
         yield from _redis(metrics)
         yield _authentication_failures(self._node.guard)
+        yield _account_warnings(self._node)
         yield _histogram(
             "replication_lag_seconds",
             "Time from a write's timestamp on another node until it is visible on this one.",
@@ -379,6 +381,20 @@ def _authentication_failures(authenticator: Authenticator | None) -> Metric:
         for reason in AuthFailure
     ]
     return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
+
+
+def _account_warnings(node: Node) -> Metric:
+    """Export one series for each kind, with the names in a label so that an alert can show them."""
+    family = GaugeMetricFamily(
+        PREFIX + "account_warnings",
+        "Members that each kind of warning about accounts applies to.",
+        labels=["kind", "members"],
+    )
+    names_by_kind = {warning.kind: warning.members for warning in account_warnings.account_warnings(node)}
+    for kind in account_warnings.KINDS:
+        names = names_by_kind.get(kind, [])
+        family.add_metric([kind, account_warnings.abbreviate(names)], len(names))
+    return family
 
 
 def _gauge(name: str, help_text: str, value: float) -> Metric:

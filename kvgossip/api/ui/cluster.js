@@ -44,16 +44,18 @@ function healthBanner() {
     const count = members.filter((member) => member.state !== "left").length;
     const localProblems = problemsOf(status);
     let words = count === 1 ? "The node is healthy" : `All ${formatNumber(count)} nodes are healthy`;
+    const warnings = accountWarnings(status.accounts);
+    if (warnings.length) words = "The accounts need attention";
     if (localProblems.length) words = "This node has a problem";
     if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
     if (!status.has_joined) words = "This node has not joined its cluster";
-    const isBad = !status.has_joined || unhealthy.some((member) => member.state === "down");
-    root.dataset.tone = isBad ? "bad" : unhealthy.length || localProblems.length ? "warn" : "ok";
+    const isBad = !status.has_joined || status.accounts.warnings.some(({ kind }) => kind === "open") || unhealthy.some((member) => member.state === "down");
+    root.dataset.tone = isBad ? "bad" : unhealthy.length || localProblems.length || warnings.length ? "warn" : "ok";
     setText(sign, root.dataset.tone === "ok" ? "✓" : "!");
     setText(headline, words);
     setText(viewpoint, `Cluster ${status.cluster}, as seen by ${status.node}`);
     document.title = `${unhealthy.length ? `(${unhealthy.length}) ` : ""}Cluster – kvgossip`;
-    const lines = [...localProblems, ...unhealthy.slice(0, PROBLEMS_SHOWN).map(describeMember)];
+    const lines = [...localProblems, ...warnings, ...unhealthy.slice(0, PROBLEMS_SHOWN).map(describeMember)];
     while (problems.childElementCount > lines.length) problems.lastChild.remove();
     lines.forEach((line, index) => setText(problems.children[index] || problems.appendChild(el("li")), line));
   }

@@ -5,6 +5,7 @@ const SCREENS = {
   cluster: ["Cluster", clusterScreen],
   keys: ["Keys", keysScreen],
   changes: ["Changes", changesScreen],
+  accounts: ["Accounts", accountsScreen],
   key: ["", keyScreen],
   history: ["", historyScreen],
   conflicts: ["", conflictsScreen],
@@ -35,7 +36,7 @@ function showPollError(error) {
   if (error.status === 403) {
     stopCallbacks.splice(0).forEach((stop) => stop());
     fill($("main"), el("section", { class: "panel empty" }, el("h1", {}, "Permission denied"),
-      el("p", {}, `${error.message} An operator can grant it in the accounts file.`),
+      el("p", {}, `${error.message} An operator can grant it with “kvgossip account add”.`),
       el("button", { type: "button", onclick: signOut }, "Sign in with another account")));
     return;
   }

@@ -12,6 +12,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import status_format as member_format
@@ -19,6 +20,7 @@ from kvgossip.cli.cluster.gc import disk_blocker_advice
 from kvgossip.cli.cluster.status_format import (
     DISK_STALLED_REMEDY,
     INCOMPLETE_REMEDY,
+    account_warnings,
     explain_not_joined,
     unreached_seeds_warning,
 )
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
     from kvgossip.cli.remote.client import Client
 
 POLL_INTERVAL_S = 0.2
+ACCOUNTS_SETTLE_S = 2.0
+"""How long nodes may take to reload a changed accounts file and to announce the new digest."""
 RECENT_MS = 120_000
 """A member that went silent more recently may be restarting, or hidden by a stale DNS record."""
 _TRANSIENT_CODES = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
@@ -54,7 +58,8 @@ def add_command(commands: Commands) -> None:
         help="check whether all nodes hold the same data",
         description="Compares the Merkle root (ROOT), a digest of all data, of every node. The exit code is"
         " 5 if the roots differ, or if a node does not respond or is incomplete. Roots differ briefly while"
-        " clients are writing. ENTRIES counts keys, elements, history records and tombstones.",
+        " clients are writing. ENTRIES counts keys, elements, history records and tombstones."
+        " Nodes whose accounts differ cause a warning, which does not affect the exit code.",
         epilog="example: kvgossip check --members 3 --wait 30",
     )
     parser.add_argument(
@@ -82,9 +87,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.remote.client import Client
     from kvgossip.cli.terminal.output import print_json, print_note, print_rows
 
-    started_s = time.monotonic()
+    client, started_s = Client(arguments.url), time.monotonic()
     try:
-        report = _poll_until_converged(Client(arguments.url), arguments.wait, arguments.member_count)
+        report = _poll_until_converged(client, arguments.wait, arguments.member_count)
     except CommandError as error:
         if not arguments.wait or error.code not in _TRANSIENT_CODES:
             raise
@@ -94,6 +99,9 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     waited_s = time.monotonic() - started_s
     members = report["members"]
     code = ExitCode.OK if report["converged"] else ExitCode.UNHEALTHY
+    _await_equal_accounts(client, report)
+    for account_warning in account_warnings(report):
+        print_note(account_warning["text"])
     if warning := unreached_seeds_warning(report):
         print_note(warning)
     if incomplete := _incomplete_names(members):
@@ -182,6 +190,15 @@ def _poll_until_converged(client: "Client", wait_s: float, member_count: int | N
             if is_last or report["converged"]:
                 return report
         time.sleep(POLL_INTERVAL_S)
+
+
+def _await_equal_accounts(client: "Client", report: dict[str, Any]) -> None:
+    """Refresh the accounts in ``report`` for a moment while they differ, as a change may be spreading."""
+    deadline_s = time.monotonic() + ACCOUNTS_SETTLE_S
+    with suppress(CommandError):
+        while time.monotonic() < deadline_s and any(w["kind"] == "differ" for w in account_warnings(report)):
+            time.sleep(POLL_INTERVAL_S)
+            report["accounts"] = client.request_json("GET", "/v1/status").get("accounts", report["accounts"])
 
 
 def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int | None) -> str:

@@ -129,6 +129,7 @@ class Inviter(NamedTuple):
     peer_listen: str
     protected_by: tuple[str, ...]
     """The security mechanisms in use, such as ``secret``, ``tls-ca`` and ``accounts``."""
+    replicates_accounts: bool
 
 
 def _fetch_inviter(arguments: argparse.Namespace) -> Inviter:
@@ -152,7 +153,11 @@ def _fetch_inviter(arguments: argparse.Namespace) -> Inviter:
             f"{name} does not keep its data in {path} on this host: run this on the node's host, or in its"
             " container"
         )
-    return Inviter(name, path, str(status["peer"]), str(status["peer_listen"]), tuple(map(str, protections)))
+    mode = status.get("accounts", {}).get("mode")  # releases up to 0.5.0 do not report it
+    peer, peer_listen = str(status["peer"]), str(status["peer_listen"])
+    return Inviter(
+        name, path, peer, peer_listen, tuple(map(str, protections)), mode in ("cluster", "suspended")
+    )
 
 
 def _data_dir_of(arguments: argparse.Namespace) -> Path:
@@ -309,7 +314,12 @@ def _print_setup_notes(inviter: Inviter, addresses: tuple[str, ...]) -> None:
         )
     if "tls-ca" in inviter.protected_by:
         _print_message("The new host needs a certificate from the same CA: add --tls-cert and --tls-ca.")
-    if "accounts" in inviter.protected_by:
+    if inviter.replicates_accounts:
+        _print_message(
+            "The cluster replicates its accounts, so the new node needs no accounts file. It must run a"
+            " release after 0.5.0, because older ones ignore these accounts."
+        )
+    elif "accounts" in inviter.protected_by:
         _print_message(
             f"{inviter.name} uses accounts: add --accounts with the same file, or the new node will give"
             " every client full access."

@@ -66,6 +66,8 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
         duration = format_duration(stall["stalled_ms"])
         advice = STALL_ADVICE.get(stall["cause"], stall["cause"])
         yield "warning", f"replication from {stall['name']} has been stalled for {duration}: {advice}"
+    for warning in account_warnings(status):
+        yield "warning", warning["text"]
     if lag := status.get("lag"):  # a node of 0.3.0 does not report it
         yield from describe_lag(lag)
     members = status.get("members")  # release 0.3.0 does not report it
@@ -96,6 +98,11 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
         counts = ", ".join(f"{name} ({count:,})" for name, count in unsupported.items())
         yield "redis", f"rejected unsupported commands: {counts}"
     yield from _seeds(status["seeds"])
+
+
+def account_warnings(response: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the warnings in a status or a convergence report. Releases up to 0.5.0 report none."""
+    return list(response.get("accounts", {}).get("warnings", ()))
 
 
 def _members(members: dict[str, Any]) -> str:

@@ -29,8 +29,9 @@ from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.runtime.accounts import ROW_PREFIX
 from kvgossip.runtime.settings import Settings, SettingsError
-from kvgossip.store.backup_format import BackupReader
+from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.rocks.files import JOINED, SECRET
 from kvgossip.store.rocks.repair import restore_directory
 
@@ -44,6 +45,13 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
 
     Raises ``CommandError``, and then leaves ``path`` unchanged.
     """
+    has_accounts = False
+
+    def inspect(rows: list[BackupRow]) -> list[BackupRow]:
+        nonlocal has_accounts
+        has_accounts = has_accounts or any(row.key.startswith(ROW_PREFIX) for row in rows)
+        return rows
+
     with opened_backup(name) as file:
         reader = BackupReader(file.read)
         header = reader.about
@@ -59,13 +67,21 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
                 print("kvgossip: nothing was restored", file=sys.stderr)
                 return ExitCode.FAILURE
         try:
-            restore_directory(path, checked_rows(reader), records)
+            restore_directory(path, map(inspect, checked_rows(reader)), records)
         except StoreError as error:
             raise CommandError(str(error)) from None
     print(
         f"restored {pluralize(reader.row_count, 'entry', 'entries')} into {path},"
         f" from cluster {header.cluster} at {format_backup_time(header)}"
     )
+    if has_accounts:
+        sync = (
+            "" if new_cluster is not None else "it has synced with a surviving member or, if there is none, "
+        )
+        print(
+            "the backup holds replicated accounts, which may have been revoked since: the node accepts them"
+            f" only after {sync}you run `kvgossip account confirm` as a new account from its --accounts file"
+        )
     serve = f"kvgossip serve --data-dir {quote(str(path))}"
     if new_cluster is not None:
         (path / JOINED).unlink(missing_ok=True)  # left by an invitation to another cluster

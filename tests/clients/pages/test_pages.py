@@ -11,6 +11,7 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
 from kvgossip.service import key_browser
+from tests.api.admin.test_account_warnings import set_members
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.tab import Tab, open_tab
@@ -32,6 +33,7 @@ SCREENS = {
     "map": "#/key/map/site",
     "conflicts": "#/conflicts",
     "changes": "#/changes",
+    "accounts": "#/accounts",
 }
 IS_DRAWN = """document.querySelector('h1') && document.querySelector('h1').textContent !== '…'
     && (!document.querySelector('.list') || document.querySelector('.list a'))"""
@@ -615,6 +617,29 @@ def test_the_ui_reflects_the_permissions_of_the_signed_in_account(
     tab.click("Save")
     tab.until("document.querySelector('pre')?.textContent === 'hers'")
     assert "Authorization" not in tab.run("location.href")
+    tab.run("sessionStorage.clear()")
+
+
+def test_accounts_are_listed_only_for_operators_and_warnings_are_shown(
+    tab: Tab, server_with_accounts: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_members(monkeypatch, server_with_accounts, "file open")
+    tab.open(page(server_with_accounts, "#/accounts"), width=390)
+    sign_in(tab, "bob", "bob")
+    tab.shows("Your account lacks the permission “operate”.")
+    tab.click("Sign out")
+    sign_in(tab, "ada", "ada")
+    tab.shows("No account is required on n2")
+    cells = tab.run(
+        "[...document.querySelector('tbody tr:last-child').children].map((cell) => cell.innerText)"
+    )
+    assert cells == ["bob", "read app/", "1 password", "This node's file"]
+    assert tab.run(FAINT_TEXTS) == []
+    assert tab.run("document.documentElement.scrollWidth") <= 390
+    tab.run("location.hash = '#/cluster'")
+    tab.shows("The accounts need attention")
+    tab.shows("No account is required on n2")
+    assert tab.run("document.querySelector('.health').dataset.tone") == "bad"
     tab.run("sessionStorage.clear()")
 
 
