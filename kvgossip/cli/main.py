@@ -137,15 +137,15 @@ def _run(argv: Sequence[str] | None) -> int:
     arguments, unknown = parser.parse_known_args(words)
     reject_unknown_arguments(arguments, unknown)
     try:
+        if arguments.path[0] == "account":
+            _select_account_target(arguments)
         settings = configure(arguments, os.environ)
         if arguments.print_config:
             print_config(
                 _without_secrets(settings), arguments.find_defaults() if "find_defaults" in arguments else {}
             )
             return ExitCode.OK
-        if arguments.path[0] == "account":
-            _check_account_target(arguments, settings)
-        if "url" in arguments and getattr(arguments, "is_cluster_wide", True):
+        if "url" in arguments:
             arguments.url = _connection_settings(arguments, arguments.url, settings)
         # This is the --url of `bench`, which partitions the cluster and so takes no URL from the environment.
         if getattr(arguments, "explicit_url", None) is not None:
@@ -193,16 +193,16 @@ class _TopParser(Parser):
         return self.format_usage() + overview(self, GROUPS)
 
 
-def _check_account_target(arguments: argparse.Namespace, settings: Mapping[Setting, ResolvedSetting]) -> None:
-    """Reject a flag that names the other target. Variables are shared by all commands, so they may."""
-    flags = {setting.key for setting, resolved in settings.items() if resolved.source.startswith("flag")}
-    if not getattr(arguments, "is_cluster_wide", False):
-        if flags & {"url", "token_file", "ca_file"}:
-            raise usage_error(
-                "without --cluster, this command edits a file and contacts no node: add --cluster"
-            )
-    elif "accounts" in flags:
-        raise usage_error("use either --cluster or --accounts, not both")
+def _select_account_target(arguments: argparse.Namespace) -> None:
+    """Keep the settings of the file or the cluster. Reject the other's flags, and skip its variables."""
+    if getattr(arguments, "is_cluster_wide", False):
+        unused, message = {"accounts"}, "use either --cluster or --accounts, not both"
+    else:
+        unused = {"url", "timeout", "token_file", "ca_file"}
+        message = "without --cluster, this command edits a file and contacts no node: add --cluster"
+    if any(key in arguments for key in unused):
+        raise usage_error(message)
+    arguments.settings = tuple(setting for setting in arguments.settings if setting.key not in unused)
 
 
 def _connection_settings(

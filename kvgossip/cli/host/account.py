@@ -7,6 +7,7 @@ command changes only the lines that it must, and then replaces the file atomical
 import argparse
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from shlex import quote
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.host.account_text import (
+    check_password_file,
     describe_permissions,
     name_of,
     permissions_of,
@@ -21,7 +23,7 @@ from kvgossip.cli.host.account_text import (
     print_result,
     read_credential,
 )
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import escape
 from kvgossip.formats.text import pluralize
 
@@ -179,18 +181,14 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(run_on_file: Run | None, arguments: argparse.Namespace) -> ExitCode:
-    options = vars(arguments)
-    if options.get("password_file") is not None and options.get("make_token"):
-        raise usage_error("use either --token or --password-file for a new account, not both")
-    if options.get("password_file") is not None and options.get("drop_old"):
-        raise usage_error(
-            "--drop-old does not create a password, so it cannot be combined with --password-file"
-        )
     if run_on_file is None or arguments.is_cluster_wide:
         from kvgossip.cli.host import account_cluster
 
         return account_cluster.run(arguments)
-    before = _load_accounts(arguments.accounts).get(name_of(arguments)) if "name" in arguments else None
+    before = None
+    if "name" in arguments:
+        with suppress(CommandError):  # the action reports it, after any error in the arguments
+            before = _load_accounts(arguments.accounts).get(name_of(arguments))
     code = run_on_file(arguments)
     if before is not None and before.is_replicated:
         raise CommandError(
@@ -237,6 +235,7 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
 
     name = name_of(arguments)
     account = _load_account(arguments.accounts, name)
+    check_password_file(arguments)
     if arguments.drop_old:
         return _drop_old(arguments.accounts, account, PASSWORD, account.passwords)
     if arguments.keep_old and len(account.passwords) >= PASSWORDS_MAX:
@@ -362,6 +361,7 @@ def _new_credential(arguments: argparse.Namespace, name: str) -> tuple[str | Non
     from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
     from kvgossip.security.auth.password_hash import PasswordHash, make_token, token_hash
 
+    check_password_file(arguments)
     password = read_credential(arguments, name)
     if password is not None:
         return None, f"{PASSWORD} {PasswordHash.from_password(password)}"

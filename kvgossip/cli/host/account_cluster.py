@@ -6,6 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 from kvgossip.cli.host.account_text import (
+    check_password_file,
     describe_permissions,
     name_of,
     permissions_of,
@@ -21,6 +22,7 @@ PATH = "/v1/accounts"
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
+    check_password_file(arguments)
     client, action = Client(arguments.url), arguments.path[-1]
     try:
         match action:

@@ -55,6 +55,19 @@ def _warn_of_surprise(prefix: str) -> None:
         )
 
 
+def check_password_file(arguments: argparse.Namespace) -> None:
+    """Raise ``CommandError`` if ``--password-file`` comes with a flag that creates no password."""
+    options = vars(arguments)
+    if options.get("password_file") is None:
+        return
+    if options.get("make_token"):
+        raise usage_error("use either --token or --password-file for a new account, not both")
+    if options.get("drop_old"):
+        raise usage_error(
+            "--drop-old does not create a password, so it cannot be combined with --password-file"
+        )
+
+
 def read_credential(arguments: argparse.Namespace, name: str) -> str | None:
     """Read a new password, or return None if the command asks for a token."""
     from kvgossip.cli.host.password_prompt import read_new_password

@@ -299,3 +299,45 @@ def test_a_file_with_cr_line_ends_is_listed_and_changed(run: Run, path: Path, la
     accounts = read_accounts(path)
     assert list(accounts) == ["ada", "ci"]
     assert [str(permission) for permission in accounts["ada"].permissions] == ["write app/"]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "warning"),
+    [("app/*", "not as a pattern; try app/"), ("@", "covers 16 Redis databases"), ("@kvgossip-db/1/", "")],
+)
+def test_surprising_prefix_is_granted_with_a_warning(run: Run, path: Path, prefix: str, warning: str) -> None:
+    write_accounts(path, app=[token("t")])
+    code, _, err = run("add", "app", "--write", prefix)
+    assert (code, permissions(path, "app")) == (ExitCode.OK, [f"write {prefix}"])
+    assert warning in err if warning else not err
+    assert run("remove", "app", "--write", prefix)[2] == ""
+
+
+def test_variables_for_a_connection_do_not_affect_the_file(
+    run: Run, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("URL", "TOKEN_FILE", "CA_FILE", "CLUSTER", "TIMEOUT"):
+        monkeypatch.setenv(f"KVGOSSIP_{name}", "not usable")
+    write_accounts(path, app=[token("t")])
+    assert run("add", "app", "--observe") == (ExitCode.OK, "app may observe\n", "")
+    code, _, err = run("remove", "app", "--observe", "--url", "http://127.0.0.1:7700")
+    assert (code, permissions(path, "app")) == (ExitCode.USAGE, ["observe"])
+    assert "add --cluster" in err
+
+
+def test_wrong_account_is_reported_before_a_needless_password_file(run: Run, path: Path) -> None:
+    write_accounts(path, app=[token("t")])
+    assert run("add", "app", "--token", "--password-file", "-")[0] == ExitCode.FAILURE
+    assert run("password", "nobody", "--drop-old", "--password-file", "-")[0] == ExitCode.NOT_FOUND
+
+
+def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: Run, path: Path) -> None:
+    write_accounts(path, admin=[token("t"), "write"], app=[token("u")])
+    assert run("replicate")[0] == ExitCode.FAILURE
+    assert "replicate" not in path.read_text()
+    run("add", "admin", "--operate")
+    assert run("replicate")[0] == ExitCode.OK
+    code, _, err = run("remove", "app")
+    assert code == ExitCode.FAILURE
+    assert "repeat the command with --cluster" in err
+    assert run("add", "rescue", "--token")[0] == run("remove", "rescue")[0] == ExitCode.OK
