@@ -190,9 +190,9 @@ def _to_bytes(text: str | bytes) -> bytes:
 _REASONS_BY_STATUS = {
     401: "unknown-account",
     403: "missing-right",
-    404: "unknown-version",
+    404: "no-such-account unknown-version",
     409: "too-many-siblings stamps-exhausted not-a-number out-of-range old-member no-history no-version-value"
-    " version-expired",
+    " version-expired account-conflict",
     412: "precondition-failed",
     413: "value-too-large entry-too-large too-many-changes",
     415: "bad-content-type",
