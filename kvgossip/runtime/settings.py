@@ -110,7 +110,8 @@ class Settings:
     """The CA that signed the certificates of all nodes. With it, nodes accept only peers with such a
     certificate. Without it, peers are authenticated by the secret alone."""
     accounts: Path | None = None
-    """A file with client accounts and their permissions. The node reloads it when the file changes."""
+    """A file with client accounts and their permissions. The node reloads it when the file changes. In a
+    cluster that replicates its accounts, a node requires them even without this file."""
     open_metrics: bool = False
     """Allows anyone to read ``/metrics``, even if the node has accounts."""
     allow_host: tuple[str, ...] = ()

@@ -6,6 +6,8 @@ Run ``python -m tests.api.status_cases`` to print the two status code tables of 
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -19,6 +21,7 @@ from kvgossip.security.auth.accounts_file import Account
 from kvgossip.security.auth.authenticator import AuthenticationError
 from kvgossip.store.memory import MemoryStore
 from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for
+from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import HttpResult, RunningServer
 
 StatusAndProblem = tuple[int, str]
@@ -76,6 +79,14 @@ def rejected_write(reason: RejectReason) -> Trigger:
         patch.setattr(server.node, "begin_put", lambda _key, _value, reply, *_: reply(rejection))
         patch.setattr(server.node, "begin_writes", lambda _changes, reply: reply(rejection))
         return status_and_problem(server.put("/v1/kv/refused", b"x"))
+
+    return trigger
+
+
+def with_replicated_accounts(then: Trigger) -> Trigger:
+    def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
+        with TemporaryDirectory() as directory, replicating_server(Path(directory)) as other:
+            return then(other, patch)
 
     return trigger
 
@@ -436,7 +447,7 @@ CAUSES = [
     Cause(
         503,
         "not-ready",
-        "The node is starting, stopping or bootstrapping.",
+        "The node is starting, stopping or bootstrapping, or its replicated accounts are suspended.",
         with_node_attribute("_is_stopping", True, request("GET", "/readyz")),
     ),
     Cause(
@@ -531,7 +542,8 @@ OPERATORS_CAUSES = [
     Cause(
         202,
         "",
-        "The node has accepted a leave, join or compaction request.",
+        "The node has accepted a leave, join or compaction request, or not every member has confirmed a"
+        " change to an account.",
         request("POST", "/v1/cluster/leave"),
     ),
     Cause(
@@ -553,7 +565,20 @@ OPERATORS_CAUSES = [
         "No node has this name or replica ID.",
         request("POST", "/v1/cluster/forget/nobody"),
     ),
+    Cause(
+        404,
+        "no-such-account",
+        "The account does not exist, or never had the permission to revoke.",
+        with_replicated_accounts(request("DELETE", "/v1/accounts/nobody", Authorization=f"Bearer {ADMIN}")),
+    ),
     Cause(404, "no-peer", "No other node is alive and healthy.", request("GET", "/gossip/get-peer")),
+    Cause(
+        409,
+        "account-conflict",
+        "The cluster does not replicate accounts, or the change is not possible, such as removing the last"
+        " administrator.",
+        request("DELETE", "/v1/accounts/nobody"),
+    ),
     Cause(
         409,
         "member-present",

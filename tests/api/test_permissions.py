@@ -46,7 +46,9 @@ def server(request_path_mode: None) -> Iterator[RunningServer]:
 def request_of(server: RunningServer, method: str, path: str) -> tuple[str, bytes | None]:
     """A target and a body that change something, if the request is allowed."""
     own_address = server.node.replica.members(server.node.now())[0].member.peer
-    name = {"{key}": "held", "{dot}": f"{1:016x}-1"}.get(path.rpartition("/")[2], own_address)
+    name = {"{key}": "held", "{account}": "held", "{dot}": f"{1:016x}-1"}.get(
+        path.rpartition("/")[2], own_address
+    )
     target = path.partition("{")[0] + (name if "{" in path else "")
     query = {"/v1/cluster/aggregate": "?metric=keys", "/v1/kv": "?prefix=held", "/v1/mv": "?prefix=held"}
     if path == "/v1/mirrors":
@@ -66,6 +68,7 @@ def request_of(server: RunningServer, method: str, path: str) -> tuple[str, byte
         "/v1/set/{name}": b"" if method == "PUT" else b'{"add": ["held"]}',
         "/v1/map/{name}": b"changed" if method == "PUT" else b'{"held": "changed"}',
         "/v1/batch": b'{"key": "held", "value": "changed"}',
+        "/v1/accounts/{account}": b'{"token": true}',
         "/v1/cluster/tags": b'{"changed": "yes"}',
         "/v1/faults": json.dumps({"drop_to": [own_address]}).encode(),
     }

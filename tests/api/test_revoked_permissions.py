@@ -4,10 +4,12 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from kvgossip.api import access
+from kvgossip.api.router import Router
 from kvgossip.model.permissions import Permission
 from kvgossip.security.auth import authenticator
 from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for, request_as, trusting_node
@@ -120,6 +122,21 @@ def test_put_with_incomplete_body_is_rejected(server: RunningServer) -> None:
         output = read_to_end(sock)
     assert output.startswith(b"HTTP/1.1 403 ")
     assert request_as(server, "read", "GET", "/v1/kv/a").status == 404
+
+
+def test_permission_that_is_revoked_before_its_check_is_refused(
+    server: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The request has authenticated, but has not used the permission yet."""
+    dispatch, guard = Router._dispatch, server.node.guard
+    assert isinstance(guard, TrustingAuthenticator)
+
+    def revoke_and_dispatch(*arguments: Any) -> object:
+        guard.revoke(Permission.parse("observe"))
+        return dispatch(*arguments)
+
+    monkeypatch.setattr(Router, "_dispatch", revoke_and_dispatch)
+    assert request_as(server, "observe", "GET", "/v1/status").problem == "missing-right"
 
 
 @pytest.mark.long

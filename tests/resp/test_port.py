@@ -12,9 +12,10 @@ from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.resp import connection, server
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.security.auth import authenticator
 from tests.docs.markdown import read, section
 from tests.faults.calls import until
-from tests.resp.port import encode, redis_port
+from tests.resp.port import Error, encode, redis_port
 from tests.security.accounts import password, token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
 
@@ -110,14 +111,29 @@ def test_an_account_reaches_only_its_keys_with_every_command(accounts):
         assert app.pipeline("reset", "get flags/a")[1].startswith("NOAUTH")
 
 
-@pytest.mark.long
-def test_a_connection_is_closed_when_its_account_loses_a_permission(accounts):
-    with redis_port(accounts=accounts) as port:
-        app = port.connect()
-        assert app("auth", TOKEN) == "OK"
-        write_accounts(accounts, app=[token(TOKEN), "read flags/"])
-        assert app.read() == "NOPERM this account lacks the permission: write app/"
-        assert app.is_closed()
+def test_a_connection_is_closed_when_it_loses_a_permission_or_its_credential(tmp_path, monkeypatch):
+    monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(authenticator, "DEBOUNCE_S", 0.01)
+    changes = {
+        "writer": (["write app/", "read flags/"], [token("writer"), "read flags/"], "permission: write app/"),
+        "operator": (["read", "operate"], [token("operator"), "read", "observe"], "permission: operate"),
+        "observer": (["read", "observe"], [token("observer"), "read"], "permission: observe"),
+        "rotated": (["operate"], [token("new"), "operate"], "permission: operate"),
+        "powerless": ([], [token("other")], ""),
+    }
+    before = {name: [token(name), *lines] for name, (lines, _, _) in changes.items()}
+    path = write_accounts(tmp_path / "accounts", kept=[token("kept"), "read"], **before)
+    with redis_port(accounts=path) as port:
+        clients = {name: port.connect() for name in (*changes, "kept")}
+        assert {client("auth", name) for name, client in clients.items()} == {"OK"}
+        after = {name: lines for name, (_, lines, _) in changes.items()}
+        write_accounts(tmp_path / "next", kept=[token("kept"), "read", "observe"], **after).replace(path)
+        for name, (_, _, ending) in changes.items():
+            error = clients[name].read()
+            assert isinstance(error, Error)
+            assert error.endswith(ending)
+            assert clients[name].is_closed()
+        assert clients["kept"]("get a") is None
 
 
 def test_with_a_certificate_the_port_requires_tls(tmp_path, make_loop):

@@ -6,9 +6,11 @@ import pytest
 
 from kvgossip.security.auth.accounts_file import (
     AccountDefinition,
+    AccountsError,
     parse_accounts,
     with_account,
     with_lines,
+    with_replicate_line,
     without_account,
 )
 
@@ -57,3 +59,26 @@ def test_line_endings_are_preserved(newline: str, has_final_newline: bool) -> No
     after = with_lines(after, account(after, "eve"), ["observe"])
     after = with_lines(after, account(after, "ci"), ["read"])
     assert after.replace(newline, "\n") == TEXT + "  read\naccount eve\n  read\n  observe\n"
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_replicate_line_marks_the_accounts_above_it_and_moves_to_the_end(newline: str) -> None:
+    def marks(text: str) -> list[bool]:
+        return [each.is_replicated for each in parse_accounts(text, Path("accounts")).values()]
+
+    original = TEXT.replace("\n", newline)
+    marked = with_replicate_line(original.rstrip())
+    assert marked.splitlines() == [*TEXT.splitlines(), "replicate"]
+    assert with_replicate_line(with_replicate_line(original)) == f"{original}replicate{newline}"
+    extended = with_account(marked, "rescue", ["operate"])
+    assert (marks(original), marks(extended)) == ([False, False], [True, True, False])
+    assert marks(with_lines(extended, account(extended, "ci"), ["observe"])) == [True, True, False]
+    assert marks(without_account(extended, account(extended, "ci"))) == [True, False]
+    again = with_replicate_line(extended)
+    assert (marks(again), again.count("replicate")) == ([True, True, True], 1)
+
+
+@pytest.mark.parametrize("ending", ["replicate\noperate\n", "replicate ada\n", "replicate\naccount ada\n"])
+def test_replicate_line_takes_no_argument_and_ends_an_account(ending: str) -> None:
+    with pytest.raises(AccountsError):
+        parse_accounts(TEXT + ending, Path("accounts"))

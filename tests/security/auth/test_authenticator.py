@@ -319,6 +319,56 @@ def test_full_verification_queue_rejects_with_a_retry_time(
     assert not authenticator._verifier._queue
 
 
+def test_cached_password_behind_queued_failures_is_throttled(
+    authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All attempts arrive in one iteration of the event loop, before any failure is counted."""
+    monkeypatch.setattr(password_verifier, "THROTTLE_WAIT_S_MAX", 0)
+    right = basic("ada", "open sesame")
+
+    async def scenario() -> None:
+        await authenticator.authenticate(right, OTHER_IP)
+        headers = [*(basic("ada", f"guess {index}") for index in range(20)), right]
+        errors = await asyncio.gather(*(expect_failure(authenticator, header) for header in headers))
+        assert {error.failure for error in errors[FREE_ATTEMPTS:]} == {AuthFailure.THROTTLED}
+        assert (await authenticator.authenticate(right, "192.0.2.3")).name == "ada"
+
+    run(scenario)
+
+
+def test_disconnecting_while_queued_counts_as_a_failure(
+    authenticator: Authenticator, env: FakeEnvironment
+) -> None:
+    async def scenario() -> None:
+        async with authenticator._verifier._lock:
+            for index in range(FREE_ATTEMPTS):
+                guess = asyncio.create_task(expect_failure(authenticator, basic("ada", f"guess {index}")))
+                await asyncio.sleep(0)
+                guess.cancel()
+                await asyncio.gather(guess, return_exceptions=True)
+        await expect_failure(authenticator, basic("ada", "guess"))
+
+    run(scenario)
+    assert env.sleeps == [0.5]
+
+
+def test_full_queue_does_not_reveal_a_cached_password(
+    authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(password_verifier, "QUEUED_MAX", 1)
+
+    async def scenario() -> None:
+        await authenticator.authenticate(basic("ada", "open sesame"), OTHER_IP)
+        async with authenticator._verifier._lock:
+            queued = asyncio.create_task(expect_failure(authenticator, basic("ada", "mistake"), OTHER_IP))
+            await asyncio.sleep(0)
+            for text in ("a guess", "open sesame"):
+                assert (await expect_failure(authenticator, basic("ada", text))).failure is AuthFailure.BUSY
+        await queued
+
+    run(scenario)
+
+
 # -- reloading
 
 
