@@ -123,6 +123,8 @@ def test_misspelled_variable_would_be_noticed() -> None:
 def test_it_is_restarted_unless_the_usage_is_wrong_and_has_the_time_to_stop() -> None:
     assert directive("Restart") == "on-failure"
     assert directive("RestartPreventExitStatus") == str(ExitCode.USAGE.value)
+    assert directive("OOMPolicy") == "continue", "the default stops the node when its Lua process is killed"
+    assert not {"ExecStartPre", "ExecStopPost"} & set(directives()), "both break this unit on systemd 247"
     assert int(directive("TimeoutStopSec")) > STOP_S_MAX
     assert int(directive("LimitNOFILE")) >= OPEN_FILES_MAX
     assert not re.search(r"^KillSignal", UNIT.read_text(), re.MULTILINE), "SIGTERM is the default"

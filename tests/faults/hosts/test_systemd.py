@@ -19,6 +19,9 @@ FILES, _ = scripts(section(read("docs/operations/security.md"), "Securing a new 
 (CHECK,) = parse_steps(PAGE)
 CHECKOUT = "/checkout"
 JOURNAL = "journalctl --unit=kvgossip --output=cat --no-pager"
+MAIN_PID = "systemctl show kvgossip --property=MainPID --value"
+CREDENTIALS = "/run/credentials/kvgossip.service"
+COPIES = "/run/kvgossip-reload"
 START_S = 60.0
 
 
@@ -85,6 +88,52 @@ def test_documented_commands_form_a_cluster(machines: list[SystemdHost]) -> None
         assert state(machine)["NRestarts"] == "0", log
 
 
+def test_changed_accounts_and_certificates_take_effect_without_a_restart(machines: list[SystemdHost]) -> None:
+    first = machines[0]
+    wait_converged(machines)
+    pid = first.check_output(MAIN_PID)
+
+    def request(token: str) -> str:
+        command = rf"""printf 'GET /v1/kv/absent HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n' |
+            openssl s_client -quiet -connect 127.0.0.1:7700"""
+        return first.run(command).stdout
+
+    def serves_the_installed_certificate() -> bool:
+        served = first.check_output("openssl s_client -connect 127.0.0.1:7700 2> /dev/null | openssl x509")
+        return served == first.check_output("openssl x509 -in /etc/kvgossip/tls.pem")
+
+    accounts = "--accounts /etc/kvgossip/accounts"
+    token = first.check_output(f"kvgossip account add app --read --token {accounts} 2> /dev/null").strip()
+    until(lambda: " 404 Not Found" in request(token), "the node accepts the new token", START_S)
+    first.check_output("systemctl daemon-reload && systemctl kill --signal=KILL kvgossip-reload")
+    first.check_output(f"kvgossip account remove app {accounts}")
+    first.check_output(
+        "kvgossip certs tls --renew n1 && ! cmp -s tls/n1.pem /etc/kvgossip/tls.pem || exit\n"
+        "cp tls/n1.pem /etc/kvgossip/tls.pem && install -m 0600 tls/n1.key /etc/kvgossip/tls.key",
+        directory=CHECKOUT,
+    )
+    until(lambda: " 401 Unauthorized" in request(token), "the node rejects the revoked token", START_S)
+    until(serves_the_installed_certificate, "the node serves the renewed certificate", START_S)
+    assert first.check_output(MAIN_PID) == pid
+
+
+def test_only_the_node_reads_its_credentials_and_it_cannot_change_them(machines: list[SystemdHost]) -> None:
+    first = machines[0]
+    wait_converged(machines)
+    pid = first.check_output(MAIN_PID).strip()
+    status = dict(line.split(":", 1) for line in first.check_output(f"cat /proc/{pid}/status").splitlines())
+    uid, gid = int(status["Uid"].split()[0]), int(status["Gid"].split()[0])
+    assert 0 not in (uid, gid)
+    assert int(status["CapEff"], 16) == 0
+    as_node = f"nsenter --target {pid} --mount setpriv --reuid={uid} --regid={gid} --clear-groups"
+    as_other = "setpriv --reuid=65534 --regid=65534 --clear-groups"
+    assert first.run(f"{as_node} test -w {CREDENTIALS}").returncode == 1
+    for name in ("secret", "accounts", "tls.key"):
+        first.check_output(f"{as_node} test -r {CREDENTIALS}/{name} -a ! -w {CREDENTIALS}/{name}")
+        for directory in ("/etc/kvgossip", CREDENTIALS, f"{COPIES}/files", f"/proc/{pid}/root{CREDENTIALS}"):
+            assert "Permission denied" in first.run(f"{as_other} cat {directory}/{name}").stdout
+
+
 def test_the_unit_allows_lua_scripts(machines: list[SystemdHost]) -> None:
     first = machines[0]
     first.check_output(
@@ -118,10 +167,11 @@ def test_service_restarts_until_a_missing_file_appears(machines: list[SystemdHos
 def test_service_does_not_restart_after_an_invalid_setting(machines: list[SystemdHost]) -> None:
     second = machines[1]
     second.check_output(
-        "echo KVGOSSIP_LISTENS=:1 >> /etc/kvgossip/kvgossip.env && systemctl restart kvgossip"
+        "echo KVGOSSIP_LISTENS=:1 >> /etc/kvgossip/kvgossip.env && systemctl restart kvgossip || true"
     )
     until(lambda: state(second)["ActiveState"] == "failed", "systemd gives up", START_S)
     assert state(second) | {"ExecMainStatus": "2", "NRestarts": "0"} == state(second)
+    until(lambda: second.run(f"test -e {COPIES}").returncode == 1, "no copies outlive the node", START_S)
     assert "KVGOSSIP_LISTENS" in second.check_output(JOURNAL).splitlines()[-1]
     second.check_output("sed -i /LISTENS/d /etc/kvgossip/kvgossip.env && systemctl start kvgossip")
     wait_converged(machines)
