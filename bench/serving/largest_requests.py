@@ -246,6 +246,12 @@ def _operator_cases(peer: str, dot: str) -> Iterator[Case]:
     yield Case("PUT", marker_target, "", _json({"link": link, "upstream": [link] * 50}))
     yield Case("GET", "/v1/mirrors")
     yield Case("DELETE", marker_target)
+    yield Case("GET", "/v1/accounts")
+    for method, body in (("PUT", _json({"token": True})), ("PATCH", _json({"token": True})), ("DELETE", b"")):
+        yield Case(
+            method, "/v1/accounts/app", "without replicated accounts (rejected)", body, statuses=(409,)
+        )
+    yield Case("POST", "/v1/cluster/confirm-accounts", "rejected", statuses=(409,))
     yield Case("PUT", "/v1/cluster/tags", "", _json({f"tag{n}": "v" * 20 for n in range(16)}))
     yield Case("POST", "/v1/faults", "", _json({"drop_to": [f"127.0.0.1:{n}" for n in range(1, 50)]}))
     yield Case("DELETE", "/v1/faults")
