@@ -10,13 +10,16 @@ A node's ``AccountMode`` moves as follows::
     OPEN, FILE    SUSPENDED   a peer's Hello requires accounts, or a row of the ledger arrives
     FILE          CLUSTER     its file says ``replicate``, and nothing blocks opting in
     SUSPENDED     CLUSTER     it has all the data of a member in ``CLUSTER``, or an operator confirms
+    CLUSTER       SUSPENDED   a row is lost or unreadable, because it may be a revocation
+    CLUSTER       SUSPENDED   it adopts another cluster's identity, and its ledger only has copies of files
 
 The last two modes are stored, but are not part of a backup. A restored node therefore starts in
-``SUSPENDED``, and so does every node that copies its data from restored nodes alone.
+``SUSPENDED``, and so does every node that copies its data from restored nodes alone. The last transition
+keeps a node that lost its data, and opted in again from its old file, from passing for a survivor.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 
 import msgspec
@@ -46,10 +49,13 @@ ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1faccount/")
 """No idempotency key starts with a control character, and no change marker with this one."""
 _ROWS_END = Key(ROW_PREFIX + b"\xff")
 POLL_S = 0.1
+INLINE_DIGEST_MAX = 500
+"""The digest of more accounts than this is computed in a thread, and published a moment after the change."""
 SUSPENDED_REASON = (
     "accepts no replicated account until it has synced with a member that does, because it may lack a"
     " revocation"
 )
+DAMAGED_REASON = "accepts no replicated account, because it cannot read a stored change to one"
 
 
 class NodeAccounts:
@@ -61,7 +67,7 @@ class NodeAccounts:
         self.edit_lock = asyncio.Lock()
         """Held from planning a change until it is in the ledger."""
         self.revocations: dict[str, list[Dot]] = {}
-        """The writes that revoked something, by account."""
+        """The writes that revoked something and that a member may lack, by account."""
         self._settings = settings
         self._report = report
         self._trust = Trust.FILE
@@ -69,6 +75,9 @@ class NodeAccounts:
         self._has_work = asyncio.Event()
         self._trusted_since_ms: dict[ReplicaId, int] = {}
         """When each member was first seen in ``CLUSTER``. An earlier sync with it proves nothing."""
+        self._is_damaged = False
+        """True if a stored row is missing from the ledger, because it could not be read."""
+        self._digest = 0
         self._logged_problem: str | None = None
         self._write_failure: str | None = None
         try:
@@ -79,21 +88,17 @@ class NodeAccounts:
 
     def attach(self, replica: Replica, engine: Engine, *, has_lost_rows: bool) -> None:
         self._replica, self._engine = replica, engine
-        mode = replica.account_mode
-        try:
-            self._merge(self._read_rows())
-        except KvGossipError:  # a corrupt row, which anti-entropy will repair
-            has_lost_rows = True
-        if mode is AccountMode.CLUSTER and not has_lost_rows:
-            self._trust = Trust.LEDGER
-        elif self.ledger or mode.is_replicated:
-            self._trust = Trust.NONE if self.ledger or has_lost_rows else Trust.FILE
-            mode = AccountMode.SUSPENDED
+        mode, self._cluster_id = replica.account_mode, replica.cluster_id
+        has_rows = self._load()
+        if mode is AccountMode.CLUSTER and not has_lost_rows and not self._is_damaged:
+            self.confirm()
+        elif has_rows or mode.is_replicated:
+            self._suspend()
         else:
-            mode = AccountMode.FILE if self.is_required else AccountMode.OPEN
-        self._enter(mode)
+            self._enter(AccountMode.FILE if self.is_required else AccountMode.OPEN)
         engine.on_committed = self._handle_committed
-        engine.on_accounts_required = lambda: self._enter(replica.account_mode)
+        # A node that learns of the ledger from a Hello has missed the opt-in, so its file may be stale.
+        engine.on_accounts_required = self._suspend
         self.authenticator.on_reload = self._handle_reload
 
     @property
@@ -104,7 +109,7 @@ class NodeAccounts:
     def problem(self) -> str | None:
         """Why this node does not use replicated accounts although it should, to follow "the node"."""
         if self.mode is AccountMode.SUSPENDED:
-            return SUSPENDED_REASON
+            return DAMAGED_REASON if self._is_damaged else SUSPENDED_REASON
         blocker = self._opt_in_blocker() or self._write_failure if self._wants_opt_in else None
         return None if blocker is None else f"cannot start to replicate its accounts, because {blocker}"
 
@@ -114,7 +119,9 @@ class NodeAccounts:
 
     def confirm(self) -> None:
         """Accept the ledger as current."""
-        self._trust = Trust.LEDGER
+        if self._is_damaged:
+            self._load()
+        self._trust, self._is_damaged = Trust.LEDGER, False
         self._enter(AccountMode.CLUSTER)
 
     def other_members(self) -> list[MemberStatus]:
@@ -134,6 +141,7 @@ class NodeAccounts:
         """Opt in, or end a suspension, as soon as that is possible. Runs until canceled."""
         while True:
             await self._has_work.wait()
+            await self._publish_digest()
             if self.mode is AccountMode.SUSPENDED:
                 self._confirm_if_synced()
             elif not self._wants_opt_in:
@@ -152,14 +160,30 @@ class NodeAccounts:
         return self.ledger.resolve(file, self._trust)
 
     def _enter(self, mode: AccountMode) -> None:
-        """Enforce the current accounts, and publish their digest with ``mode``."""
+        """Enforce the current accounts, and publish ``mode``."""
         self.authenticator.refresh()
-        self._engine.set_accounts(mode, self.authenticator.accounts.digest)
+        if len(self.authenticator.accounts.definitions) <= INLINE_DIGEST_MAX:
+            self._digest = self.authenticator.accounts.digest
+        self._engine.set_accounts(mode, self._digest)
         self._has_work.set()
         if mode.is_replicated and not self.is_required:
             self.is_required = True
             for hook in self._required_hooks:
                 hook()
+
+    def _suspend(self) -> None:
+        self._trust, self._trusted_since_ms = Trust.NONE, {}
+        self._enter(AccountMode.SUSPENDED)
+
+    async def _publish_digest(self) -> None:
+        """Return once the digest of the current accounts is published."""
+        while len(self.authenticator.accounts.definitions) > INLINE_DIGEST_MAX:
+            await asyncio.sleep(POLL_S)  # acknowledgments go first
+            active = self.authenticator.accounts
+            self._digest = await asyncio.to_thread(getattr, active, "digest")
+            self._engine.set_accounts(self.mode, self._digest)
+            if active is self.authenticator.accounts:
+                return
 
     def _handle_reload(self, changed_names: Iterable[str]) -> None:
         self._enter(self.mode)
@@ -179,7 +203,11 @@ class NodeAccounts:
         since_ms = {replica: self._trusted_since_ms.get(replica, now_ms) for replica in trusted}
         self._trusted_since_ms = since_ms
         if any(replica in self._replica.synchronized_since(since_ms[replica]) for replica in trusted):
-            self.confirm()
+            if self._is_damaged:  # the sync may have repaired the row
+                self._load()
+                self._suspend()
+            else:
+                self.confirm()
         elif trusted and not self._replica.is_incomplete:  # a bootstrap has its own schedule
             self._engine.refresh()
 
@@ -197,6 +225,8 @@ class NodeAccounts:
             return "no account above the line `replicate` has both --write and --operate"
         if self._replica.why_incomplete is not None:
             return f"it {self._replica.why_incomplete}"
+        if self._replica.is_bootstrapping or self._replica.is_waiting_for_seeds:
+            return "it does not know its members yet"
         for status in self.other_members():
             member = status.member
             if member.features < ACCOUNTS_SINCE:
@@ -222,31 +252,47 @@ class NodeAccounts:
 
     # -- the rows
 
-    def _read_rows(self) -> Iterator[tuple[Key, bytes]]:
-        start = ROW_PREFIX
-        while rows := self._replica.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
-            yield from rows
-            start = Key(rows[-1][0] + b"\0")
+    def _load(self) -> bool:
+        """Merge all stored rows into the ledger. Return True if there are any."""
+        rows: list[tuple[Key, bytes]] = []
+        start, self._is_damaged = ROW_PREFIX, False
+        try:
+            while page := self._replica.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
+                rows += page
+                start = Key(page[-1][0] + b"\0")
+        except KvGossipError:
+            self._is_damaged = True
+        self._merge(rows)
+        return bool(rows)
 
     def _handle_committed(self, changes: Sequence[RowChange]) -> None:
+        if self._cluster_id != self._replica.cluster_id:
+            self._cluster_id = self._replica.cluster_id
+            if self.mode is AccountMode.CLUSTER and not self.ledger.is_edited:
+                self._suspend()
         rows = [(row.key, row.data) for row in changes if row.key.startswith(ROW_PREFIX) and row.data]
         if not rows:
             return
         merged = self._merge(rows)
-        self._enter(max(self.mode, AccountMode.SUSPENDED))
+        if self._is_damaged:
+            self._suspend()
+        else:
+            self._enter(max(self.mode, AccountMode.SUSPENDED))
         for change in merged:
             fields = {"change": change.describe(), "author": change.author, "origin": change.node}
             self._report("account-edited", {"account": change.name, **fields})
 
     def _merge(self, rows: Iterable[tuple[Key, bytes]]) -> list[AccountChange]:
         changes = []
-        try:
-            for key, data in rows:
+        for key, data in rows:
+            try:
                 entry = as_register(decode_entry(key, data))
-                if entry.value is not None:
-                    changes.append(change := msgspec.json.decode(entry.value.body, type=AccountChange))
-                    if change.is_revocation:
-                        self.revocations.setdefault(change.name, []).extend(entry.dots())
-        finally:
-            self.ledger.merge(changes)
+                change = msgspec.json.decode(entry.value.body if entry.value else b"", type=AccountChange)
+            except (KvGossipError, msgspec.DecodeError, UnicodeError):
+                self._is_damaged = True
+                continue
+            changes.append(change)
+            if change.is_revocation:
+                self.revocations.setdefault(change.name, []).extend(entry.dots())
+        self.ledger.merge(changes)
         return changes

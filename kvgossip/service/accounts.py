@@ -44,7 +44,11 @@ async def edit_account(node: Node, edit: Edit, permit: Permit, wait_s: float) ->
     dots = {written.dot} if written else set()
     if edit.is_revocation:
         dots.update(accounts.revocations.get(edit.name, ()))
-    return await _find_unconfirmed(node, dots, wait_s)
+    unconfirmed = await _find_unconfirmed(node, dots, wait_s)
+    if not unconfirmed and (pending := accounts.revocations.get(edit.name)):
+        # The last one stays, so that a repeated command still hears from every member.
+        pending[:-1] = [dot for dot in pending[:-1] if dot not in dots]
+    return unconfirmed
 
 
 def check_replicated(node: Node) -> None:

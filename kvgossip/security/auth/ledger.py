@@ -9,14 +9,16 @@ exists, and the greatest length wins. A grant that has not seen a removal theref
 lines that were written at the account's greatest length count, so a removal also cancels concurrent grants,
 and an account that is created again starts empty.
 
-Credentials are random, and are granted only once. They therefore never return.
+A revoked credential never returns under any name, because files may give it to several. A removal lists the
+credentials that it revokes, as it may overtake their grants.
 
 A name in a node's file is *local* if the ledger does not know it. It then works at that node, whatever the
 ledger contains, so an operator with access to a host can always get in. Accounts from files have the length
 1, so nodes that copy the same file into the ledger agree, and a late copy revives nothing.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
@@ -36,6 +38,7 @@ from kvgossip.security.auth.accounts_file import (
 
 Accounts = Mapping[str, AccountDefinition]
 _CREDENTIALS_MAX = {PASSWORD: PASSWORDS_MAX, TOKEN: TOKENS_MAX}
+_ACTIONS = frozenset(Action)
 
 
 class AccountChange(msgspec.Struct, frozen=True):
@@ -96,7 +99,7 @@ class Trust(Enum):
 
     LEDGER = auto()
     FILE = auto()
-    """Those of its file, less the known revocations, because grants may have overtaken other revocations."""
+    """Those of its file, less the known revocations. A member thus keeps serving during the opt-in."""
     NONE = auto()
     """None, because both the ledger and the file may predate a revocation."""
 
@@ -120,8 +123,9 @@ class Ledger:
         self.accounts: dict[str, AccountDefinition] = {}
         """The accounts that exist."""
         self._states: dict[str, _AccountState] = {}
-        self._credentials: set[str] = set()
-        """The lines of all credentials that any change has named, whether or not they are valid."""
+        self._owners: dict[str, tuple[str, ...]] = {}
+        """The accounts whose changes have named each credential line, whether or not it is valid."""
+        self._revoked: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
         return name in self._states
@@ -129,14 +133,18 @@ class Ledger:
     def __bool__(self) -> bool:
         return bool(self._states)
 
+    @property
+    def is_edited(self) -> bool:
+        """False if it holds nothing but copies of files."""
+        return any(state.serial or state.length > 1 for state in self._states.values())
+
     def merge(self, changes: Iterable[AccountChange]) -> None:
         """Add changes, in any order and any number of times."""
-        for name in {self._merge_one(change) for change in changes}:
-            state = self._states[name]
-            if _exists(state.length):
-                self.accounts[name] = _define(name, state.live_lines())
-            else:
-                self.accounts.pop(name, None)
+        for name in {name for change in changes for name in self._merge_one(change)}:
+            self.accounts.pop(name, None)
+            if _exists(self._states[name].length):
+                with suppress(LocalError, UnicodeError):  # a malformed line locks only its own account
+                    self.accounts[name] = _define(name, self._states[name].live_lines())
 
     def resolve(self, file: Accounts, trust: Trust) -> dict[str, AccountDefinition]:
         """Return the accounts that a node with this ``file`` accepts."""
@@ -145,9 +153,10 @@ class Ledger:
             state = self._states.get(name)
             if state is None:
                 # Renaming an account in the file must not revive its credentials.
-                active[name] = _without(account, self._credentials)
+                active[name] = _without(account, self._owners)
             elif trust is Trust.FILE and state.length == 1:
-                active[name] = _without(account, state.lines.keys() - state.live_lines())
+                revoked = {line for line, length in state.lines.items() if not _exists(length)}
+                active[name] = _without(_without(account, self._revoked), revoked)
         return active
 
     def plan(self, edit: Edit, file: Accounts) -> AccountChange | None:
@@ -155,14 +164,17 @@ class Ledger:
         name, state = edit.name, self._states.get(edit.name, _AccountState())
         is_local = name in file and name not in self._states
         if edit.removes and is_local:
-            lines = dict.fromkeys(filter(_credential_type, _lines_of(file[name])), 2)
-            change = AccountChange(name, 2, lines)
+            change = AccountChange(
+                name, 2, _revoke_credentials(_lines_of(_without(file[name], self._owners)))
+            )
         elif is_local:
             raise EditError(f"{name} exists only in this node's accounts file: edit it there, or remove it")
         elif edit.removes and name in self._states:
             if not _exists(state.length):
                 return None
-            change = AccountChange(name, state.length + 1, {}, state.serial + 1)
+            change = AccountChange(
+                name, state.length + 1, _revoke_credentials(state.live_lines()), state.serial + 1
+            )
         elif _exists(state.length):
             lines = _plan_lines(edit, state)
             if not lines:
@@ -179,9 +191,9 @@ class Ledger:
         self._check_administrator_remains(change, file)
         return change
 
-    def _merge_one(self, change: AccountChange) -> str:
+    def _merge_one(self, change: AccountChange) -> list[str]:
+        """Return the names of the accounts that the change affects."""
         state = self._states.setdefault(change.name, _AccountState())
-        self._credentials.update(filter(_credential_type, change.lines))
         state.serial = max(state.serial, change.serial)
         if change.length > state.length:
             state.length, state.lines, state.granted_at = change.length, {}, {}
@@ -190,9 +202,21 @@ class Ledger:
                 state.lines[line] = max(state.lines.get(line, 0), length)
                 order = (change.serial, position)
                 state.granted_at[line] = min(state.granted_at.get(line, order), order)
-        return change.name
+        affected = [change.name]
+        for line in filter(_credential_type, change.lines):
+            if change.name not in (owners := self._owners.get(line, ())):
+                owners = self._owners[line] = (*owners, change.name)
+            if not _exists(change.lines[line]):
+                self._revoked.add(line)
+            if line in self._revoked:
+                for owner in owners:
+                    self._states[owner].lines[line] = 2
+                affected += owners
+        return affected
 
     def _check_administrator_remains(self, change: AccountChange, file: Accounts) -> None:
+        if change.name in self.accounts and not is_administrator(self.accounts[change.name]):
+            return  # the common case needs no pass over all accounts
         active = self.resolve(file, Trust.LEDGER)
         before = active.pop(change.name, None)
         if before is None or not is_administrator(before) or any(map(is_administrator, active.values())):
@@ -244,6 +268,10 @@ def _plan_lines(edit: Edit, state: _AccountState) -> dict[str, int]:
     return {line: state.lines.get(line, 0) + 1 for line in changed}
 
 
+def _revoke_credentials(lines: Iterable[str]) -> dict[str, int]:
+    return dict.fromkeys(filter(_credential_type, lines), 2)
+
+
 def _exists(length: int) -> bool:
     return length % 2 == 1
 
@@ -269,11 +297,11 @@ def _define(name: str, lines: Sequence[str]) -> AccountDefinition:
         name,
         tuple(rest for keyword, _, rest in words if keyword == PASSWORD),
         tuple(rest for keyword, _, rest in words if keyword == TOKEN),
-        Permissions(Permission.parse(line) for line in lines if line.partition(" ")[0] in tuple(Action)),
+        Permissions(Permission.parse(line) for line in lines if line.partition(" ")[0] in _ACTIONS),
     )
 
 
-def _without(account: AccountDefinition, lines: set[str]) -> AccountDefinition:
-    if not lines or lines.isdisjoint(_lines_of(account)):
+def _without(account: AccountDefinition, lines: Container[str]) -> AccountDefinition:
+    if not lines or not any(line in lines for line in _lines_of(account)):
         return account
     return _define(account.name, [line for line in _lines_of(account) if line not in lines])
