@@ -1,0 +1,1 @@
+"""Replicated accounts in a cluster with members of earlier releases."""

@@ -1,0 +1,106 @@
+"""Test support: in-process nodes with HTTP and Redis ports, whose cluster replicates its accounts."""
+
+import json
+import socket
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+from kvgossip.model.member import AccountMode
+from kvgossip.runtime.settings import Settings
+from tests.api.server import TIMEOUT_S, HttpResult
+from tests.faults.calls import until
+from tests.resp.port import Client, Port, redis_port
+from tests.runtime.nodes import FAST_TUNING
+from tests.security.accounts import token, write_accounts
+
+ACCOUNTS = {"admin": [token("admin"), "write", "operate"], "app": [token("app"), "write app/"]}
+
+
+class AccountCluster(ExitStack):
+    """Each account of ``ACCOUNTS`` has its name as its token. Leaving the context stops all nodes."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.directory = directory
+        self._running: dict[str, ExitStack] = {}
+        (directory / "secret").write_text("x" * 32)
+
+    def file(self, name: str, *, replicates: bool = False, **more: list[str]) -> Path:
+        path = write_accounts(self.directory / f"{name}.accounts", **{**ACCOUNTS, **more})
+        path.write_text(path.read_text() + "replicate\n" * replicates)
+        return path
+
+    def start(self, name: str, *seeds: Port, is_on_disk: bool = False, **settings: object) -> Port:
+        settings = {
+            "seeds": tuple(str(seed.node.peer_bound) for seed in seeds),
+            "data_dir": self.directory / name if is_on_disk else None,
+            "secret_file": self.directory / "secret",
+            "allow_faults": True,
+            "tuning": FAST_TUNING,
+            **settings,
+        }
+        self._running[name] = self.enter_context(ExitStack())
+        make_settings = partial(_settings_with, settings)
+        with patch("tests.resp.port.Settings", make_settings):
+            return self._running[name].enter_context(redis_port(name))
+
+    def stop(self, port: Port) -> None:
+        self._running.pop(port.node.settings.node).close()
+
+    def replicating(self, count: int) -> list[Port]:
+        """Start a node whose file opts in, and further nodes without a file."""
+        ports = [self.start("n0", accounts=self.file("n0", replicates=True))]
+        until(lambda: ports[0].node.accounts.ledger, "the first node has opted in")
+        ports += [self.start(f"n{index}", ports[0]) for index in range(1, count)]
+        wait_replicating(*ports)
+        return ports
+
+
+def _settings_with(overrides: dict[str, object], **defaults: object) -> Settings:
+    return Settings(**{**defaults, **overrides})
+
+
+def wait_replicating(*ports: Port) -> None:
+    def is_done(port: Port) -> bool:
+        is_current = port.node.accounts.mode is AccountMode.CLUSTER and port.node.is_ready
+        return is_current and list(states(port).values()).count("alive") == len(ports)
+
+    until(lambda: all(map(is_done, ports)), "all nodes accept the replicated accounts")
+
+
+def on_loop(port: Port, function):
+    async def run():
+        return function()
+
+    return port.run(run())
+
+
+def states(port: Port) -> dict[str, str]:
+    members = on_loop(port, lambda: port.node.replica.members(port.node.now()))
+    return {status.member.name: status.state for status in members}
+
+
+def call(port: Port, method: str, target: str, body: object = None, *, secret: str = "admin") -> HttpResult:
+    data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+    return port.http.call(method, target, data, {"Authorization": f"Bearer {secret}"})
+
+
+def login_statuses(secret: str, *ports: Port) -> list[int]:
+    return [call(port, "GET", "/v1/account", secret=secret).status for port in ports]
+
+
+def open_request(port: Port, target: str, secret: str | None = None) -> socket.socket:
+    """Send a GET on a connection that stays open, and wait for the start of a successful response."""
+    sock = port.clients.enter_context(socket.create_connection(("127.0.0.1", port.http.port), TIMEOUT_S))
+    authorization = f"Authorization: Bearer {secret}\r\n" if secret else ""
+    sock.sendall(f"GET {target} HTTP/1.1\r\nHost: 127.0.0.1\r\n{authorization}\r\n".encode())
+    assert sock.recv(13) == b"HTTP/1.1 200 "
+    return sock
+
+
+def redis_as(port: Port, name: str) -> Client:
+    client = port.connect()
+    assert client("AUTH", name, name) == "OK"
+    return client
