@@ -230,7 +230,10 @@ class NodeAccounts:
         for status in self.other_members():
             member = status.member
             if member.features < ACCOUNTS_SINCE:
-                return f"{member.name} runs kvgossip {member.software}, and might be open: upgrade it"
+                return (
+                    f"{member.name} runs kvgossip {member.software}, which enforces no revocation and might"
+                    " be open: upgrade it"
+                )
             if status.state != "alive" or member.account_mode is AccountMode.UNKNOWN:
                 return f"{member.name} is unreachable: start it, or run kvgossip forget"
             # A file that has missed a revocation must not spread to all nodes.

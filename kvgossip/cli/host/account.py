@@ -24,7 +24,7 @@ from kvgossip.cli.host.account_text import (
     read_credential,
 )
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import escape
+from kvgossip.cli.terminal.output import escape, print_note
 from kvgossip.formats.text import pluralize
 
 if TYPE_CHECKING:
@@ -185,15 +185,24 @@ def _run(run_on_file: Run | None, arguments: argparse.Namespace) -> ExitCode:
         from kvgossip.cli.host import account_cluster
 
         return account_cluster.run(arguments)
-    before = None
-    if "name" in arguments:
-        with suppress(CommandError):  # the action reports it, after any error in the arguments
-            before = _load_accounts(arguments.accounts).get(name_of(arguments))
+    before: dict[str, AccountDefinition] = {}
+    with suppress(CommandError):  # the action reports it, after any error in the arguments
+        before = _load_accounts(arguments.accounts)
     code = run_on_file(arguments)
-    if before is not None and before.is_replicated:
+    path, action = arguments.accounts, arguments.path[-1]
+    edited = before.get(name_of(arguments)) if "name" in arguments else None
+    if edited is not None and edited.is_replicated:
         raise CommandError(
-            f"only {arguments.accounts} has changed, but a cluster that has copied {before.name} from it"
-            " ignores that: repeat the command with --cluster"
+            f"only {path} has changed, but a cluster that has copied {edited.name} from it ignores that:"
+            " repeat the command with --cluster"
+        )
+    if any(account.is_replicated for account in before.values()):
+        print_note(
+            f"this concerns only the nodes that read {path}; use --cluster for the replicated accounts"
+        )
+    elif action not in ("add", "list") and not getattr(arguments, "keep_old", False):
+        print_note(
+            f"only {path} has changed: copy it to every node, or use --cluster if accounts are replicated"
         )
     return code
 

@@ -49,8 +49,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _list(client: Client, output: str) -> None:
     listing = client.request_json("GET", PATH)
     print_accounts(listing["accounts"], output, shows_scope=True)
-    if listing["problem"]:
-        print_note(f"the node {listing['problem']}")
+    for warning in listing["warnings"]:
+        print_note(warning["text"])
 
 
 def _add(client: Client, arguments: argparse.Namespace) -> None:

@@ -91,10 +91,10 @@ def print_accounts(accounts: Sequence[dict[str, Any]], output: str, *, shows_sco
         return
     rows = [
         [account["name"], _describe_credentials(account), describe_permissions(account["rights"])]
-        + (["all nodes" if account["is_replicated"] else "this node"] if shows_scope else [])
+        + (["cluster" if account["is_replicated"] else "this node"] if shows_scope else [])
         for account in accounts
     ]
-    print_rows(output, ("NAME", "CREDENTIALS", "PERMISSIONS", "VALID AT")[: 4 if shows_scope else 3], rows)
+    print_rows(output, ("NAME", "CREDENTIALS", "PERMISSIONS", "SCOPE")[: 4 if shows_scope else 3], rows)
 
 
 def _describe_credentials(account: dict[str, Any]) -> str:

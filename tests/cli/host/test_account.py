@@ -310,7 +310,8 @@ def test_surprising_prefix_is_granted_with_a_warning(run: Run, path: Path, prefi
     code, _, err = run("add", "app", "--write", prefix)
     assert (code, permissions(path, "app")) == (ExitCode.OK, [f"write {prefix}"])
     assert warning in err if warning else not err
-    assert run("remove", "app", "--write", prefix)[2] == ""
+    (note,) = run("remove", "app", "--write", prefix)[2].splitlines()
+    assert "copy it to every node, or use --cluster" in note
 
 
 def test_variables_for_a_connection_do_not_affect_the_file(
