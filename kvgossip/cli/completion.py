@@ -61,7 +61,6 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip completion bash",
     )
     parser.add_argument("shell", choices=SHELLS, help="the shell to generate the script for")
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

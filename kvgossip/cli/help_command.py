@@ -17,7 +17,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "command", metavar="COMMAND", nargs="*", help="the command to describe (default: list all commands)"
     )
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

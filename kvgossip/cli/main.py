@@ -174,7 +174,10 @@ def build_parser(only: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"kvgossip {__version__}")
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=Parser)
     for name in COMMANDS if only is None else (only,):
-        import_module(f"kvgossip.cli.{COMMANDS[name]}").add_command(commands)
+        module = import_module(f"kvgossip.cli.{COMMANDS[name]}")
+        module.add_command(commands)
+        if hasattr(module, "run"):  # the actions of a command, such as `sim check`, set their own
+            commands.choices[name].set_defaults(run=module.run)
     prepend_summaries(parser)
     add_configuration(parser)
     parser.set_defaults(build=build_parser)

@@ -16,7 +16,6 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip declare-complete --url http://n4.example:7700",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

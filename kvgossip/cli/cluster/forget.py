@@ -35,7 +35,6 @@ def add_command(commands: Commands) -> None:
         " a network partition",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -34,7 +34,6 @@ def add_command(commands: Commands) -> None:
     )
     add_output(parser, "table")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -78,7 +78,6 @@ def add_command(commands: Commands) -> None:
     )
     add_format(parser, "with --list, the output format (default: table)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -21,7 +21,6 @@ def add_command(commands: Commands) -> None:
         help="a node of the other cluster; add :PORT if its peer port is not 7701",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -43,7 +43,6 @@ def add_command(commands: Commands) -> None:
         " exit with 7 and keep the node running; without DURATION there is no limit (default: leave now)",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

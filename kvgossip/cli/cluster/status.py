@@ -35,7 +35,6 @@ def add_command(commands: Commands) -> None:
     add_wide(parser)
     add_output(parser, "table")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

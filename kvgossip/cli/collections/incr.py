@@ -30,7 +30,6 @@ def add_command(commands: Commands) -> None:
         help="a retry with the same TEXT on the same node within an hour is not counted again",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

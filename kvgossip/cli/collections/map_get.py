@@ -26,7 +26,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("--sum", action="store_true", help="print the sum of all integer fields")
     add_format(parser, "the output format (default: json for a whole map, otherwise plain)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

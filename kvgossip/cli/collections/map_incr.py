@@ -19,7 +19,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("field", metavar="FIELD", help="the field that holds the counter")
     add_amount(parser)
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

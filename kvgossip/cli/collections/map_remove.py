@@ -19,7 +19,6 @@ def add_command(commands: Commands) -> None:
         "--all", action="store_true", help="delete the whole map, and print the number of fields removed"
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

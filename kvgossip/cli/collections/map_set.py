@@ -20,7 +20,6 @@ def add_command(commands: Commands) -> None:
     add_ttl(parser, "expire the field after this time, such as 90s, 15m, 1h30m or 7d")
     parser.add_argument("--type", type=header_text, help="the content type, such as application/json")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -18,7 +18,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("members", metavar="MEMBER", nargs="+", help="the members to add")
     add_ttl(parser, "expire these members after this time, such as 90s, 15m, 1h30m or 7d")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

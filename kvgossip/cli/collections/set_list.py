@@ -20,7 +20,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("--count", action="store_true", help="print only the number of members")
     add_format(parser, "json prints an array (default: plain)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

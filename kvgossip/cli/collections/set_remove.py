@@ -18,7 +18,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("members", metavar="MEMBER", nargs="*", help="the members to remove")
     parser.add_argument("--all", action="store_true", help="delete the whole set")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

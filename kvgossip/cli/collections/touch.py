@@ -31,7 +31,6 @@ def add_command(commands: Commands) -> None:
         "--kind", choices=("kv", "set", "map"), default="kv", help="the data type of KEY (default: kv)"
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -21,7 +21,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("metric", choices=METRICS, help="the metric to aggregate")
     add_output(parser, "table")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

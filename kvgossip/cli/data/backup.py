@@ -34,7 +34,6 @@ def add_command(commands: Commands) -> None:
         help="back up the node even if it may lack data; the backup is marked as partial",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

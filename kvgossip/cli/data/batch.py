@@ -29,7 +29,6 @@ def add_command(commands: Commands) -> None:
         "file", metavar="FILE", nargs="?", default="-", help="the file of operations; - is stdin, the default"
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -30,7 +30,6 @@ def add_command(commands: Commands) -> None:
     add_read_options(parser)
     add_format(parser, "json prints the differences as an array (default: plain)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -49,7 +49,6 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("--allow-partial", action="store_true", help="export even if the node may lack data")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

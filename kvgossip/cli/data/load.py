@@ -28,7 +28,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("directory", metavar="DIR", type=Path, help="the directory to load")
     parser.add_argument("prefix", metavar="PREFIX", help="the prefix of the keys; '' for none")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -67,7 +67,6 @@ def add_command(commands: Commands) -> None:
     )
     add_format(parser, "with --dry-run, json prints the changes as an array (default: plain)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -24,7 +24,6 @@ def add_command(commands: Commands) -> None:
         action="store_true",
         help="start twelve nodes and the lab, a web page where you partition and heal them yourself",
     )
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -47,7 +47,6 @@ def add_command(commands: Commands) -> None:
     add_ttl(parser, "give the restored version a new TTL, such as 1h; a version that has expired needs one")
     add_output(parser, "table")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

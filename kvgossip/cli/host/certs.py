@@ -36,7 +36,6 @@ def add_command(commands: Commands) -> None:
         help="reissue the certificates of these nodes, or of all nodes, with a later expiry date and the"
         " same keys",
     )
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -20,7 +20,6 @@ def add_command(commands: Commands) -> None:
         epilog="example: kvgossip compact --url http://127.0.0.1:7710",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -25,7 +25,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "--data-dir", metavar="DIR", type=Path, required=True, help="the data directory of the stopped node"
     )
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

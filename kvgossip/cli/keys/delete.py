@@ -39,7 +39,6 @@ def add_command(commands: Commands) -> None:
     add_format(parser, "with --dry-run, json prints the keys as an array (default: plain)")
     add_context(parser)
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

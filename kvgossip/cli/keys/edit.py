@@ -37,7 +37,6 @@ def add_command(commands: Commands) -> None:
     )
     add_key(parser)
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -84,7 +84,6 @@ def add_command(commands: Commands) -> None:
     )
     add_output(parser, "plain")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -52,7 +52,6 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("--count", action="store_true", help="print only the number of keys")
     add_output(parser, "plain")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -33,7 +33,6 @@ def add_command(commands: Commands) -> None:
         help="read the output of `get -o json`, and store its value, content type and expiry time",
     )
     add_write_flags(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

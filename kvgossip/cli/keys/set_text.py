@@ -23,7 +23,6 @@ def add_command(commands: Commands) -> None:
     add_key(parser)
     parser.add_argument("text", metavar="TEXT", help="the value")
     add_write_flags(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

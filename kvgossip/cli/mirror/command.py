@@ -60,7 +60,6 @@ def add_command(commands: Commands) -> None:
     add_format(parser, "json prints each report as a JSON line (default: plain)")
     _add_cluster_flags(parser, "--from", "source")
     _add_cluster_flags(parser, "--to", "destination")
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

@@ -92,7 +92,6 @@ def add_command(commands: Commands) -> None:
     add_read_options(parser, is_typed_by_default=True)
     add_format(parser, "json prints one object with the changes and their results (default: plain)")
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:

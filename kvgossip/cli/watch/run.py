@@ -50,7 +50,6 @@ def add_command(commands: Commands) -> None:
         help="forward SIGHUP to the program, like SIGQUIT and SIGUSR1, instead of stopping it",
     )
     add_url(parser)
-    parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
