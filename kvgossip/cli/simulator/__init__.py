@@ -4,5 +4,5 @@ A *seed* determines an entire run: nodes, clients, faults and the final heal. A 
 that a checker must detect (``sim/mutants.py``).
 
 Start with ``sim``, which defines the command, and ``jobs``, which has the flags and runners that its actions
-share. ``experiments`` and the modules named after the other simulations add further actions.
+share. ``experiments``, ``scenarios`` and the modules named after the other simulations add further actions.
 """

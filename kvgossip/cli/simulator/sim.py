@@ -13,17 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.simulator import (
-    bootstrap,
-    datatypes,
-    experiments,
-    glomers,
-    jobs,
-    members,
-    progress,
-    replay,
-    ttl,
-)
+from kvgossip.cli.simulator import experiments, glomers, jobs, members, replay, scenarios, ttl
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -78,10 +68,10 @@ def add_command(commands: Commands) -> None:
     check.add_argument("--trace", action="store_true", help="print every event of each run; uses one process")
     check.set_defaults(run=run_check)
     members.add_action(actions)
-    datatypes.add_action(actions)
+    scenarios.add_action(actions, "datatypes")
     ttl.add_action(actions)
-    bootstrap.add_action(actions)
-    progress.add_action(actions)
+    scenarios.add_action(actions, "bootstrap")
+    scenarios.add_action(actions, "progress")
     glomers.add_action(actions)
     replay.add_action(actions)
     mutants = actions.add_parser(
