@@ -37,6 +37,7 @@ from kvgossip.api.routes.route import (
     ResponseSpec,
     Route,
     get_and_head,
+    raw_response,
 )
 from kvgossip.api.session import SESSION_HEADER
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
@@ -51,12 +52,8 @@ def _json_spec(status_code: int, description: str, schema: str = "Object") -> Re
     return ResponseSpec(status_code, description, schema=schema)
 
 
-def _text_spec(description: str) -> ResponseSpec:
-    return ResponseSpec(200, description, (), "text/plain", "")
-
-
 def _event_stream_routes(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
-    stream = ResponseSpec(200, "A stream of server-sent events", (), EVENT_STREAM_TYPE, "")
+    stream = raw_response(EVENT_STREAM_TYPE, "A stream of server-sent events")
     problems = (Problem.TOO_MANY_LISTENERS, Problem.NOT_READY)
     return get_and_head(path, admin_endpoint(handler), OBSERVE, summary, stream, problems=problems)
 
@@ -80,13 +77,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint_with_query(backup.get),
         (Action.OPERATE, Action.READ),
         "Stream a point-in-time backup of this node",
-        ResponseSpec(
-            200,
-            "A backup in the format that `kvgossip restore` reads",
-            (),
-            "application/octet-stream",
-            "",
-        ),
+        raw_response("application/octet-stream", "A backup in the format that `kvgossip restore` reads"),
         problems=(
             Problem.TOO_MANY_BACKUPS,
             Problem.OVERLOADED,
@@ -102,7 +93,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(health.livez),
         PUBLIC,
         "Check liveness",
-        _text_spec("The process is working"),
+        raw_response("text/plain", "The process is working"),
         problems=(Problem.NOT_READY,),
     ),
     *get_and_head(
@@ -110,7 +101,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(health.readyz),
         PUBLIC,
         "Check readiness",
-        _text_spec("The node is ready to serve clients"),
+        raw_response("text/plain", "The node is ready to serve clients"),
         problems=(Problem.NOT_READY, Problem.DISK_STALLED),
     ),
     *get_and_head(
@@ -118,8 +109,8 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         admin_endpoint(metrics.get),
         OBSERVE,
         "Get Prometheus metrics",
-        _text_spec("The metrics"),
-        ResponseSpec(200, "The metrics", (), "application/openmetrics-text", ""),
+        raw_response("text/plain", "The metrics"),
+        raw_response("application/openmetrics-text", "The metrics"),
     ),
     *get_and_head(
         "/v1/account",

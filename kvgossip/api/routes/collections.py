@@ -18,6 +18,7 @@ from kvgossip.api.routes.keys import (
     VERSION_HEADERS,
     WATCH_RESPONSE,
     WRITE_HEADERS,
+    deleted_response,
 )
 from kvgossip.api.routes.route import (
     BODY_PROBLEMS,
@@ -29,6 +30,7 @@ from kvgossip.api.routes.route import (
     ResponseSpec,
     Route,
     get_and_head,
+    raw_response,
 )
 from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Key, Kind
@@ -94,13 +96,13 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
     path, name = f"/v1/{kind.name.lower()}", ELEMENT_NOUNS[kind]
     is_map = kind is Kind.MAP
     page = "Fields" if is_map else "SetMembers"
-    field_value = ResponseSpec(
-        200, "With `field`, the stored value of that field", (*VERSION_HEADERS, "Kv-Expires"), "*/*", ""
+    field_value = raw_response(
+        "*/*", "With `field`, the stored value of that field", (*VERSION_HEADERS, "Kv-Expires")
     )
     member_exists = ResponseSpec(204, "The member is in the set", (*VERSION_HEADERS, "Kv-Expires"))
     changed = ResponseSpec(200, "The number of members that were added and removed", (), schema="Changed")
-    counter_value = ResponseSpec(
-        200, "With `add`, the new value of the field on this node", _UPDATE_HEADERS, "text/plain", ""
+    counter_value = raw_response(
+        "text/plain", "With `add`, the new value of the field on this node", _UPDATE_HEADERS
     )
     return (
         *get_and_head(
@@ -111,7 +113,7 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
             ResponseSpec(
                 200, f"One page of {elements} or, with `count`, their number", ("Kv-Expires",), schema=page
             ),
-            ResponseSpec(200, f"As JSON Lines, one batch line per {name}", (), JSON_LINES_TYPE, ""),
+            raw_response(JSON_LINES_TYPE, f"As JSON Lines, one batch line per {name}"),
             field_value if is_map else member_exists,
             ResponseSpec(304, "The version matches `If-None-Match`", (*VERSION_HEADERS, "Kv-Expires")),
             ResponseSpec(404, f"The requested {name} does not exist on this node"),
@@ -170,13 +172,7 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
             WRITE,
             f"Delete {noun}, or one of its {elements}",
             (
-                ResponseSpec(
-                    200,
-                    f"The number of {elements} that were deleted, and the number that were kept because they"
-                    " were written later",
-                    (),
-                    schema="Deleted",
-                ),
+                deleted_response(elements),
                 ResponseSpec(202, ACKS_PENDING, WRITE_HEADERS),
                 ResponseSpec(204, f"The requested {name} was removed, or did not exist", WRITE_HEADERS),
             ),
@@ -190,12 +186,9 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
             READ,
             f"List the names of {kind.name.lower()}s, or watch their {elements}",
             ResponseSpec(200, "One page of names", (), schema="Page"),
-            ResponseSpec(
-                200,
-                f"As JSON Lines, one batch line for every {name} of every {kind.name.lower()}",
-                (),
+            raw_response(
                 JSON_LINES_TYPE,
-                "",
+                f"As JSON Lines, one batch line for every {name} of every {kind.name.lower()}",
             ),
             WATCH_RESPONSE,
             problems=LIST_PROBLEMS,

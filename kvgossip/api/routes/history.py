@@ -19,6 +19,7 @@ from kvgossip.api.routes.route import (
     ResponseSpec,
     Route,
     get_and_head,
+    raw_response,
 )
 from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
@@ -38,7 +39,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
             READ,
             f"List the versions of a {type_name} key, or read the value of one",
             ResponseSpec(200, "The versions, newest first", schema="Versions"),
-            ResponseSpec(200, "With `version`, its value", ("Kv-Stamp", "Kv-Dot", "Kv-Expires"), "*/*", ""),
+            raw_response("*/*", "With `version`, its value", ("Kv-Stamp", "Kv-Dot", "Kv-Expires")),
             problems=(*_READ_PROBLEMS, *_VERSION_PROBLEMS),
             query=(*versions.KEY_PARAMETERS, *FRESHNESS_PARAMETERS),
             headers=(SESSION_HEADER,),

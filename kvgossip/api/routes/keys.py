@@ -25,6 +25,7 @@ from kvgossip.api.routes.route import (
     ResponseSpec,
     Route,
     get_and_head,
+    raw_response,
 )
 from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
@@ -46,10 +47,16 @@ _PUT_PARAMETERS = ("ttl", *writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
 _DELETE_PARAMETERS = (*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
 
 ACKS_PENDING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
-WATCH_RESPONSE = ResponseSpec(
-    200, "With `watch`, a stream of the current values and subsequent changes", (), JSON_LINES_TYPE, ""
+WATCH_RESPONSE = raw_response(
+    JSON_LINES_TYPE, "With `watch`, a stream of the current values and subsequent changes"
 )
+_NO_VALUE = "The key has no value on this node. `Kv-Deleted` is set if it was deleted"
 _VALUE_BODY = ("application/octet-stream", "Bytes")
+
+
+def deleted_response(items: str) -> ResponseSpec:
+    kept = "the number that were kept because they were written later"
+    return ResponseSpec(200, f"The number of {items} that were deleted, and {kept}", schema="Deleted")
 
 
 def _range_routes(
@@ -62,19 +69,10 @@ def _range_routes(
             DataAdapter(listing.get, TargetScope.PREFIX, kind),
             READ,
             f"List, count or watch {noun}",
-            ResponseSpec(
-                200,
-                "One page of keys or, with `count`, the number of keys",
-                (),
-                "application/json",
-                "PageOrCount",
-            ),
-            ResponseSpec(
-                200,
-                "As JSON Lines, one line per key, followed by the session token if there is one",
-                (),
+            ResponseSpec(200, "One page of keys or, with `count`, the number of keys", schema="PageOrCount"),
+            raw_response(
                 JSON_LINES_TYPE,
-                "",
+                "As JSON Lines, one line per key, followed by the session token if there is one",
             ),
             WATCH_RESPONSE,
             problems=LIST_PROBLEMS,
@@ -87,15 +85,7 @@ def _range_routes(
             DataAdapter(prefix_delete.delete, TargetScope.PREFIX, kind),
             WRITE,
             f"Delete {noun} by prefix",
-            (
-                ResponseSpec(
-                    200,
-                    "The number of keys that were deleted, and the number that were kept because they were"
-                    " written later",
-                    (),
-                    schema="Deleted",
-                ),
-            ),
+            (deleted_response("keys"),),
             (*WRITE_PROBLEMS, Problem.BAD_PARAMETER),
             query=(*prefix_delete.PARAMETERS, MAX_WAIT_PARAMETER),
             headers=(SESSION_HEADER,),
@@ -109,14 +99,10 @@ KEY_ROUTES: tuple[Route, ...] = (
         DataAdapter(kv.get, TargetScope.KEY, Kind.KV),
         READ,
         "Read or watch a last-write-wins key",
-        ResponseSpec(200, "The stored value", (*VERSION_HEADERS, "Kv-Expires"), "*/*", ""),
+        raw_response("*/*", "The stored value", (*VERSION_HEADERS, "Kv-Expires")),
         WATCH_RESPONSE,
         ResponseSpec(304, "The version matches `If-None-Match`", (*VERSION_HEADERS, "Kv-Expires")),
-        ResponseSpec(
-            404,
-            "The key has no value on this node. `Kv-Deleted` is set if it was deleted",
-            (*VERSION_HEADERS, "Kv-Deleted"),
-        ),
+        ResponseSpec(404, _NO_VALUE, (*VERSION_HEADERS, "Kv-Deleted")),
         problems=READ_PROBLEMS,
         query=_READ_PARAMETERS,
         headers=REQUEST_HEADERS,
@@ -158,12 +144,8 @@ KEY_ROUTES: tuple[Route, ...] = (
         WRITE,
         "Increment a counter, or reset the TTL of a key",
         (
-            ResponseSpec(
-                200,
-                "With `add`, the new value of the counter on this node",
-                _UPDATE_HEADERS,
-                "text/plain",
-                "",
+            raw_response(
+                "text/plain", "With `add`, the new value of the counter on this node", _UPDATE_HEADERS
             ),
             ResponseSpec(202, ACKS_PENDING, _UPDATE_HEADERS),
             ResponseSpec(
@@ -179,12 +161,10 @@ KEY_ROUTES: tuple[Route, ...] = (
         DataAdapter(mv.get, TargetScope.KEY, Kind.MV),
         READ,
         "Read or watch a multi-value key",
-        ResponseSpec(
-            200,
+        raw_response(
+            "*/*",
             "The key has one value, which is returned in the format that `Accept` selects",
             _MV_READ_HEADERS,
-            "*/*",
-            "",
         ),
         WATCH_RESPONSE,
         ResponseSpec(
@@ -192,11 +172,7 @@ KEY_ROUTES: tuple[Route, ...] = (
         ),
         ResponseSpec(300, "The key has several concurrent values", _MV_READ_HEADERS, "multipart/mixed", ""),
         ResponseSpec(304, "The version matches `If-None-Match`", _MV_READ_HEADERS),
-        ResponseSpec(
-            404,
-            "The key has no value on this node. `Kv-Deleted` is set if it was deleted",
-            (*_CONTEXT_HEADERS, "Kv-Deleted"),
-        ),
+        ResponseSpec(404, _NO_VALUE, (*_CONTEXT_HEADERS, "Kv-Deleted")),
         problems=(*READ_PROBLEMS, Problem.BAD_CONTEXT, Problem.NOT_ACCEPTABLE),
         query=(*_READ_PARAMETERS, mv.CLOCK_PARAMETER),
         headers=("Accept", *_MV_REQUEST_HEADERS),
@@ -255,12 +231,9 @@ KEY_ROUTES: tuple[Route, ...] = (
         ANY_ACCOUNT,
         "Run a batch of operations, one per JSON line; permissions are checked for each operation",
         (
-            ResponseSpec(
-                200,
-                "One result per line, in request order, followed by the session token if there is one",
-                (),
+            raw_response(
                 JSON_LINES_TYPE,
-                "",
+                "One result per line, in request order, followed by the session token if there is one",
             ),
         ),
         (*BODY_PROBLEMS, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),

@@ -1,6 +1,6 @@
 """The definition of a route, and the permissions and groups of problems that many routes declare."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from kvgossip.api.http.problem import Problem
@@ -64,6 +64,11 @@ class Route:
         return self.path.partition("{")[0]
 
 
+def raw_response(media: str, description: str, headers: tuple[str, ...] = ()) -> ResponseSpec:
+    """Document a 200 response whose body has no schema."""
+    return ResponseSpec(200, description, headers, media, "")
+
+
 def get_and_head(
     path: str,
     adapter: Adapter,
@@ -75,20 +80,8 @@ def get_and_head(
     headers: tuple[str, ...] = (),
 ) -> tuple[Route, Route]:
     without_body = tuple(ResponseSpec(spec.status, spec.description, spec.headers) for spec in responses)
-    return (
-        Route("GET", path, adapter, permissions, summary, responses, problems, query, headers),
-        Route(
-            "HEAD",
-            path,
-            adapter,
-            permissions,
-            f"{summary} (headers only)",
-            without_body,
-            problems,
-            query,
-            headers,
-        ),
-    )
+    get = Route("GET", path, adapter, permissions, summary, responses, problems, query, headers)
+    return get, replace(get, method="HEAD", summary=f"{summary} (headers only)", responses=without_body)
 
 
 # -- the problems that data routes declare for the OpenAPI document

@@ -16,7 +16,7 @@ from kvgossip.api.routes.admin import ADMIN_ROUTES
 from kvgossip.api.routes.collections import COLLECTION_ROUTES
 from kvgossip.api.routes.history import HISTORY_ROUTES
 from kvgossip.api.routes.keys import KEY_ROUTES
-from kvgossip.api.routes.route import ANY_ACCOUNT, PUBLIC, ResponseSpec, Route, get_and_head
+from kvgossip.api.routes.route import ANY_ACCOUNT, PUBLIC, ResponseSpec, Route, get_and_head, raw_response
 from kvgossip.api.ui import handlers
 from kvgossip.runtime.node import Node
 
@@ -25,7 +25,7 @@ _HEADERS = ("ETag", "Referrer-Policy")
 
 
 def _page_routes(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
-    ok = ResponseSpec(200, "The HTML page", _HEADERS, "text/html", "")
+    ok = raw_response("text/html", "The HTML page", _HEADERS)
     not_modified = ResponseSpec(304, "The cached page is still current", _HEADERS)
     return get_and_head(path, admin_endpoint(handler), PUBLIC, summary, ok, not_modified)
 
