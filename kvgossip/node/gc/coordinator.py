@@ -60,8 +60,6 @@ class GcStatus:
     """The time of the oldest tombstone, or None if there is none."""
     gc_horizon: int
     """The number of the GC horizon in effect."""
-    until_ms: int
-    """The wall time up to which that horizon lets tombstones be removed. 0 until one has been agreed."""
     is_behind: bool
     """True if this node knows of a later horizon, but still lacks some of its writes."""
     blocked_by: tuple[TrackedMember, ...]
@@ -190,7 +188,6 @@ class GcCoordinator:
             tombstone_count=self._store.tombstone_count,
             oldest_ms=self._backlog.oldest_tombstone_ms(),
             gc_horizon=self._horizon_state.effective.number,
-            until_ms=stamp_ms(self._horizon_state.stable_stamp),
             is_behind=self._horizon_state.is_behind,
             blocked_by=tuple(peer for peer in self._table.expected_members() if self._blocks_gc(peer)),
         )

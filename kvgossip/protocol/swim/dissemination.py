@@ -64,7 +64,6 @@ class MemberUpdateQueue:
         self._items: dict[ReplicaId, list[_QueuedUpdate]] = {}
         self._next_round_ms: int | None = None
         self._last_round_ms = 0
-        self.sent_count = 0
 
     def __len__(self) -> int:
         return sum(map(len, self._items.values()))
@@ -111,7 +110,6 @@ class MemberUpdateQueue:
         self._drop_fully_transmitted(member_count)
         if not chosen:
             return None
-        self.sent_count += 1
         records = tuple(item.update for item in chosen if isinstance(item.update, Record))
         claims = tuple(item.update for item in chosen if isinstance(item.update, Claim))
         return MemberNews(records, claims)

@@ -230,7 +230,6 @@ class _RelayedPing:
     requester: Address
     sequence: int
     """The requester's sequence number, under which the ack or nack is returned."""
-    target: ReplicaId
     nack_ms: int
     """When to send a nack if the target has not responded."""
 
@@ -249,7 +248,7 @@ class PingRelay:
             return
         sequence = self._pinger.ping(target)
         nack_ms = now_ms + self._pinger.timeout_ms(target)
-        self._relayed[sequence] = _RelayedPing(sender, request.sequence, request.target, nack_ms)
+        self._relayed[sequence] = _RelayedPing(sender, request.sequence, nack_ms)
 
     def is_awaiting(self, ack: Ack) -> bool:
         return ack.sequence in self._relayed

@@ -23,8 +23,6 @@ class Faults:
     _changed_at_ms: float | None = None
     frames_dropped_to: int = 0
     frames_dropped_from: int = 0
-    handshakes_dropped: int = 0
-    """Handshakes that were blocked, temporarily or until they timed out."""
 
     @property
     def dropping_to(self) -> frozenset[Address]:

@@ -260,10 +260,7 @@ class LinkOpener:
 
     async def _block_while_partitioned(self, peer: Address) -> None:
         """Stall the handshake for as long as fault injection blocks the peer."""
-        if self._faults is None or not self._faults.is_partitioned_from(peer):
-            return
-        self._faults.handshakes_dropped += 1
-        while self._faults.is_partitioned_from(peer):
+        while self._faults is not None and self._faults.is_partitioned_from(peer):
             await asyncio.sleep(_PARTITION_POLL_S)
 
 

@@ -42,12 +42,11 @@ class MemberCluster:
         node_count: int,
         seed: int,
         *,
-        tuning: Tuning | None = None,
         zones: tuple[str, ...] = ("",),
         cross_zone_delay_us: int = 0,
     ) -> None:
         """Assign nodes to ``zones`` round-robin. Frames between zones take ``cross_zone_delay_us`` longer."""
-        self.tuning = tuning or Tuning()
+        self.tuning = Tuning()
         self.rng = Random(f"members {seed}")
         self.scheduler = Scheduler()
         self.injected: FaultCounts = Counter()

@@ -111,7 +111,6 @@ class SimNetwork:
         self.zones: dict[Address, str] = {}
         self.wan_link: WanLink | None = None
         """None if zones are as close to each other as the nodes of one zone."""
-        self.frame_count = 0
         self.byte_count = 0
         self.on_frame: OnFrame | None = None
         """Called with every frame while a run is recorded."""
@@ -142,7 +141,6 @@ class SimNetwork:
 
         Random loss returns True, because the sender is not meant to notice it.
         """
-        self.frame_count += 1
         self.byte_count += len(data)
         if self._is_dropped(source, target):
             self._notify_recorder(source, target, data, None)
