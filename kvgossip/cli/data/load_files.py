@@ -75,15 +75,14 @@ def find_files(directory: Path, prefix: str) -> Iterator[SourceFile]:
         subdirectories.sort()
         for name in sorted(names):
             path = Path(parent, name)
+            key = key_prefix + os.fsencode(path.relative_to(directory).as_posix())
             try:
                 status = path.stat()
             except OSError:  # a dangling symlink, which is reported when it is opened
-                yield SourceFile(path, key_prefix + os.fsencode(path.relative_to(directory).as_posix()), 0)
+                yield SourceFile(path, key, 0)
                 continue
             if stat.S_ISREG(status.st_mode):
-                yield SourceFile(
-                    path, key_prefix + os.fsencode(path.relative_to(directory).as_posix()), status.st_size
-                )
+                yield SourceFile(path, key, status.st_size)
 
 
 def may_have_keys(url: str | Nodes, prefix: str) -> bool:

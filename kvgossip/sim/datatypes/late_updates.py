@@ -227,7 +227,6 @@ def _deliver_late(
 
 def _expect(cluster: ThreeNodeCluster, key: Key, expected: str | None) -> None:
     for node in cluster.nodes:
-        value = cluster.read(node, key)
-        actual = None if value is None else value.body.decode()
+        actual = cluster.read_text(node, key)
         if actual != expected:
             raise Violation("LateNews", f"{node.address} shows {actual} of {key!r}, not {expected}")
