@@ -567,7 +567,7 @@ class Tuning:
 
     script_timeout_ms: int = 5_000
     """How long a Redis client's Lua script may run before it is stopped and undone. All other writes on the
-    node wait for a running script."""
+    node wait for a running script. The time for deleting keys that it has listed does not count."""
 
     redis_idle_ms: int = 0
     """The time after which an idle Redis client that is not a subscriber is disconnected. 0 means never.

@@ -7,6 +7,7 @@ from functools import lru_cache
 
 from kvgossip.model.database_names import DATABASE_COUNT
 from kvgossip.resp.replies import CommandError
+from kvgossip.service.keyspace.keyspace import Keyspace
 
 INT64_MAX = (1 << 63) - 1
 PATTERN_BYTES_MAX = 2_048
@@ -28,6 +29,8 @@ _TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
 _CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 """One item of a class: an escaped character, a range, or any other character."""
 _MATCHES_NOTHING = b"(?!)"
+_COMPARISONS_PER_COST = 4_096
+_COMPILED_BYTES_PER_COST = 2
 
 
 def parse_integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
@@ -77,6 +80,23 @@ def expiry_ms(text: bytes, command: str, *, unit_ms: int, since_ms: int, must_be
 def literal_prefix(pattern: bytes) -> bytes:
     """Return the part of a glob pattern before its first special character."""
     return re.split(rb"[*?\[\\]", pattern, maxsplit=1)[0]
+
+
+def match_cost(pattern: bytes, name: bytes) -> int:
+    """Return the ``Keyspace.cost`` of matching a name in the worst case, which is 0 for ordinary lengths."""
+    return len(pattern) * len(name) // _COMPARISONS_PER_COST
+
+
+def metered_glob(keyspace: Keyspace, pattern: bytes) -> Callable[[bytes], object]:
+    """Like ``compile_glob``, but charge the client for compiling the pattern and for each match."""
+    keyspace.cost += min(len(pattern), PATTERN_BYTES_MAX) // _COMPILED_BYTES_PER_COST
+    matches = compile_glob(pattern)
+
+    def metered(name: bytes) -> object:
+        keyspace.cost += match_cost(pattern, name)
+        return matches(name)
+
+    return metered
 
 
 @lru_cache(maxsize=256)

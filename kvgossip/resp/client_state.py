@@ -190,12 +190,18 @@ class ServerState:
     """The clients in WAIT or WAITAOF."""
     notification_flags: bytes = b"AKE"
     """The setting ``notify-keyspace-events``."""
+    wildcard_flags: bytes = field(init=False)
+    """Those of its flags that were set explicitly, and so apply to patterns such as ``*``."""
     scripts: ScriptCache = field(default_factory=ScriptCache)
     interpreter: Interpreter = field(default_factory=Interpreter)
     has_refused_script: bool = False
     last_client_id: int = 0
     expired_count: int = 0
     """Keys that a command has deleted by giving them an expiry time in the past."""
+
+    def __post_init__(self) -> None:
+        is_on = self.service.node.settings.redis_wildcard_events
+        self.wildcard_flags = self.notification_flags if is_on else b""
 
 
 @dataclass(slots=True)

@@ -338,7 +338,8 @@ class CommandPipeline:
         except Exception as error:
             return self._handle_error(execution, error)
         if isinstance(outcome, Pause):
-            if self._is_in_transaction and execution.is_large:
+            has_many_writes = len(self._keyspace.uncommitted.writes) >= MANY_ARGUMENTS
+            if self._is_in_transaction and (execution.is_large or has_many_writes):
                 self._client.node.postpone_python_gc()  # it is slow while so many objects are alive
             return NextStep.SUSPEND if outcome is Pause.SUSPENDED else NextStep.YIELD
         uses_data = execution.command.mode is not CommandMode.NO_DATA

@@ -138,6 +138,8 @@ class Settings:
     redis_scripts: str = "auto"
     """Which Redis clients may run Lua scripts: ``auto`` for those that are authenticated or on the node's
     host, ``always`` for all, or ``never``."""
+    redis_wildcard_events: bool = False
+    """Sends keyspace notifications also to Redis patterns that do not contain ``__key``, such as ``*``."""
 
     def __post_init__(self) -> None:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)

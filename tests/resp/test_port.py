@@ -229,7 +229,7 @@ def test_idle_connections_and_unfinished_commands_time_out_but_subscribers_do_no
 
 def test_a_stopping_node_replies_loading_and_closes_its_connections(port):
     client, subscriber = port.connect(), port.connect()
-    subscriber("psubscribe *")
+    subscriber("psubscribe __key*")
     client.pipeline("set k v", "get k")
     assert [client("get k") for _ in range(3)] == [b"v"] * 3
     assert subscriber.read()[0] == subscriber.read()[0] == b"pmessage"

@@ -195,3 +195,21 @@ def test_a_forbidden_channel_does_not_cost_a_subscriber_its_notifications(accoun
         assert app.read() == [b"message", b"app/news", b"2"]
         root("set app/a 1")
         assert app.read() == [b"message", b"__keyevent@0__:set", b"app/a"]
+
+
+@pytest.mark.parametrize("switch", ["CONFIG SET", "setting"])
+def test_a_pattern_that_does_not_name_the_key_channels_gets_events_only_on_request(switch):
+    wildcards = [b"*", b"*:k", b"_*", b"__*", b"?*", b"[_]*", b"*key*"]
+    with redis_port(redis_wildcard_events=switch == "setting") as port:
+        client, relay, mixed = port.connect(), port.connect(), port.connect()
+        relay.pipeline(*(("psubscribe", pattern) for pattern in wildcards))
+        if switch == "CONFIG SET":
+            mixed.pipeline("psubscribe *", "psubscribe *__keyspace@0__:*")
+            client("set old 1")
+            assert mixed.read() == [b"pmessage", b"*__keyspace@0__:*", b"__keyspace@0__:old", b"set"]
+            client("publish news 1")
+            assert [subscriber.read()[2] for subscriber in (mixed, relay, relay)] == [b"news"] * 3
+            client.pipeline("config set notify-keyspace-events K$", "set k 1")
+        else:
+            client("set k 1")
+        assert [relay.read()[1:3] for _ in wildcards] == [[name, b"__keyspace@0__:k"] for name in wildcards]

@@ -1,5 +1,6 @@
 """What other clients see while a transaction is suspended, and what happens if it cannot finish."""
 
+import asyncio
 import socket
 import struct
 import threading
@@ -132,3 +133,27 @@ def test_a_large_transaction_keeps_the_merkle_tree_right(tmp_path):
             port.node._store.tree.check_invariants()
 
         port.run(check())
+
+
+@pytest.mark.parametrize("command", ["scan 0 match", "hscan h 0 match", "sscan s 0 match", "event"])
+def test_other_work_runs_between_costly_matches(port, monkeypatch, command):
+    client, names = port.connect(), [f"{number:a>900}" for number in range(64)]
+    client("sadd", "s", *names)
+    client.pipeline(*(("set", name, 1) for name in names), *(("hset", "h", name, 1) for name in names))
+    matches, in_this_iteration = [], []
+
+    def match(name):
+        asyncio.get_running_loop().call_soon(in_this_iteration.clear)
+        in_this_iteration.append(name)
+        matches.append(len(in_this_iteration))
+
+    for module in ("arguments", "commands.pubsub"):
+        monkeypatch.setattr(f"kvgossip.resp.{module}.compile_glob", lambda _: match)
+    if command == "event":
+        monkeypatch.setattr("kvgossip.runtime.stream_budget.SLICE_S", 0)
+        client("psubscribe", *(f"__key*{name}" for name in names))
+        port.connect()("set k 1")
+    else:
+        client(*command.split(), "*" + "?" * 800)
+    until(lambda: len(matches) >= len(names), "all names are matched")
+    assert max(matches) <= 16

@@ -222,6 +222,11 @@ def add_command(commands: Commands) -> None:
         help="allow Redis clients to delete all keys on all nodes with FLUSHDB or FLUSHALL",
     )
     add(
+        "--redis-wildcard-events",
+        action="store_true",
+        help="send keyspace notifications also to Redis patterns that do not contain __key, such as *",
+    )
+    add(
         "--redis-scripts",
         choices=("auto", "always", "never"),
         help="when Redis clients may run Lua scripts; auto means if they are authenticated or on this host"

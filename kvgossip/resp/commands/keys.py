@@ -11,10 +11,10 @@ from kvgossip.model.ids import Kind, kind_of
 from kvgossip.node.read_path.view import View
 from kvgossip.resp.arguments import (
     SYNTAX_ERROR,
-    compile_glob,
     expiry_ms,
     is_integer,
     literal_prefix,
+    metered_glob,
     parse_database,
 )
 from kvgossip.resp.client_state import (
@@ -31,7 +31,7 @@ from kvgossip.service.keyspace import databases, generic, listing
 from kvgossip.service.keyspace.fingerprint import read_fingerprint
 from kvgossip.service.keyspace.key_types import look_up, require_no_collection
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
-from kvgossip.service.keyspace.naming import available_databases, require_writable, string_key
+from kvgossip.service.keyspace.naming import available_databases, require_writable
 
 COMMANDS = CommandTable()
 _TYPE_NAMES = {None: "none", Kind.KV: "string", Kind.MAP: "hash", Kind.SET: "set"}
@@ -39,25 +39,12 @@ _TWO_KEYS = (1, 2, 1)
 _KEY_AFTER_SUBCOMMAND = (2, 2, 1)
 _TTL_OF_MISSING_KEY = -2
 _TTL_OF_PERSISTENT_KEY = -1
-_COMPARISONS_PER_ROW_READ = 4_096
 
 
 @COMMANDS.add("unlink", -2, CommandMode.WRITE, ALL_KEYS)
 @COMMANDS.add("del", -2, CommandMode.WRITE, ALL_KEYS)
 def delete(client: RedisClient, *keys: bytes) -> Steps[Reply]:
-    for name in keys:
-        require_writable(client.keyspace, [name])
-        yield
-    yield from client.keyspace.require_known(string_key(client.keyspace, name) for name in keys)
-    if client.keyspace.is_incomplete:
-        for name in keys:
-            yield from require_no_collection(client.keyspace, name)
-            yield
-    deleted = 0
-    for name in dict.fromkeys(keys):
-        deleted += yield from generic.delete(client.keyspace, name)
-        yield
-    return deleted
+    return generic.delete_many(client.keyspace, keys)
 
 
 @COMMANDS.add("touch", -2, CommandMode.READ, ALL_KEYS)
@@ -291,12 +278,10 @@ def _list_keys(
 ) -> Steps[tuple[int, list[bytes]]]:
     """Return the next cursor, and the names on this page that match the pattern and the type."""
     keyspace = client.keyspace
-    matches = compile_glob(pattern)
+    matches = metered_glob(keyspace, pattern)
     matched: list[bytes] = []
 
     def visit(view: View, name: bytes) -> None:
-        worst_case_comparisons = len(pattern) * len(name)
-        keyspace.cost += worst_case_comparisons // _COMPARISONS_PER_ROW_READ
         if matches(name) and (type_name is None or type_name == _TYPE_NAMES[kind_of(view.key)].encode()):
             keyspace.result.charge(len(name))
             matched.append(name)

@@ -5,18 +5,20 @@ Permissions apply to channel names as they do to keys: an account with ``write c
 because delivery checks each message. Channels do not belong to a database.
 
 A client that subscribes to keyspace notifications, on channels such as ``__keyspace@0__:NAME``, gets a
-*notifier*: a task that turns the node's key changes into messages.
+*notifier*: a task that turns the node's key changes into messages. A *wildcard* subscription is a pattern
+that matches those channels without naming them, such as ``*``. It gets only the events that were switched on
+explicitly, because programs that use such a pattern expect the default of Redis, which sends none.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.database_names import DatabaseKey
 from kvgossip.model.permissions import Action, Permission
 from kvgossip.model.pubsub import PAYLOAD_BYTES_MAX, TOPIC_BYTES_MAX, Publication, Topic, TopicKind
-from kvgossip.resp.arguments import compile_glob, literal_prefix
+from kvgossip.resp.arguments import compile_glob, literal_prefix, match_cost, metered_glob
 from kvgossip.resp.broker import Delivery
 from kvgossip.resp.client_state import NO_KEYS, CommandMode, CommandTable, RedisClient
 from kvgossip.resp.replies import CommandError, PushMessages, Reply, encode, error_text
@@ -48,7 +50,7 @@ def _publish(kind: TopicKind, client: RedisClient, name: bytes, payload: bytes) 
         if broker.subscribers.matches(topic, channel):
             topics.append(topic)
             subscriber_count += broker.subscribers.count(topic)
-        client.keyspace.cost += _match_cost(topic.name, name)
+        client.keyspace.cost += 1 + match_cost(topic.name, name)
         yield
     client.keyspace.cost += len(payload) // BYTES_PER_COST
     broker.hold(client.held_messages, Delivery(Publication(channel, payload), topics))
@@ -70,19 +72,14 @@ async def _subscribe(kind: TopicKind, client: RedisClient, *names: bytes) -> Rep
     """Subscribe on this node. The pipeline withholds the confirmations until the other nodes know of it."""
     distinct_names = list(dict.fromkeys(names))
     _check_limits(client, kind, distinct_names)
-    is_pattern = kind is TopicKind.PATTERN
-    wants_keyspace_events = False
     matchers = {}
-    for name in distinct_names:
+    for name in distinct_names if kind is TopicKind.PATTERN else ():
         await client.node.streams.time_slices.take()
-        if is_pattern:
-            matchers[name] = compile_glob(name)
-        if kind is not TopicKind.SHARD_CHANNEL and may_match_notifications(name, is_pattern=is_pattern):
-            wants_keyspace_events = True
+        matchers[name] = compile_glob(name)
     pushes = await _confirmations(client, kind, names, is_subscribe=True)
     await client.server.broker.wait_until_sent()  # earlier messages are not for this subscription
-    if wants_keyspace_events and client.keyspace_notifier is None:
-        await start_keyspace_notifier(client)
+    if _needs_notifier(client, kind, distinct_names):
+        await _start_notifier(client)
     client.patterns.update(matchers)
     for name in distinct_names:
         client.subscribe(Topic(kind, name))
@@ -145,13 +142,12 @@ def pubsub(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Steps[R
 
 
 def _list_topics(client: RedisClient, kind: TopicKind, pattern: bytes) -> Steps[list[bytes]]:
-    matches = compile_glob(pattern)
+    matches = metered_glob(client.keyspace, pattern)
     names = []
     for name in client.server.broker.subscribers.names(kind):
         if _visible_count(client, Topic(kind, name)) and matches(name):
             client.keyspace.result.charge(len(name))
             names.append(name)
-        client.keyspace.cost += _match_cost(pattern, name)
         yield
     return names
 
@@ -168,10 +164,6 @@ def _reported_count(client: RedisClient, kind: TopicKind) -> int:
     """Return the count in a confirmation. Redis counts shard channels apart from the other topics."""
     shard_count = len(client.topics[TopicKind.SHARD_CHANNEL])
     return shard_count if kind is TopicKind.SHARD_CHANNEL else client.subscription_count - shard_count
-
-
-def _match_cost(pattern: bytes, name: bytes) -> int:
-    return 1 + len(pattern) * len(name) // BYTES_PER_COST
 
 
 def _check_limits(client: RedisClient, kind: TopicKind, names: Sequence[bytes]) -> None:
@@ -203,7 +195,24 @@ _ALL_CLASSES = b"g$lshzxetd"
 _CLASS_BY_EVENT = {"set": b"$", "hset": b"h", "hdel": b"h", "sadd": b"s", "srem": b"s", "expired": b"x"}
 
 
-def parse_event_flags(text: bytes) -> bytes:
+def set_event_flags(client: RedisClient, text: bytes) -> Steps[None]:
+    """Change ``notify-keyspace-events``, also for the wildcard subscriptions that already exist."""
+    server = client.server
+    # An application must not be able to silence the notifications of others.
+    may_remove = client.keyspace.caller.permit.permissions.may_operate
+    server.notification_flags = _parse_event_flags(text + (b"" if may_remove else server.notification_flags))
+    server.wildcard_flags = _parse_event_flags(text + (b"" if may_remove else server.wildcard_flags))
+    for subscriber in list(server.clients):
+        if _needs_notifier(subscriber, TopicKind.PATTERN, subscriber.patterns):
+            try:
+                _attach_notifier(subscriber, KeyEvents(subscriber.keyspace.caller))
+            except KvGossipError as error:
+                subscriber.output.close_gracefully(error_text(error))
+        client.keyspace.cost += len(subscriber.patterns)
+        yield
+
+
+def _parse_event_flags(text: bytes) -> bytes:
     """Return a value of ``notify-keyspace-events`` in the form in which Redis reports it."""
     flags = set(text.replace(b"A", _ALL_CLASSES))
     if not flags <= set(_ALL_CLASSES + b"KEmn"):
@@ -212,20 +221,40 @@ def parse_event_flags(text: bytes) -> bytes:
     return classes + bytes(flag for flag in b"nKEm" if flag in flags)
 
 
-def may_match_notifications(name: bytes, *, is_pattern: bool) -> bool:
-    """Return True if a subscription can match a ``__key...`` channel, as the pattern ``__k*`` can."""
-    if name.startswith(_CHANNEL_PREFIX):
-        return True
-    return is_pattern and _CHANNEL_PREFIX.startswith(literal_prefix(name))
+def _flags_for(client: RedisClient, pattern: bytes) -> bytes:
+    server = client.server
+    return server.notification_flags if _CHANNEL_PREFIX in pattern else server.wildcard_flags
 
 
-async def start_keyspace_notifier(client: RedisClient) -> None:
+def _needs_notifier(client: RedisClient, kind: TopicKind, names: Iterable[bytes]) -> bool:
+    """Return True if the client has no notifier, although one of these subscriptions can get events."""
+    if client.keyspace_notifier is not None or kind is TopicKind.SHARD_CHANNEL:
+        return False
+    return any(
+        name.startswith(_CHANNEL_PREFIX)
+        or (
+            kind is TopicKind.PATTERN
+            and _CHANNEL_PREFIX.startswith(literal_prefix(name))
+            and (_CHANNEL_PREFIX in name or client.server.wildcard_flags)
+        )
+        for name in names
+    )
+
+
+async def _start_notifier(client: RedisClient) -> None:
     events = KeyEvents(client.keyspace.caller)
     try:
         await events.start()
     except BaseException:
         events.close()
         raise
+    _attach_notifier(client, events)
+
+
+def _attach_notifier(client: RedisClient, events: KeyEvents) -> None:
+    if client.keyspace_notifier is not None:  # CONFIG SET has started one in the meantime
+        events.close()
+        return
     client.keyspace_notifier = asyncio.create_task(_notify(client, events))
     client.keyspace_notifier.add_done_callback(lambda _: events.close())
 
@@ -237,7 +266,7 @@ async def _notify(client: RedisClient, events: KeyEvents) -> None:
             pushes = PushMessages()
             for key, event in await events.next():
                 await client.node.streams.time_slices.take()
-                _add_messages(client, pushes, key, event)
+                await _add_messages(client, pushes, key, event)
                 if len(pushes) >= PUSH_BATCH_SIZE:
                     await client.output.push(encode(pushes, client.protocol))
                     pushes.clear()
@@ -247,20 +276,22 @@ async def _notify(client: RedisClient, events: KeyEvents) -> None:
         client.output.close_gracefully(error_text(error))
 
 
-def _add_messages(client: RedisClient, pushes: PushMessages, key: DatabaseKey, event: str) -> None:
-    flags = client.server.notification_flags
+async def _add_messages(client: RedisClient, pushes: PushMessages, key: DatabaseKey, event: str) -> None:
     event_name = event.encode()
-    if b"A" not in flags and _CLASS_BY_EVENT.get(event, b"g") not in flags:
-        return
     for flag, channel, message in (
         (b"K", b"__keyspace@%d__:%b" % (key.database, key.name), event_name),
         (b"E", b"__keyevent@%d__:%b" % (key.database, event_name), key.name),
     ):
-        if flag in flags:
-            if channel in client.topics[TopicKind.CHANNEL]:
-                pushes.append([b"message", channel, message])
-            pushes += [
-                [b"pmessage", pattern, channel, message]
-                for pattern, matches in client.patterns.items()
-                if matches(channel)
-            ]
+        if not _enables(client.server.notification_flags, flag, event):
+            continue
+        if channel in client.topics[TopicKind.CHANNEL]:
+            pushes.append([b"message", channel, message])
+        for pattern, matches in list(client.patterns.items()):
+            if _enables(_flags_for(client, pattern), flag, event):
+                await client.node.streams.time_slices.take()
+                if matches(channel) and pattern in client.patterns:
+                    pushes.append([b"pmessage", pattern, channel, message])
+
+
+def _enables(flags: bytes, channel_flag: bytes, event: str) -> bool:
+    return channel_flag in flags and (b"A" in flags or _CLASS_BY_EVENT.get(event, b"g") in flags)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import ID_MAX, Key, Kind
 from kvgossip.node.read_path.view import View
-from kvgossip.resp.arguments import INT64_MAX, SYNTAX_ERROR, compile_glob, parse_integer
+from kvgossip.resp.arguments import INT64_MAX, SYNTAX_ERROR, metered_glob, parse_integer
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.service.keyspace import collections, listing
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
@@ -47,7 +47,7 @@ def parse_scan(cursor: bytes, arguments: Sequence[bytes], extra_option: bytes = 
 
 
 def scan_collection(keyspace: Keyspace, kind: Kind, name: bytes, options: ScanOptions) -> Steps[Reply]:
-    matches = compile_glob(options.pattern)
+    matches = metered_glob(keyspace, options.pattern)
     items = list[bytes]()
     has_values = kind is Kind.MAP and options.extra_operand is None
 

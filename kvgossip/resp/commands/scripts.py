@@ -41,7 +41,7 @@ from kvgossip.resp.unsupported import record_disabled, record_unsupported, unkno
 from kvgossip.runtime.addresses.address_discovery import normalize_ip
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.keyspace import staging
+from kvgossip.service.keyspace import generic, staging
 from kvgossip.service.keyspace.keyspace import NoMemoryError, Steps, T
 
 COMMANDS = CommandTable()
@@ -214,6 +214,8 @@ class ScriptExecution:
 
         source          asks for the text of the script
         call, check     ask the node to execute ``redis.call`` or ``redis.acl_check_cmd``
+        list            is a ``call`` of KEYS or SCAN, which also asks whether all its names can be deleted
+        delete          carries the DEL or UNLINK commands for such names that ``lua/redis.lua`` has deferred
         sha1, log       ask the node to execute ``redis.sha1hex`` or ``redis.log``
         part, result    carry a piece of the encoded reply; ``result`` is the last piece
         error           ends a script that has failed
@@ -229,7 +231,11 @@ class ScriptExecution:
 
     def compile(self) -> Steps[None]:
         """Raise ``CommandError`` unless the script is valid Lua."""
-        outcome = yield from self._request([b"compile", self._script.sha])
+        try:
+            outcome = yield from self._request([b"compile", self._script.sha])
+        except ScriptStoppedError as error:  # for example, the interpreter cannot be started
+            self._client.node.log_event("script-stopped", script=self._script.sha.decode(), reason=str(error))
+            raise
         if isinstance(outcome, CommandError):
             raise outcome
 
@@ -279,10 +285,17 @@ class ScriptExecution:
 
     def _answer(self, kind: bytes, fields: list[bytes]) -> Steps[None]:
         match kind, fields:
-            case b"call", [protocol, *arguments]:
+            case b"call" | b"list", [protocol, *arguments]:
+                call = self._call if kind == b"call" else self._list
                 result_bytes = self._keyspace.result.size_bytes
-                yield from self._send((yield from self._call(arguments)), int(protocol))
+                yield from self._send((yield from call(arguments)), int(protocol))
                 self._keyspace.result.size_bytes = result_bytes  # the node no longer holds that reply
+            case b"delete", [command, count, *names]:
+                # The script has had its replies, so it cannot handle an error, which therefore stops it.
+                self._client.node.measures.redis_commands[command.decode()] += int(count)
+                with self._interpreter.untimed():  # bounded by the listing, which was timed
+                    yield from after_each_step(generic.delete_many(self._keyspace, names), self._check_limits)
+                yield from self._send(None)
             case b"check", [_, *arguments]:
                 yield from self._send(self._check_permissions(arguments))
             case b"source", []:
@@ -325,6 +338,19 @@ class ScriptExecution:
             if is_node_unable or isinstance(error, ScriptStoppedError):
                 raise
             return _error_reply(error)
+
+    def _list(self, arguments: list[bytes]) -> Steps[Reply]:
+        """Return the reply of KEYS or SCAN, and 1 if DEL is certain to succeed for each of its names."""
+        reply = yield from self._call(arguments)
+        assert self._keyspace.transaction is not None
+        if not isinstance(reply, list) or self._is_read_only or self._keyspace.transaction.write_rejection:
+            return [reply, 0]
+        names = reply[1] if arguments[0].lower() == b"scan" else reply
+        try:
+            yield from generic.check_deletable(self._keyspace, names)
+        except KvGossipError:
+            return [reply, 0]
+        return [reply, 1]
 
     def _check_limits(self) -> None:
         """Stop a script that is out of time, or whose uncommitted writes could exhaust the node's memory."""

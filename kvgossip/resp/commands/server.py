@@ -14,7 +14,7 @@ from kvgossip.resp.client_state import (
     RedisCommand,
     wrong_arity,
 )
-from kvgossip.resp.commands.pubsub import parse_event_flags
+from kvgossip.resp.commands.pubsub import set_event_flags
 from kvgossip.resp.replies import OK, CommandError, Reply, format_argument, status
 from kvgossip.resp.unsupported import unknown_subcommand
 from kvgossip.service.keyspace.keyspace import Steps
@@ -112,6 +112,7 @@ def command_(client: RedisClient, subcommand: bytes = b"info", *arguments: bytes
 
 def _configure(client: RedisClient, settings: dict[bytes, bytes]) -> Steps[None]:
     for name in settings:
+        client.keyspace.cost += len(name) // 256  # matching a name of 1 MiB takes a whole run
         yield
         if name not in (_EVENTS, _ZONE) and not any(is_ignored(name) for is_ignored in _IGNORED_SETTINGS):
             raise CommandError(
@@ -123,11 +124,8 @@ def _configure(client: RedisClient, settings: dict[bytes, bytes]) -> Steps[None]
         if not client.keyspace.caller.permit.permissions.may_operate:
             raise CommandError("NOPERM this account lacks the permission: operate")
         client.server.zone = settings[_ZONE]
-    if _EVENTS in settings:  # an application must not be able to silence the notifications of others
-        may_remove = client.keyspace.caller.permit.permissions.may_operate
-        client.server.notification_flags = parse_event_flags(
-            settings[_EVENTS] + (b"" if may_remove else client.server.notification_flags)
-        )
+    if _EVENTS in settings:
+        yield from set_event_flags(client, settings[_EVENTS])
 
 
 def _describe(command: RedisCommand | None) -> Reply:

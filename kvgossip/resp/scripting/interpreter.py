@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
 from itertools import accumulate, pairwise
+from math import inf
 from pathlib import Path
 from time import monotonic
 
@@ -76,9 +77,18 @@ class Interpreter:
             except ScriptStoppedError:
                 if self._is_kill_requested:
                     raise
-                raise _start_error(f"check that {sys.executable} can import lupa.lua51") from None
+                raise _start_error(f"check that {_find_python()} can import lupa.lua51") from None
         self._deadline_s = monotonic() + timeout_ms / 1_000
         self._timeout_ms = timeout_ms
+
+    @contextmanager
+    def untimed(self) -> Iterator[None]:
+        """Stop the clock of the time limit. SCRIPT KILL still works."""
+        remaining_s, self._deadline_s = self._deadline_s - monotonic(), inf
+        try:
+            yield
+        finally:
+            self._deadline_s = monotonic() + remaining_s
 
     def send(self, data: bytes) -> Steps[None]:
         unsent = memoryview(data)
@@ -157,7 +167,7 @@ def _spawn() -> subprocess.Popen[bytes]:
     library_path = os.environ.get("LD_LIBRARY_PATH")  # some builds of Python cannot start without it
     try:
         process = subprocess.Popen(
-            [sys.executable, "-I", "-S", "-B", program, lupa_directory, str(MEMORY_BYTES_MAX)],
+            [_find_python(), "-I", "-S", "-B", program, lupa_directory, str(MEMORY_BYTES_MAX)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -171,6 +181,16 @@ def _spawn() -> subprocess.Popen[bytes]:
     assert process.stdin is not None
     os.set_blocking(process.stdin.fileno(), False)
     return process
+
+
+def _find_python() -> Path:
+    """Find the running version of Python. Under uWSGI, for example, ``sys.executable`` is the server."""
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
+    installed = Path(sys.base_exec_prefix, "bin", name)
+    for path in (Path(sys.exec_prefix, "bin", name), installed, Path(sys.executable or "")):
+        if path.name.lower().startswith("python") and path.is_file():
+            return path
+    raise _start_error(f"{installed} does not exist; set sys.executable to the path of {name}")
 
 
 def _start_error(detail: str) -> ScriptStoppedError:

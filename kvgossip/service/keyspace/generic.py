@@ -3,6 +3,7 @@
 DEL and EXPIRE also apply to the hidden types, which would otherwise appear in place of the key.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
@@ -29,10 +30,17 @@ from kvgossip.service.keyspace.key_types import (
     require_no_collection,
 )
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
-from kvgossip.service.keyspace.naming import redis_name_of, stored_key, string_key, validated_key
+from kvgossip.service.keyspace.naming import (
+    redis_name_of,
+    require_writable,
+    stored_key,
+    string_key,
+    validated_key,
+)
 
 COPY_ELEMENTS_MAX = 10_000
 """Collections are copied element by element. This limits how long readers can see a partial copy."""
+_NAMES_PER_STEP = 128
 
 
 class ResolvedKey(NamedTuple):
@@ -71,6 +79,70 @@ def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     had_collection = yield from collections.delete_collections(keyspace, name)
     staging.write(keyspace, [Write(key, None)])
     return had_string or had_collection
+
+
+def check_deletable(keyspace: Keyspace, names: Sequence[bytes]) -> Steps[None]:
+    """Raise an error unless this client may delete all of the names, and this node has the data to do so."""
+    for start in range(0, len(names), _NAMES_PER_STEP):
+        require_writable(keyspace, names[start : start + _NAMES_PER_STEP])
+        if start:
+            yield
+    yield from keyspace.require_known(string_key(keyspace, name) for name in names)
+    if keyspace.is_incomplete:
+        for name in names:
+            yield from require_no_collection(keyspace, name)
+            yield
+
+
+def delete_many(keyspace: Keyspace, names: Sequence[bytes]) -> Steps[int]:
+    """Like ``delete`` for each name in turn, but stage strings in batches. Return how many names existed."""
+    yield from check_deletable(keyspace, names)
+    distinct = list(dict.fromkeys(names))
+    deleted = 0
+    for start in range(0, len(distinct), _NAMES_PER_STEP):
+        page = distinct[start : start + _NAMES_PER_STEP]
+        is_batched = len(page) > 1 and not keyspace.is_incomplete
+        singles = _names_of_collections(keyspace, page) if is_batched else set(page)
+        writes: list[Write] = []
+        batch_bytes = 0
+        for name in page:
+            if writes and (name in singles or batch_bytes >= STEP_BYTES):
+                staging.write(keyspace, writes)
+                writes, batch_bytes = [], 0
+                yield
+            if name in singles:
+                deleted += yield from delete(keyspace, name)
+                yield
+            else:
+                key = string_key(keyspace, name, Action.WRITE)
+                if (value := keyspace.read_string(key)) is not None:
+                    deleted += 1
+                    batch_bytes += len(value.body)
+                writes.append(Write(key, None))
+        if writes:
+            staging.write(keyspace, writes)
+            yield
+    return deleted
+
+
+def _names_of_collections(keyspace: Keyspace, names: Sequence[bytes]) -> set[bytes]:
+    """Return the names that have any row of a hash or set. One read rules out all names before its row."""
+    names = [name for name in names if may_be_collection(keyspace, name)]
+    found = set()
+    for kind in COLLECTION_TYPES if names else ():
+        candidates = sorted((stored_key(keyspace, kind, name), name) for name in names)
+        _, end = element_bounds(candidates[-1][0])
+        next_row = b""
+        for collection, name in candidates:
+            if next_row < collection:
+                keyspace.cost += 1
+                rows = keyspace.rows.scan_bytes(collection, end, rows_max=1, bytes_max=STEP_BYTES)
+                if not rows:
+                    break
+                next_row, _ = rows[0]
+            if next_row < element_bounds(collection)[1]:
+                found.add(name)
+    return found
 
 
 def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:

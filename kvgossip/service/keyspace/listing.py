@@ -55,7 +55,10 @@ def list_names(
                     return _cursor_at(keyspace, view.key)
                 redis_key = redis_key_of(keyspace, view.key)
                 if redis_key and (is_string or not (yield from _is_hidden(keyspace, kind, redis_key.name))):
+                    cost_before = keyspace.cost
                     visit(view, redis_key.name)
+                    if keyspace.cost > cost_before:  # a costly pattern can take milliseconds for one name
+                        yield
                 if remaining is not None:
                     remaining -= 1
             # Only a scan of strings may end the page early. A cursor inside a collection resumes at its
@@ -86,7 +89,10 @@ def list_elements(
         for view in keyspace.step(scan):
             if remaining == 0:
                 return _cursor_at(keyspace, view.key)
+            cost_before = keyspace.cost
             visit(view)
+            if keyspace.cost > cost_before:
+                yield
             remaining -= 1
         if next_cursor := _cursor_if_over_budget(keyspace, scan, count):
             return next_cursor

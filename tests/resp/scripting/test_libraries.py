@@ -25,6 +25,7 @@ EXPRESSIONS = r"""
     cjson.encode({[20] = 1})
     select('#', unpack(cjson.decode('[' .. ('1,'):rep(7998) .. '1]')))
     cjson.encode(type)
+    {cjson.new().encode_max_depth(1), cjson.encode({{}}), cjson.new().encode({{cjson.new().null}})}
     cjson.encode(1/0)
     cjson.encode(cjson.decode(' [ false , null,{ "a" : [ ] } ,"\\ud83d\\ude00\\u0000", 0x10, -1E2] '))
     cjson.decode('"\\ud83d"')
@@ -76,6 +77,25 @@ def test_conversions_and_edge_cases(client, reference, protocol):
     for expression in EXPRESSIONS:
         check_same(client, reference, expression)
     reference("hello 2")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "{r('del', 'a'), r('del', 'a'), r('unlink', 'h', 'b', 'h'), r('del', 's', 'no'), r('dbsize')}",
+        "{r('del', 'a'), r('get', 'a'), r('del', 'b'), r('incr', 'b'), #r('keys', '*'), r('del').err and 0}",
+        "{r('rename', 'a', 'z'), r('del', 'a'), r('srem', 's', 1), r('del', 's'), r('del', 'b', 'h')}",
+        "{r('del', 'b'), r('select', 1), r('del', 'a')}",
+        "{r('flushdb'), r('del', 'a')}",
+        "{r('del', 'a'), error('the delete is kept')}",
+    ],
+)
+@pytest.mark.parametrize("listing", ["'keys', '*'", "'scan', 0"])
+def test_deletes_of_listed_keys(client, reference, listing, body):
+    for server in (client, reference):
+        server.pipeline("flushall", "mset a 1 b 2", "hset h f 1", "sadd s 1")
+    check_same(client, reference, f"(function(r) r({listing}) return {body} end)(redis.pcall)")
+    assert sorted(client("keys *")) == sorted(reference("keys *"))
 
 
 def random_integer(rng, bits_max):

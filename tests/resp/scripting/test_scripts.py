@@ -1,5 +1,6 @@
 """Scripts are atomic, bounded, and subject to permissions. A script that is stopped changes nothing."""
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from kvgossip.config import Tuning
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.resp.commands import transactions
 from kvgossip.resp.scripting import cache, interpreter
+from kvgossip.service.keyspace import generic
 from tests.api.server import TIMEOUT_S
 from tests.faults.calls import until
 from tests.resp.port import cluster, encode, redis_port
@@ -230,6 +232,55 @@ def test_the_setting_decides_for_anonymous_clients(setting, allowed):
         until(lambda: port.log.getvalue().count("script-refused") == (0 in allowed), "it is logged once")
         process = server_of(port).interpreter._process
     assert process is None if setting == "never" else process.returncode is not None
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "for _, k in ipairs(redis.call('KEYS', 'c:*')) do redis.call('DEL', k) end",
+        "for _, k in ipairs(redis.call('scan', 0, 'match', 'c:*')[2]) do redis.call('unlink', k) end",
+        "local k = redis.call('keys', 'c:*') for i = 1, #k, 5 do redis.call('del', unpack(k, i, i + 4)) end",
+    ],
+)
+def test_clearing_a_cache_takes_few_round_trips_and_is_not_timed(port, client, monkeypatch, source):
+    client("mset", "other", 1, *(word for number in range(1_499) for word in (f"c:{number}", 1)))
+    client("hset c:7h f 1")
+    delete_many, batch_sizes, elapsed_s = generic.delete_many, [], [0]
+
+    def delete_slowly(keyspace, names):
+        batch_sizes.append(len(names))
+        elapsed_s[0] += 1_000
+        return delete_many(keyspace, names)
+
+    monkeypatch.setattr(generic, "delete_many", delete_slowly)
+    monkeypatch.setattr(interpreter, "monotonic", lambda: elapsed_s[0])
+    assert client.pipeline(("eval", source, 0), "keys *") == [None, [b"other"]]
+    assert len(batch_sizes) == 2
+
+
+def test_a_listed_key_is_deleted_only_with_permission(tmp_path):
+    source = "redis.call('keys', '*') return {redis.pcall('del', 'a').err}"
+    accounts = write_accounts(tmp_path / "a", app=[token("t" * 40), "write"], ro=[token("r" * 40), "read"])
+    with redis_port(accounts=accounts) as port:
+        client = port.connect()
+        client.pipeline(("auth", "t" * 40), "set a 1")
+        assert b"read-only" in client("eval_ro", source, 0)[0]
+        client("auth", "r" * 40)
+        assert client("eval", source, 0)[0].startswith(b"NOPERM")
+        assert client("get a") == b"1"
+
+
+def test_a_node_inside_an_application_server_finds_python_or_logs_why_not(monkeypatch, tmp_path):
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "uwsgi_python3"))
+    Path(sys.executable).touch()
+    with redis_port() as port:
+        client = port.connect()
+        with monkeypatch.context() as patch:
+            for name in ("exec_prefix", "base_exec_prefix"):
+                patch.setattr(sys, name, str(tmp_path))
+            assert "set sys.executable" in client("eval", "return 1", 0)
+        until(lambda: "set sys.executable" in port.log.getvalue(), "it is logged")
+        assert client("eval", "return 1", 0) == 1
 
 
 def test_a_script_can_write_to_the_log(port, client):

@@ -3,7 +3,7 @@
 -- As there, an empty table is an object, numbers have 14 significant digits, and null is `cjson.null`.
 -- Unlike there, a setting such as cjson.encode_max_depth(5) lasts only until the script ends.
 
-local api = { null = newproxy() }
+local api, null = {}, newproxy()
 
 local char, floor = string.char, math.floor
 
@@ -17,15 +17,15 @@ local DEFAULTS = {
   encode_max_depth = 1000,
   encode_number_precision = 14,
 }
-local settings = {}
+local settings -- those of the instance of the library that is being called
 
-local function reset()
+local function reset(own)
   for name, value in pairs(DEFAULTS) do
-    settings[name] = value
+    own[name] = value
   end
-  settings.sparse_convert, settings.sparse_ratio, settings.sparse_safe = false, 2, 10
+  own.sparse_convert, own.sparse_ratio, own.sparse_safe = false, 2, 10
+  return own
 end
-reset()
 
 -- Changes a setting unless `value` is nil, and returns the setting.
 local function configure(name, value)
@@ -109,7 +109,7 @@ local function encode(value, depth)
     return encode_number(value)
   elseif kind == "boolean" then
     return tostring(value)
-  elseif value == nil or value == api.null then
+  elseif value == nil or value == null then
     return "null"
   elseif kind ~= "table" then
     error("Cannot serialise " .. kind .. ": type not supported")
@@ -135,7 +135,7 @@ end
 
 -- Decoding. Each decode function takes the position of a value, and returns it and the position after it.
 
-local LITERALS = { ["true"] = true, ["false"] = false, null = api.null }
+local LITERALS = { ["true"] = true, ["false"] = false, null = null }
 
 local function fail(expected, position)
   error("Expected " .. expected .. " but found invalid token at character " .. position)
@@ -270,4 +270,27 @@ function api.decode(input)
   return value
 end
 
-return { api = api, reset = reset }
+-- Instances. cjson.new() returns a copy of the library with settings of its own.
+
+local function instantiate(own)
+  local instance = { null = null }
+  for name, action in pairs(api) do
+    instance[name] = function(...)
+      settings = own
+      return action(...)
+    end
+  end
+  function instance.new()
+    return instantiate(reset({}))
+  end
+  return instance
+end
+
+local shared = reset({})
+
+return {
+  api = instantiate(shared),
+  reset = function()
+    reset(shared)
+  end,
+}

@@ -5,6 +5,7 @@
 
 local channel = require("channel")
 local compiler = require("compiler")
+local redis = require("redis")
 local result = require("result")
 local sandbox = require("sandbox")
 
@@ -52,6 +53,7 @@ local function run(script, request)
   local succeeded, value = channel.check_memory(xpcall(script, function(raised)
     return describe_error(raised, sha)
   end))
+  redis.send_deferred()
   if succeeded then
     result.send(value, protocol)
   else

@@ -24,8 +24,79 @@ local redis = {
 
 local ARGUMENTS_MAX = 10000 -- unpack returns fewer than 8000 values
 
+-- A round trip to the node costs several times as much as a delete. But a script is isolated and its clock
+-- stands still, so the reply to DEL is known if KEYS or SCAN has just listed its keys. Such deletes are answered
+-- here, and sent in batches before the next command, so that no command can tell the difference.
+local DELETES = { del = true, unlink = true }
+local LISTINGS = { keys = true, scan = true }
+local AFFECTS_ALL_KEYS = { flushall = true, flushdb = true, select = true }
+local DEFERRED_MAX = 1024
+local LISTED_MAX = 250000 -- bounds the memory of `listed`
+
+local listed, listed_count = {}, 0 -- the keys that exist and may be deleted, as a set
+local deferred = {} -- the name of a command, the number of its calls, and their keys
+
 function redis.reset()
   redis.protocol = 2
+  listed, listed_count = {}, 0
+end
+
+function redis.send_deferred()
+  if #deferred > 0 then
+    deferred[2] = tostring(deferred[2])
+    channel.ask("delete", deferred)
+    deferred = {}
+  end
+end
+
+-- In these functions, `fields` has the RESP version, the command and its arguments.
+local function are_all_listed(fields)
+  for index = 3, #fields do
+    if not listed[fields[index]] then
+      return false
+    end
+  end
+  return #fields >= 3
+end
+
+local function defer_delete(command, fields)
+  if deferred[1] ~= command or #deferred > DEFERRED_MAX then
+    redis.send_deferred()
+    deferred = { command, 0 }
+  end
+  local length_before = #deferred
+  for index = 3, #fields do
+    local key = fields[index]
+    if listed[key] then -- a repeated key counts once
+      deferred[#deferred + 1], listed[key] = key, nil
+    end
+  end
+  deferred[2] = deferred[2] + 1
+  return #deferred - length_before
+end
+
+local function execute(fields)
+  local command = fields[2]:lower()
+  if DELETES[command] and are_all_listed(fields) then
+    return defer_delete(command, fields)
+  end
+  redis.send_deferred()
+  if LISTINGS[command] then
+    local reply, are_deletable = unpack(channel.ask("list", fields))
+    local names = are_deletable == 1 and (command == "scan" and reply[2] or reply) or {}
+    for index = 1, math.min(#names, LISTED_MAX - listed_count) do
+      listed[names[index]] = true
+    end
+    listed_count = listed_count + #names
+    return reply
+  elseif AFFECTS_ALL_KEYS[command] then
+    listed, listed_count = {}, 0
+  elseif listed_count > 0 then -- any other command can remove only the keys among its arguments
+    for index = 3, #fields do
+      listed[fields[index]] = nil
+    end
+  end
+  return channel.ask("call", fields)
 end
 
 -- Formats an integer without an exponent, and any other number with just enough digits to be exact.
@@ -69,6 +140,9 @@ local function send_command(kind, ...)
     elseif type(fields[index]) ~= "string" then
       return { err = "ERR Command arguments must be strings or integers" }
     end
+  end
+  if kind == "call" then
+    return execute(fields)
   end
   return channel.ask(kind, fields)
 end
