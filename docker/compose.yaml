@@ -130,6 +130,10 @@ services:
   n1:
     <<: *node
     hostname: n1
+    environment:
+      <<: *environment
+      # Sentinel clients get the published port. Those on the network `clients` ask for the service of that name.
+      KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N1_REDIS_PORT:-7791},clients=n1:6379
     volumes: ["n1:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N1_PORT:-7711}:7700"
@@ -137,6 +141,9 @@ services:
   n2:
     <<: *node
     hostname: n2
+    environment:
+      <<: *environment
+      KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N2_REDIS_PORT:-7792},clients=n2:6379
     volumes: ["n2:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N2_PORT:-7712}:7700"
@@ -144,6 +151,9 @@ services:
   n3:
     <<: *node
     hostname: n3
+    environment:
+      <<: *environment
+      KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N3_REDIS_PORT:-7793},clients=n3:6379
     volumes: ["n3:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N3_PORT:-7713}:7700"
@@ -151,6 +161,9 @@ services:
   n4:
     <<: *node
     hostname: n4
+    environment:
+      <<: *environment
+      KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N4_REDIS_PORT:-7794},clients=n4:6379
     volumes: ["n4:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N4_PORT:-7714}:7700"
@@ -158,6 +171,9 @@ services:
   n5:
     <<: *node
     hostname: n5
+    environment:
+      <<: *environment
+      KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N5_REDIS_PORT:-7795},clients=n5:6379
     volumes: ["n5:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N5_PORT:-7715}:7700"

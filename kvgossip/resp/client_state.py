@@ -16,6 +16,7 @@ from kvgossip.resp.broker import Broker, Delivery
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.resp.scripting.cache import ScriptCache
 from kvgossip.resp.scripting.interpreter import Interpreter
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.caller import Caller
 from kvgossip.service.keyspace.fingerprint import KeyFingerprint
@@ -184,6 +185,10 @@ class ServerState:
     zone: bytes
     """The setting ``availability-zone``, by which some clients choose a nearby server."""
     clients: dict["RedisClient", None] = field(default_factory=dict)
+    advertised: dict[bytes, Endpoint] = field(default_factory=dict)
+    """The addresses for Sentinel clients by service name. The empty name stands for all others."""
+    discovered_s_by_host: dict[str, float] = field(default_factory=dict)
+    """When each client host was last given this node's address by SENTINEL."""
     torn_reads: TornReads = field(default_factory=TornReads)
     subscriber_count: int = 0
     blocked_count: int = 0
@@ -230,6 +235,7 @@ class RedisClient:
         self.local_address = local
         self.connected_s = self.active_s = monotonic()
         self.is_disconnected = False
+        self.uses_sentinel = False
         self.is_half_closed = False
         """True once the client has closed its side. It may still read, but it is not kept waiting long."""
         self.keyspace = Keyspace(

@@ -44,6 +44,8 @@ class ConnectionOwner(Protocol):
 
     def on_closed(self, connection: "RedisConnection") -> None: ...
 
+    def divert_sentinel_clients(self) -> None: ...
+
 
 class RedisConnection(asyncio.Protocol):
     """A connection closes in three stages. ``abort`` and a lost socket skip the waiting and stage 3.
@@ -101,6 +103,8 @@ class RedisConnection(asyncio.Protocol):
             self.close_gracefully("ERR max number of clients reached")
 
     def data_received(self, data: bytes) -> None:
+        if self.client.uses_sentinel and self._accepts_commands:
+            self._owner.divert_sentinel_clients()  # the client can then repeat this command at another node
         if self._can_use_cache and not self.writer.is_blocked and len(data) <= REQUEST_BYTES_MAX:
             replies = find_replies(self.client, data)
             if replies is not None:

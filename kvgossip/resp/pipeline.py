@@ -24,7 +24,9 @@ A command that has written nothing can also be restarted: if its reply must wait
 read only a part of another client's transaction.
 """
 
+import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from time import monotonic
@@ -60,6 +62,12 @@ ATOMIC_READ_COST = 1_500
 """Covers reading 500 elements, even for a command such as SINTER that counts them first."""
 ATOMIC_READ_COST_PER_KEY = 10
 """Covers looking up one key or element that a read names in its arguments."""
+
+SENTINEL_ANNOUNCE_S = 0.2
+"""How long a Sentinel client's subscription waits for the other nodes.
+
+Such a client subscribes again just after a node has died, and node-redis holds all commands back until then.
+"""
 
 _SCALAR_TYPES = (EncodedReply, bytes, int, type(None))
 PARTLY_APPLIED = "the command was only partly applied"
@@ -378,7 +386,9 @@ class CommandPipeline:
             await self._execute_blocking()
             self._deadline_s = monotonic() + RUN_S
             self._load_next_command()
-        await self._client.node.pubsub.wait_until_announced()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SENTINEL_ANNOUNCE_S if self._client.uses_sentinel else None):
+                await self._client.node.pubsub.wait_until_announced()
         self.is_subscribing = False
 
     @property

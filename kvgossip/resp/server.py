@@ -13,6 +13,7 @@ from time import monotonic
 
 from kvgossip.resp.broker import Broker
 from kvgossip.resp.client_state import ServerState
+from kvgossip.resp.commands.sentinel import uses_sentinel, why_declining
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.resp.connection import RedisConnection
 from kvgossip.resp.memory_budget import MemoryBudget
@@ -80,6 +81,7 @@ class RedisConnections:
         self.server = ServerState(
             Service(node), Broker(node), COMMANDS, watches_max(), node.settings.zone.encode()
         )
+        self.server.advertised = {name.encode(): at for name, at in node.settings.redis_addresses.items()}
         self._counts = node.measures.redis_connections
         self._idle_timeout_s = node.settings.tuning.redis_idle_ms / 1_000 or inf
         self._login_timeout_s = node.settings.tuning.connection_idle_ms / 1_000
@@ -112,6 +114,7 @@ class RedisConnections:
         self._counts["accepted"] += 1
         self._activity[connection] = _Activity(last_input_s=monotonic(), command_start_s=monotonic())
         self.server.clients[connection.client] = None
+        connection.client.uses_sentinel = uses_sentinel(connection.client)
         if self._timer is None:
             self._schedule_sweep()
         return True
@@ -131,6 +134,17 @@ class RedisConnections:
         self.memory.remove(connection)
         if self._activity.pop(connection, None) is not None:
             self._counts["closed"] += 1
+
+    def divert_sentinel_clients(self) -> None:
+        """If the node cannot serve, close the connections of Sentinel clients, so that they ask again.
+
+        No error would do: most clients pass even ``READONLY`` on to the application, and subscribers send no
+        commands. An ordinary client that was mistaken for one can return after ``DISCOVERY_WINDOW_S``.
+        """
+        if self.server.discovered_s_by_host and why_declining(self.server.service.node):
+            for connection in list(self._activity):
+                if connection.client.uses_sentinel:
+                    connection.close_gracefully()
 
     def begin_shutdown(self) -> None:
         """Do nothing, because RESP cannot announce a shutdown. A stopping node replies with ``LOADING``."""
@@ -188,6 +202,7 @@ class RedisConnections:
 
     def _sweep(self) -> None:
         self._timer, now_s = None, monotonic()
+        self.divert_sentinel_clients()
         for connection, activity in list(self._activity.items()):
             if not connection.is_lingering:
                 activity.update(connection, now_s)

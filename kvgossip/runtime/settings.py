@@ -140,6 +140,10 @@ class Settings:
     host, ``always`` for all, or ``never``."""
     redis_wildcard_events: bool = False
     """Sends keyspace notifications also to Redis patterns that do not contain ``__key``, such as ``*``."""
+    advertise_redis: tuple[str, ...] = ()
+    """The address that the node gives to Sentinel clients, such as a published port or the name in its
+    certificate. By default, it is the IP address and port at which the request arrived. With ``SERVICE=``,
+    it applies only to the clients that ask for that service name."""
 
     def __post_init__(self) -> None:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)
@@ -168,6 +172,12 @@ class Settings:
         for name, text in (("advertise-peer", self.advertise_peer), ("advertise-api", self.advertise_api)):
             if text is not None:
                 _check_reachable(name, text)
+        for text in self.advertise_redis:
+            _check_reachable("advertise-redis", address := text.rpartition("=")[2])
+            if "/" in address:
+                raise SettingsError(f"advertise-redis: {address!r} is a subnet; give a host and a port")
+        if len(self.redis_addresses) < len(self.advertise_redis):
+            raise SettingsError("advertise-redis: give one address for each service, and one without a name")
         if self.zone:
             _check_name("zone", self.zone, ZONE_CHARS_MAX)
         _parse_setting("tag", check_tags, self.tags)
@@ -192,6 +202,12 @@ class Settings:
             if tags.setdefault(key, value) != value:
                 raise SettingsError(f"tag: {key!r} is given twice")
         return tuple(sorted(tags.items()))
+
+    @property
+    def redis_addresses(self) -> dict[str, Endpoint]:
+        """The parsed values of ``advertise_redis`` by service name, which is empty for the default."""
+        parts = (text.rpartition("=") for text in self.advertise_redis)
+        return {service: Endpoint.parse(address) for service, _, address in parts}
 
     @property
     def allowed_origins(self) -> frozenset[Origin]:

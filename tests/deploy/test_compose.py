@@ -22,6 +22,13 @@ def test_every_node_serves_the_redis_protocol_on_a_loopback_port_of_its_own() ->
         assert at(SERVICES[name], "ports", 1) == f"${{PUBLISH:-127.0.0.1}}:{port}:6379"
 
 
+def test_sentinel_clients_get_the_published_port_or_the_name_of_the_container() -> None:
+    for name in ("n1", "n2", "n3", "n4", "n5"):
+        port = str(at(SERVICES[name], "ports", 1)).partition("}:")[2].removesuffix(":6379")
+        advertised = at(SERVICES[name], "environment", "KVGOSSIP_ADVERTISE_REDIS")
+        assert advertised == f"${{REDIS_HOST:-127.0.0.1}}:{port},clients={name}:6379"
+
+
 def test_every_tuning_variable_is_passed_on_to_every_node() -> None:
     expected = {f"KVGOSSIP_TUNING_{tunable.name.upper()}": None for tunable in fields(Tuning)}
     for name in ("n1", "n2", "n3", "n4", "n5", "node"):

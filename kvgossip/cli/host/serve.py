@@ -209,6 +209,14 @@ def add_command(commands: Commands) -> None:
         help="the address to advertise to other nodes, if it differs from --peer-listen",
     )
     add(
+        "--advertise-redis",
+        metavar="[SERVICE=]HOST:PORT",
+        type=comma_separated,
+        action=Extend,
+        help="the address to give to Redis Sentinel clients; may be repeated for different service names"
+        " (default: the address at which they arrive)",
+    )
+    add(
         "--allow-origin",
         metavar="ORIGIN",
         type=comma_separated,

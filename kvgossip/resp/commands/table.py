@@ -8,14 +8,12 @@ from kvgossip.resp.commands import (
     keys,
     pubsub,
     scripts,
+    sentinel,
     server,
     sets,
     strings,
     transactions,
 )
 
-COMMANDS = CommandTable(
-    (name, command)
-    for group in (connection, server, info, strings, keys, transactions, scripts, hashes, sets, pubsub)
-    for name, command in group.COMMANDS.items()
-)
+_GROUPS = (connection, server, info, sentinel, strings, keys, transactions, scripts, hashes, sets, pubsub)
+COMMANDS = CommandTable((name, command) for group in _GROUPS for name, command in group.COMMANDS.items())

@@ -1,0 +1,239 @@
+"""Unmodified clients that have the nodes as their sentinels survive a crash, restarts and a frozen node.
+
+The programs ``applications/sentinel_clients.*`` take a client's name and the nodes' addresses. Every 20 ms
+they set ``app:CLIENT:N`` in database 1, and print ``written N`` or ``failed ERROR``. Subscribers also publish
+N, and print ``received N``. They use TLS and an account with few permissions, except for Predis.
+
+No test asserts a duration. With ``-s``, they print the pauses that the Redis guide lists.
+"""
+
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from itertools import pairwise
+from pathlib import Path
+from threading import Thread
+
+import pytest
+import redis
+
+from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from tests.faults.calls import until
+from tests.faults.conftest import MakeCluster, need
+from tests.redis_suites import installation
+from tests.redis_suites.runs import isolated_variables
+from tests.redis_suites.servers import TIMEOUT_S, Server, start_with_redis_ports
+from tests.redis_suites.sites import Visitor, serving
+from tests.redis_suites.test_traefik import SERVICE_URL, backend, route
+from tests.resp.port import redis_port
+from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk
+from tests.security.accounts import token, write_accounts
+from tests.security.certificates import write_authority, write_certificate
+
+pytestmark = pytest.mark.redis
+
+APPLICATIONS = Path(__file__).parent / "applications"
+SUBSCRIBERS = ("redis-py", "ioredis", "node-redis")
+TOKEN = "token-of-the-application"
+ROUNDS_PER_PHASE = 10
+
+
+class Program:
+    """A client's process, and the lines that it has printed, each with its time."""
+
+    def __init__(self, name: str, process: subprocess.Popen[str]) -> None:
+        self.name, self.process = name, process
+        self._lines: list[tuple[float, str]] = []
+        self.reader = Thread(target=self._read, daemon=True)
+        self.reader.start()
+
+    def events(self, kind: str, since_s: float = 0.0) -> list[tuple[float, str]]:
+        lines = [(at_s, *line.split(" ", 1)) for at_s, line in list(self._lines) if at_s >= since_s]
+        return [(at_s, rest) for at_s, word, rest in lines if word == kind]
+
+    def wait_until_working(self) -> None:
+        since_s = time.monotonic()
+
+        def is_working() -> bool:
+            assert self.process.poll() is None, f"{self.name} has exited"
+            return all(len(self.events(kind, since_s)) >= ROUNDS_PER_PHASE for kind in self._kinds)
+
+        until(is_working, f"{self.name} works", TIMEOUT_S)
+
+    def print_pauses(self, fault: str, since_s: float) -> None:
+        for kind in self._kinds:
+            times = [since_s, *(at_s for at_s, _ in self.events(kind, since_s))]
+            pause_s = max(later - earlier for earlier, later in pairwise(times))
+            errors = [error for _, error in self.events("failed", since_s)]
+            print(f"{fault}, {self.name}, {kind}: {pause_s:.2f} s, {len(errors)} errors {errors[:1]}")
+
+    @property
+    def _kinds(self) -> list[str]:
+        return ["written", "received"] if self.name in SUBSCRIBERS else ["written"]
+
+    def _read(self) -> None:
+        for line in self.process.stdout:
+            self._lines.append((time.monotonic(), line.rstrip("\n")))
+
+
+@contextmanager
+def running(name: str, servers: Sequence[Server], variables: dict[str, str]) -> Iterator[Program]:
+    if name == "predis":
+        need("php")
+        command = ["php", APPLICATIONS / "sentinel_clients.php"]
+    elif name in ("ioredis", "node-redis"):
+        variables = {**variables, "NODE_PATH": str(installation.node_modules())}
+        command = ["node", APPLICATIONS / "sentinel_clients.cjs"]
+    elif name == "redis-py":
+        command = [installation.python_environment().python, APPLICATIONS / "sentinel_clients.py"]
+    else:
+        environment = installation.python_programs(*installation.PYTHON_PROGRAMS_IN_CI)
+        command = [environment.python, APPLICATIONS / "sentinel_clients.py"]
+    command += [name, *(server.address for server in servers)]
+    with subprocess.Popen(
+        command, env=isolated_variables(variables), stdout=subprocess.PIPE, text=True
+    ) as process:
+        program = Program(name, process)
+        try:
+            yield program
+        finally:
+            process.kill()
+            program.reader.join()
+
+
+class Deployment:
+    """Three nodes, and the faults that their clients must survive."""
+
+    def __init__(self, make_cluster: MakeCluster, directory: Path, *, is_secure: bool) -> None:
+        self.authority = str(write_authority(directory))
+        permissions = ["write app:", "write @kvgossip-db/1/app:", "write traefik"]
+        accounts = write_accounts(directory / "accounts", app=[token(TOKEN), *permissions])
+        certificate = write_certificate(directory / "node.pem")
+        flags = ["--accounts", str(accounts), "--tls-cert", str(certificate), "--tls", "allow"]
+        self._options = {"password": TOKEN, "ssl": True, "ssl_ca_certs": self.authority} if is_secure else {}
+        cluster = make_cluster(3, flags=flags if is_secure else [])
+        self.servers = start_with_redis_ports(cluster)
+        self.nodes = cluster.nodes
+
+    def connect(self, index: int, database: int = 0) -> redis.Redis:
+        server = self.servers[index]
+        return redis.Redis(server.host, int(server.port), database, **self._options)
+
+    def start(self, node: NodeProcess) -> None:
+        node.start()
+        node.wait_ready(TIMEOUT_S)
+
+    def crash(self, wait_for_clients: Callable[[], None]) -> None:
+        self.nodes[0].kill()
+        wait_for_clients()
+        self.start(self.nodes[0])
+
+    def restart(self, wait_for_clients: Callable[[], None]) -> None:
+        for node in self.nodes:
+            assert node.stop() == 0
+            wait_for_clients()
+            self.start(node)
+
+    def freeze(self, wait_for_clients: Callable[[], None]) -> None:
+        self.nodes[0].process.send_signal(signal.SIGSTOP)
+        try:
+            wait_for_clients()
+        finally:
+            self.nodes[0].process.send_signal(signal.SIGCONT)
+
+    def wait_for_writes_of(self, program: Program) -> None:
+        numbers = [number for _, number in program.events("written")]
+        keys = [f"app:{program.name}:{number}" for number in numbers]
+        for index in range(len(self.nodes)):
+            with self.connect(index, database=1) as client:
+                claim = f"node {index} has all acknowledged writes of {program.name}"
+                until(lambda: client.mget(keys) == [number.encode() for number in numbers], claim, TIMEOUT_S)
+
+
+def cases() -> Iterator[object]:
+    for fault in ("crash", "restart", "freeze"):
+        for names in (SUBSCRIBERS, ("django-redis",), ("predis",)):
+            marks = [] if (fault, names) == ("crash", SUBSCRIBERS) else [pytest.mark.extended]
+            yield pytest.param(fault, names, id="-".join([fault, *names]), marks=marks)
+
+
+@pytest.mark.parametrize(("fault", "names"), list(cases()))
+def test_clients_move_on_and_every_acknowledged_write_survives(
+    fault: str, names: Sequence[str], make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    deployment = Deployment(make_cluster, tmp_path, is_secure="predis" not in names)
+    variables = {"TOKEN": TOKEN, "CA": deployment.authority}
+    if fault == "freeze":  # only a timeout reveals a frozen node
+        variables["TIMEOUT_S"] = "1"
+    with ExitStack() as stack:
+        programs = [stack.enter_context(running(name, deployment.servers, variables)) for name in names]
+
+        def wait_for_clients() -> None:
+            for program in programs:
+                program.wait_until_working()
+
+        wait_for_clients()
+        since_s = time.monotonic()
+        getattr(deployment, fault)(wait_for_clients)
+    for program in programs:
+        program.print_pauses(fault, since_s)
+        deployment.wait_for_writes_of(program)
+
+
+@pytest.mark.extended
+def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path) -> None:
+    accounts = write_accounts(tmp_path / "accounts", app=[token(TOKEN), "write"])
+    certificate = write_certificate(tmp_path / "node.pem")
+    variables = {"TOKEN": TOKEN, "CA": str(write_authority(tmp_path))}
+    with ExitStack() as stack:
+        settings = {"accounts": accounts, "tls_cert": certificate, "tuning": NO_TIMEOUT}
+        ports = [stack.enter_context(redis_port(name, **settings)) for name in ("n1", "n2")]
+        servers = [Server(f"127.0.0.1:{port.port}") for port in ports]
+        programs = [stack.enter_context(running(name, servers, variables)) for name in SUBSCRIBERS]
+        for program in programs:
+            program.wait_until_working()
+        stack.enter_context(hung_disk(ports[0].node)).time_out()
+        # The nodes are not joined, so a message arrives only if its subscriber has moved too.
+        for program in programs:
+            program.wait_until_working()
+
+
+@pytest.mark.extended
+def test_traefik_follows_changes_after_the_crash_of_its_node(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    deployment = Deployment(make_cluster, tmp_path, is_secure=True)
+    (proxy,) = free_addresses(1)
+    command = [
+        installation.traefik(),
+        f"--entrypoints.web.address={proxy}",
+        f"--providers.redis.endpoints={','.join(server.address for server in deployment.servers)}",
+        "--providers.redis.sentinel.mastername=shop",
+        f"--providers.redis.sentinel.password={TOKEN}",
+        f"--providers.redis.password={TOKEN}",
+        f"--providers.redis.tls.ca={deployment.authority}",
+        "--providers.providersthrottleduration=100ms",
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+        "--log.level=INFO",
+    ]
+
+    def subscribed_nodes() -> list[int]:
+        return [index for index, client in enumerate(clients) if client.info("stats")["pubsub_patterns"]]
+
+    def wait_for(body: str) -> float:
+        return until(lambda: Visitor().request(proxy, "/cart") == (200, body), f"{body} responds", TIMEOUT_S)
+
+    with backend("blue") as blue, backend("green") as green, ExitStack() as stack:
+        clients = [stack.enter_context(deployment.connect(index)) for index in range(3)]
+        clients[0].mset({SERVICE_URL: blue, **route("cart")})
+        until(lambda: all(client.exists(*route("cart")) == 2 for client in clients), "it has replicated")
+        with serving(proxy, command):
+            wait_for("blue")
+            until(subscribed_nodes, "Traefik has subscribed", TIMEOUT_S)
+            (index,) = subscribed_nodes()
+            deployment.nodes[index].kill()
+            clients[index - 1].set(SERVICE_URL, green)
+            print(f"crash, Traefik: {wait_for('green'):.2f} s")
