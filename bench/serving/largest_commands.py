@@ -75,7 +75,17 @@ def _pairs() -> Command:
 
 
 def _connection() -> Iterator[Case]:
-    for line in ("readonly", "readwrite", "select 1", "time", "role", "multi", "hello 3", "kvgossip session"):
+    for line in (
+        "readonly",
+        "readwrite",
+        "select 1",
+        "time",
+        "role",
+        "sentinel masters",
+        "multi",
+        "hello 3",
+        "kvgossip session",
+    ):
         yield Case("", line.split())
     for line in ("wait 9 1", "waitaof 1 9 1", "client list"):
         yield Case("", line.split())
