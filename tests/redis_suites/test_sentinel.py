@@ -201,8 +201,9 @@ def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_traefik_follows_changes_after_the_crash_of_its_node(
-    make_cluster: MakeCluster, tmp_path: Path
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM], ids=["crash", "stop"])
+def test_traefik_follows_changes_after_the_loss_of_its_node(
+    fault: signal.Signals, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     deployment = Deployment(make_cluster, tmp_path, is_secure=True)
     (proxy,) = free_addresses(1)
@@ -234,6 +235,7 @@ def test_traefik_follows_changes_after_the_crash_of_its_node(
             wait_for("blue")
             until(subscribed_nodes, "Traefik has subscribed", TIMEOUT_S)
             (index,) = subscribed_nodes()
-            deployment.nodes[index].kill()
+            deployment.nodes[index].process.send_signal(fault)
+            deployment.nodes[index].process.wait(TIMEOUT_S)
             clients[index - 1].set(SERVICE_URL, green)
-            print(f"crash, Traefik: {wait_for('green'):.2f} s")
+            print(f"{fault.name}, Traefik: {wait_for('green'):.2f} s")
