@@ -8,8 +8,8 @@ import asyncio
 from functools import partial
 
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
-from kvgossip.api.http.request import Request, RequestKey
-from kvgossip.service.access import UNRESTRICTED, AccessControl, Permit
+from kvgossip.api.http.request import Request
+from kvgossip.service.access import AccessControl, Permit
 from kvgossip.service.errors import OperationError
 
 GRACE_S = 1.0
@@ -17,8 +17,6 @@ ACCESS_PROBLEMS = frozenset(
     {Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST, Problem.MISSING_RIGHT}
 )
 """Problems that reject a request before its body is read."""
-AUDIT_DETAILS = RequestKey[dict[str, str | int]]("act-details")
-_PERMIT = RequestKey[Permit]("permit")
 
 
 async def authenticate(access: AccessControl, request: Request) -> Permit:
@@ -31,20 +29,10 @@ async def authenticate(access: AccessControl, request: Request) -> Permit:
         detail = "the request has several Authorization headers; send only one"
         raise ProblemError(Problem.BAD_REQUEST, detail)
     on_revoked = partial(_on_revoked, access, request)
-    permit = request[_PERMIT] = await access.authenticate(
+    permit = request.permit = await access.authenticate(
         credentials[0] if credentials else None, request.remote, on_revoked
     )
     return permit
-
-
-def permit_of(request: Request) -> Permit:
-    """The permit of a request that the router has admitted."""
-    return request.get(_PERMIT, UNRESTRICTED)
-
-
-def record_audit_details(request: Request, **details: str | int) -> None:
-    """Add fields to the audit log line (``operator-acted``) that follows a successful request."""
-    request[AUDIT_DETAILS] = details
 
 
 def _on_revoked(access: AccessControl, request: Request, permit: Permit, error: OperationError) -> None:

@@ -15,12 +15,12 @@ from time import time
 from msgspec import Struct
 
 from kvgossip.api.http.query import decode_name
-from kvgossip.api.http.request import FastPathHeaders, Request, RequestHead, RequestKey
+from kvgossip.api.http.request import FastPathHeaders, Request, RequestHead
 from kvgossip.api.http.response import BufferedResponse, http_date, keep_alive_lines
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR
 from kvgossip.api.http_server.header_validation import CACHED_HEADS_MAX, HeadCache
 from kvgossip.api.keys.items import JSON_LINES_TYPE
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Key, Kind, name_of
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import NO_CONDITION
@@ -29,9 +29,6 @@ from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, CachedResponse
 from kvgossip.service.cached_reads import accept_hit
 from kvgossip.service.caller import Caller
 from kvgossip.service.read_recorder import ReadRecorder
-
-RECORDER = RequestKey[ReadRecorder]("recorder")
-"""Present if the response to a routed request will be cached."""
 
 _SESSION = f"\r\n{SESSION_HEADER}: ".encode()
 _DATE = b"\r\nDate: "
@@ -66,8 +63,8 @@ class CachedGets:
         self._find_caller = find_caller
         self._requests = node.measures.requests
         self._eligible_headers: dict[bytes, tuple[FastPathHeaders, bool]] = {}
-        node.accounts.on_required(self._eligible_headers.clear)
         """Maps raw header blocks that allow a hit to their parsed form and whether to check the caller."""
+        node.accounts.on_required(self._eligible_headers.clear)
         self._date_second = 0.0
         self._date = b""
 
@@ -124,8 +121,8 @@ class CachedGets:
         headers = _cacheable_headers(request.head)
         if headers is None or not self._cache.record_miss(_request_line(request.target)):
             return False
-        request[RECORDER] = recorder = ReadRecorder(self._node, self._wall_ms())
-        recorder.track_commits()
+        request.recorder = ReadRecorder(self._node, self._wall_ms())
+        request.recorder.track_commits()
         return True
 
     def store_routed(self, request: Request, response: BufferedResponse) -> None:
@@ -133,11 +130,12 @@ class CachedGets:
             return
         target = _COLLECTION_TARGET.fullmatch(request.raw_path)
         assert target is not None
+        assert request.recorder is not None
         encoded = response.encode(
             is_head=False, connection=keep_alive_lines(request.connection.idle_timeout_s)
         )
         cached = _to_cached_response(encoded, target["path"], decode_name(target["name"]), response.status)
-        request[RECORDER].store(_request_line(request.target), cached)
+        request.recorder.store(_request_line(request.target), cached)
 
     def _wall_ms(self) -> int:
         return self._node.replica.wall_ms(self._node.now())

@@ -30,12 +30,12 @@ from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.request import FastPathHeaders, Request
 from kvgossip.api.http.response import CONNECTION_CLOSE, BufferedResponse, Response, keep_alive_lines
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.api.http_server.interfaces import FastPathResponder
 from kvgossip.api.keys import kv, mv
 from kvgossip.api.keys.mv import write_condition
 from kvgossip.api.keys.writes import build_put_response, explain_failure
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import CLIENT_KINDS, Key, Kind

@@ -5,7 +5,7 @@ Errors become problem documents here.
 
 from typing import NoReturn
 
-from kvgossip.api.access import ACCESS_PROBLEMS, AUDIT_DETAILS, authenticate, permit_of
+from kvgossip.api.access import ACCESS_PROBLEMS, authenticate
 from kvgossip.api.http.cors import (
     SAFE_METHODS,
     AllowedHosts,
@@ -108,7 +108,7 @@ class Router:
             and response.status < 400
         ):
             self._node.note_act(
-                f"{method} {path}", permit_of(request).account_name, **(request.get(AUDIT_DETAILS) or {})
+                f"{method} {path}", request.permit.account_name, **(request.audit_details or {})
             )
         return response
 

@@ -33,7 +33,6 @@ from kvgossip.api.http.response import (
     http_date,
     keep_alive_lines,
 )
-from kvgossip.api.session import SESSION
 from kvgossip.runtime.node import Node
 from kvgossip.service.errors import OperationError
 
@@ -82,21 +81,20 @@ class StreamingResponse(Response):
 
     __slots__ = ("_has_ended", "_headers", "_is_chunked", "_node", "_request")
 
-    def __init__(self, node: Node, status: int, headers: Mapping[str, str]) -> None:
+    def __init__(self, node: Node, request: Request, status: int, headers: Mapping[str, str]) -> None:
         self.status = status
         self.must_close = False
         self._node = node
         self._headers = headers
-        self._request: Request | None = None
-        """Set once the headers were sent."""
+        self._request = request
         self._is_chunked = False
         self._has_ended = False
 
-    async def prepare(self, request: Request) -> None:
+    async def prepare(self) -> None:
         """Send the status and headers. Raises ``ConnectionResetError`` if the client has disconnected."""
-        if self._request is not None:
+        request = self._request
+        if request.is_response_started:
             return
-        self._request = request
         has_body = request.method != "HEAD"
         connection = request.connection
         self._is_chunked = has_body and request.version.minor > 0
@@ -115,19 +113,18 @@ class StreamingResponse(Response):
             await self.write_buffers((data,), CHUNK_BYTES)
         elif data and not self._has_ended:
             self._write_chunk((data,))
-            await self._drain()
+            await self._request.connection.drain()
 
     async def write_buffers(self, buffers: Sequence[bytes], chunk_bytes: int) -> None:
         """Send buffers, which other streams may share, in chunks of at most ``chunk_bytes``.
 
         Raises ``ConnectionResetError`` if the client has disconnected, or was evicted to free memory.
         """
-        assert self._request is not None  # ``prepare`` comes first
         if self._has_ended:
             return
         if 0 < sum(map(len, buffers)) <= UNCOUNTED_BYTES_MAX:
             self._write_chunk(buffers)
-            await self._drain()
+            await self._request.connection.drain()
             return
         budget = self._node.streams
         with budget.reserve(buffers, self._request.connection.abort) as reservation:
@@ -138,7 +135,7 @@ class StreamingResponse(Response):
                 self._write_chunk(chunk)
                 # When memory runs out, the budget disconnects clients that have been blocked for too long.
                 reservation.blocked_since_s = monotonic()
-                await self._drain()
+                await self._request.connection.drain()
                 reservation.blocked_since_s = inf
 
     async def write_eof(self) -> None:
@@ -147,22 +144,17 @@ class StreamingResponse(Response):
             self._has_ended = True
             if self._is_chunked:
                 self._write_chunk(())
-                await self._drain()
+                await self._request.connection.drain()
 
     async def finish(self, request: Request) -> None:
-        await self.prepare(request)
+        await self.prepare()
         await self.write_eof()
 
     def _write_chunk(self, parts: Sequence[bytes | memoryview]) -> None:
         """Send ``parts`` as one chunk. An empty chunk ends the body."""
-        assert self._request is not None  # ``prepare`` comes first
         if self._is_chunked:
             parts = (b"%x\r\n" % sum(map(len, parts)), *parts, b"\r\n")
         self._request.connection.write(b"".join(parts))
-
-    async def _drain(self) -> None:
-        assert self._request is not None  # ``prepare`` comes first
-        await self._request.connection.drain()
 
     def _header_lines(self, request: Request) -> str:
         """Format the header lines, in which a name may be repeated."""
@@ -170,8 +162,8 @@ class StreamingResponse(Response):
         correction_ms = self._node.replica.clock_correction_ms
         if correction_ms:
             lines += f"Kv-Clock-Correction: {correction_ms}\r\n"
-        if SESSION in request:
-            lines += format_headers(request[SESSION].headers())
+        if request.session is not None:
+            lines += format_headers(request.session.headers())
         if self._is_chunked:
             lines += "Transfer-Encoding: chunked\r\n"
         if request.head.keep_alive and not self.must_close:

@@ -12,6 +12,7 @@ from kvgossip.api.http.response import BufferedResponse
 from kvgossip.api.router import Router
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
+from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.service import Service
 from tests.api.http.test_cost import count_calls
 from tests.api.server import memory_node
@@ -33,13 +34,13 @@ def request_path_mode() -> None:
     """No server is involved."""
 
 
-class FakeRequest(dict):
+class FakeRequest:
     """A GET as handlers see it."""
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
+    permit, session, recorder = UNRESTRICTED, None, None
 
     def __init__(self, path, **headers):
-        super().__init__()
         self.raw_path = path
         self.key = make_key(Kind[path[4:6].upper()], path[7:].encode())
         self.headers = CIMultiDict({name.replace("_", "-"): text for name, text in headers.items()}, Host="n")

@@ -1,6 +1,5 @@
 """``/v1/account``: the caller's account name and permissions, and the number of Redis databases."""
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, json_response
 from kvgossip.runtime.node import Node
@@ -11,7 +10,7 @@ from kvgossip.service.keyspace.naming import available_databases
 
 async def get(node: Node, request: Request) -> BufferedResponse:
     """Describe the caller. On a node without accounts, ``name`` is null and everything is permitted."""
-    permit = permit_of(request)
+    permit = request.permit
     keyspace = Keyspace(Caller(node))
     keyspace.begin_run()
     return json_response(

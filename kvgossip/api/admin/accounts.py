@@ -8,7 +8,6 @@ from typing import Literal, TypeVar
 
 import msgspec
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.admin.account_warnings import account_warnings
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
@@ -126,7 +125,7 @@ async def _respond(
         name = check_name(edit.name)
     except LocalError as error:
         raise ProblemError(Problem.BAD_TARGET, str(error)) from None
-    permit = permit_of(request)
+    permit = request.permit
     unconfirmed = await edit_account(node, edit._replace(name=name), permit, wait_s)
     account = node.accounts.ledger.accounts.get(name)
     document: dict[str, Json] = {

@@ -11,7 +11,6 @@ closed without the final HTTP chunk, so the failure is visible both to the clien
 import asyncio
 from collections.abc import Iterator
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.http.body import BODY_BYTES_PER_S_MIN
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
@@ -54,17 +53,17 @@ async def get(node: Node, request: Request, query: Query) -> Response:
             Problem.TOO_MANY_BACKUPS,
             f"a node runs at most {BACKUPS_MAX} backups at a time; wait for one to finish",
         )
-    stream = StreamingResponse(node, 200, {"Content-Type": MEDIA_TYPE, "Cache-Control": "no-store"})
+    stream = StreamingResponse(node, request, 200, {"Content-Type": MEDIA_TYPE, "Cache-Control": "no-store"})
     if request.method == "HEAD":
-        await stream.prepare(request)
+        await stream.prepare()
         return stream
     try:
         async with node.backups.take(partial_because=partial_reason) as backup:
             first_part = backup.next_chunk()  # a failure here can still be sent as an error response
             assert first_part is not None
-            await stream.prepare(request)
+            await stream.prepare()
             await _send_parts(
-                node, permit_of(request), backup, stream, first_part, is_partial=bool(partial_reason)
+                node, request.permit, backup, stream, first_part, is_partial=bool(partial_reason)
             )
     except TimeoutError:
         raise ProblemError(

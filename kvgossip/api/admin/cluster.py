@@ -14,7 +14,6 @@ lost (``service/completeness.py``).
 
 import json
 
-from kvgossip.api.access import record_audit_details
 from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import reported_problems
@@ -66,17 +65,28 @@ async def check(node: Node, request: Request) -> BufferedResponse:
             statuses[replica].member.name if replica in statuses else format_id(replica)
             for replica in root.stalled_peers
         ]
-        status = statuses.get(root.replica)
-        if status is None:
-            return _root_json(root, (), "", 0, stalled_peers)
-        member = status.member
-        silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
-        link_problem = links.get(member.peer, NO_LINK).last_error
-        if root.root is None and has_remote_hosts and is_loopback_address(member.peer):
-            # The member did not respond, and it advertises a loopback address in a cluster that spans hosts.
-            # Report that as the cause: from here, the address may lead to a different member.
-            link_problem = self_address_reason(member.peer)
-        return _root_json(root, member.troubles, link_problem, 0 if root.root else silent_ms, stalled_peers)
+        health_problems: tuple[str, ...] = ()
+        link_problem, silent_ms = "", 0
+        if (status := statuses.get(root.replica)) is not None:
+            member = status.member
+            health_problems, link_problem = member.troubles, links.get(member.peer, NO_LINK).last_error
+            silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
+            if root.root is None and has_remote_hosts and is_loopback_address(member.peer):
+                # The member did not respond, and it advertises a loopback address in a cluster that spans
+                # hosts. Report that as the cause: from here, the address may lead to a different member.
+                link_problem = self_address_reason(member.peer)
+        return {
+            "name": root.name,
+            "replica": format_id(root.replica),
+            "state": root.state,
+            "troubles": list(reported_problems(health_problems, is_stalled=bool(stalled_peers))),
+            "stalled_peers": stalled_peers,
+            "link_trouble": link_problem,
+            "silent_ms": 0 if root.root else silent_ms,
+            "root": root.root,
+            "entries": root.entry_count,
+            "clock_hash": root.clock_hash,
+        }
 
     members_json: list[Json] = [describe(root) for root in result.members]
     has_unsettled_member = any(
@@ -122,9 +132,10 @@ async def forget(node: Node, request: Request, name: str) -> BufferedResponse:
     members_json: list[Json] = [
         {"name": member.name, "replica": format_id(member.replica)} for member in forgotten
     ]
-    record_audit_details(
-        request, members=", ".join(member.name for member in forgotten), count=len(forgotten)
-    )
+    request.audit_details = {
+        "members": ", ".join(member.name for member in forgotten),
+        "count": len(forgotten),
+    }
     return json_response({"forgotten": members_json})
 
 
@@ -210,24 +221,3 @@ async def tags(node: Node, request: Request) -> BufferedResponse:
     except EncodingError as error:
         raise ProblemError(Problem.BAD_TAGS, str(error)) from None
     return json_response({"tags": document})
-
-
-def _root_json(
-    root: MemberRoot,
-    health_problems: tuple[str, ...],
-    link_problem: str,
-    silent_ms: int,
-    stalled_peers: list[Json],
-) -> Json:
-    return {
-        "name": root.name,
-        "replica": format_id(root.replica),
-        "state": root.state,
-        "troubles": list(reported_problems(health_problems, is_stalled=bool(stalled_peers))),
-        "stalled_peers": stalled_peers,
-        "link_trouble": link_problem,
-        "silent_ms": silent_ms,
-        "root": root.root,
-        "entries": root.entry_count,
-        "clock_hash": root.clock_hash,
-    }

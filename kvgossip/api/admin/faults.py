@@ -18,7 +18,6 @@ sees only the arrivals for keys that it may read.
 
 import json
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
@@ -51,7 +50,7 @@ async def get(node: Node, request: Request, query: Query) -> BufferedResponse:
     text = query["after"]
     if not (text.isascii() and text.isdigit() and len(text) < 16):
         raise ProblemError(Problem.BAD_PARAMETER, "after must be the sequence number of an arrival, or 0")
-    permissions = permit_of(request).permissions
+    permissions = request.permit.permissions
     arrivals = [
         _arrival_json(arrival)
         for arrival in injector.arrivals_after(int(text))

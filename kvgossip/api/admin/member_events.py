@@ -13,7 +13,6 @@ Source: WHATWG HTML, "Server-sent events".
 import json
 from functools import partial
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.admin.member_json import event_json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
@@ -43,16 +42,16 @@ class EventStream:
                     " another node",
                 )
         stream = StreamingResponse(
-            node, 200, {"Content-Type": EVENT_STREAM_TYPE, "Cache-Control": "no-store"}
+            node, request, 200, {"Content-Type": EVENT_STREAM_TYPE, "Cache-Control": "no-store"}
         )
         if request.method == "HEAD":
-            await stream.prepare(request)
+            await stream.prepare()
             return stream
         listener = feed.subscribe(self._kinds)
-        permit_of(request).on_revoked(partial(listener.end, EndReason.FORBIDDEN))
+        request.permit.on_revoked(partial(listener.end, EndReason.FORBIDDEN))
         try:
             stream.force_close()  # the connection ends with the stream
-            await stream.prepare(request)
+            await stream.prepare()
             await stream.write(b": listening\n" + SSE_RETRY)
             while not listener.is_finished:
                 event = await listener.next(KEEP_ALIVE_S)

@@ -18,9 +18,9 @@ from kvgossip.api.http.problem import Problem, ProblemError, drop_tracebacks, pr
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
+from kvgossip.api.http.session import HEADER_DELAY_BYTES, HEADER_DELAY_S
 from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.keys.kv import IDEMPOTENCY_HEADER
-from kvgossip.api.session import HEADER_DELAY_BYTES, HEADER_DELAY_S, SESSION
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.causality.version_vector import VersionVector
@@ -51,13 +51,13 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
     # A batch may use any of the account's key permissions, so revoking any of them must abort it. Register
     # them before the first await, or a revocation during that await would be missed.
     caller.permit.track_permissions(KEY_ACTIONS)
-    response = StreamingResponse(caller.node, 200, {"Content-Type": JSON_LINES_TYPE})
-    session = request.get(SESSION)
+    response = StreamingResponse(caller.node, request, 200, {"Content-Type": JSON_LINES_TYPE})
+    session = request.session
     pipeline = Pipeline[bytes](caller)
     reader = asyncio.create_task(_submit_lines(caller, request, pipeline))
     try:
         buffered = b"" if session is None else await _buffer_first_results(pipeline)
-        await response.prepare(request)
+        await response.prepare()
         await response.write(buffered)
         while (lines := await pipeline.take_results()) is not None:
             await response.write(b"".join(lines))

@@ -3,7 +3,6 @@
 ``keep`` is how long a replaced version is retained, or ``off``, and ``versions`` limits their number per key.
 """
 
-from kvgossip.api.access import record_audit_details
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
@@ -33,7 +32,7 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
         raise ProblemError(Problem.BAD_PARAMETER, detail)
     prefix = policies.prefix_key(kind, query["prefix"].encode())
     await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
-    record_audit_details(request, **query)
+    request.audit_details = query
     return compact_json_response({"policy": policy_json(policies.find_policy(caller, prefix))})
 
 

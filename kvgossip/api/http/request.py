@@ -1,16 +1,16 @@
 """The request object that handlers receive, its parsed headers, and their interface to its connection."""
 
-from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast, overload
+from collections.abc import Callable, Mapping
+from typing import NamedTuple, Protocol
 
 from multidict import CIMultiDictProxy
 
 from kvgossip.api.http.body_stream import BodySource, BodyStream
+from kvgossip.api.http.session import SessionReply
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
-
-T = TypeVar("T")
-D = TypeVar("D")
+from kvgossip.service.access import UNRESTRICTED
+from kvgossip.service.read_recorder import ReadRecorder
 
 
 class HttpVersion(NamedTuple):
@@ -87,27 +87,21 @@ class ClientConnection(BodySource, Protocol):
     def abort(self) -> None: ...
 
 
-class RequestKey(Generic[T]):
-    """A typed key for per-request state. ``name`` is used only in error messages."""
-
-    __slots__ = ("name",)
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-
-
 class Request:
-    """An HTTP request. Handlers can attach state to it by indexing it with a ``RequestKey``."""
+    """An HTTP request, and what the router has found out about it."""
 
     __slots__ = (
-        "_attributes",
         "_content",
+        "audit_details",
         "body",
         "connection",
         "head",
         "is_response_started",
         "key",
         "method",
+        "permit",
+        "recorder",
+        "session",
         "target",
         "ttl",
     )
@@ -139,7 +133,12 @@ class Request:
         self.is_response_started = False
         """True once any part of the response has been sent."""
         self._content = content
-        self._attributes: dict[RequestKey[Any], object] | None = None
+        self.permit = UNRESTRICTED
+        self.session: SessionReply | None = None
+        self.recorder: ReadRecorder | None = None
+        """Set if the response to a routed request will be cached."""
+        self.audit_details: Mapping[str, str | int] | None = None
+        """More fields for the audit log line (``operator-acted``) that follows a successful request."""
 
     @property
     def raw_path(self) -> str:
@@ -167,25 +166,3 @@ class Request:
         if self._content is None:
             self._content = BodyStream(self.connection, self.body or b"")
         return self._content
-
-    def __contains__(self, key: RequestKey[Any]) -> bool:
-        return self._attributes is not None and key in self._attributes
-
-    def __getitem__(self, key: RequestKey[T]) -> T:
-        if self._attributes is None:
-            raise KeyError(key.name)
-        return cast(T, self._attributes[key])
-
-    def __setitem__(self, key: RequestKey[T], value: T) -> None:
-        if self._attributes is None:
-            self._attributes = {}
-        self._attributes[key] = value
-
-    @overload
-    def get(self, key: RequestKey[T]) -> T | None: ...
-
-    @overload
-    def get(self, key: RequestKey[T], default: D) -> T | D: ...
-
-    def get(self, key: RequestKey[T], default: D | None = None) -> T | D | None:
-        return default if self._attributes is None else cast(T | D | None, self._attributes.get(key, default))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from kvgossip.api.http.problem import Problem, problem_document, problem_of
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Json, Response
-from kvgossip.api.session import HEADER_DELAY_BYTES, HEADER_DELAY_S, SESSION
+from kvgossip.api.http.session import HEADER_DELAY_BYTES, HEADER_DELAY_S
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.errors import KvGossipError
@@ -139,9 +139,9 @@ async def stream_json_lines(
     """
     check_complete(caller)  # before the status is sent, so that clients fail over
     node = caller.node
-    session = request.get(SESSION)
+    session = request.session
     chunks = _encode(caller, scan, describe)
-    response = StreamingResponse(node, 200, {"Content-Type": JSON_LINES_TYPE, "Vary": "Accept"})
+    response = StreamingResponse(node, request, 200, {"Content-Type": JSON_LINES_TYPE, "Vary": "Accept"})
     buffered = bytearray()
     if session is not None:
         # Hold back the headers briefly, so that a short listing can send its final session token in them.
@@ -152,7 +152,7 @@ async def stream_json_lines(
             if len(buffered) >= HEADER_DELAY_BYTES or loop.time() >= deadline_s:
                 break
             await asyncio.sleep(0)
-    await response.prepare(request)
+    await response.prepare()
     if request.method == "HEAD":
         return response
     try:

@@ -321,8 +321,8 @@ def _siblings_response(
 
 
 async def _stream_siblings(node: Node, request: Request, streamed: StreamedSiblings) -> Response:
-    response = StreamingResponse(node, streamed.status, streamed.headers)
-    await response.prepare(request)
+    response = StreamingResponse(node, request, streamed.status, streamed.headers)
+    await response.prepare()
     if request.method != "HEAD":
         for chunk in streamed.body:
             await response.write(chunk)

@@ -7,7 +7,6 @@ and the counts come from the client and are not verified.
 
 import re
 
-from kvgossip.api.access import permit_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
@@ -22,7 +21,7 @@ _COUNT = re.compile(r"[0-9]{1,18}")
 
 async def post(node: Node, request: Request, query: Query) -> BufferedResponse:
     """Log ``keys-rewound``. Raises ``ProblemError``: 400, or 403 if the account can write no key at all."""
-    permit = permit_of(request)
+    permit = request.permit
     permit.require_range((Action.WRITE,), b"")
     put = _read_count(query, "put")
     deleted = _read_count(query, "deleted")

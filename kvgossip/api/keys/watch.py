@@ -81,10 +81,6 @@ class _EncodedEvent(NamedTuple):
     fields: bytes
     token: str | None
 
-    @staticmethod
-    def from_fields(fields: dict[str, Json], token: str | None) -> "_EncodedEvent":
-        return _EncodedEvent(_encode_fields(fields), token)
-
     @property
     def name(self) -> bytes:
         """The value of ``event``, which is the first field."""
@@ -230,9 +226,9 @@ async def _stream(request: Request, source: _EventSource) -> Response:
         _encode_line if is_json_lines else _SseEncoder().encode
     )
     watcher = source.watcher
-    stream = StreamingResponse(source.node, 200, headers)
+    stream = StreamingResponse(source.node, request, 200, headers)
     stream.force_close()  # the connection ends with the stream
-    await stream.prepare(request)
+    await stream.prepare()
     if request.method == "HEAD":
         return stream
     if not is_json_lines:
@@ -246,12 +242,10 @@ async def _stream(request: Request, source: _EventSource) -> Response:
             # No variable holds the events, or an idle watch would retain its last value.
             await send(source.encode_all(await watcher.next_events_or_heartbeat()))
     except (StoreError, OperationError) as error:
-        problem = problem_of(error, what="a watch").document
-        await send([_EncodedEvent.from_fields({"event": "end", "problem": problem}, watcher.token)])
+        cause: dict[str, Json] = {"problem": problem_of(error, what="a watch").document}
     else:
-        await send(
-            [_EncodedEvent.from_fields({"event": "end", "reason": watcher.end_reason.value}, watcher.token)]
-        )
+        cause = {"reason": watcher.end_reason.value}
+    await send([_EncodedEvent(_encode_fields({"event": "end", **cause}), watcher.token)])
     await stream.write_eof()
     return stream
 
@@ -305,9 +299,9 @@ class _LongPollResponse:
                 self.size += len(fields) + len(suffix)
         if self.size > BUFFERED_PAGE_BYTES_MAX:
             if self._stream is None:
-                self._stream = StreamingResponse(self._node, 200, _PAGE_HEADERS)
+                self._stream = StreamingResponse(self._node, self._request, 200, _PAGE_HEADERS)
                 self._buffers.insert(0, b'{"events": [')
-                await self._stream.prepare(self._request)
+                await self._stream.prepare()
             await self._stream.write_buffers(self._buffers, CHUNK_BYTES)
             self._buffers = []
 

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 
-from kvgossip.api.access import permit_of
-from kvgossip.api.cached_gets import RECORDER
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
 from kvgossip.api.http.query import (
@@ -26,6 +24,7 @@ from kvgossip.api.http.query import (
 )
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Response
+from kvgossip.api.http.session import SESSION_HEADER, SessionReply, find_session
 from kvgossip.api.keys import watch, writes
 from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.writes import explain_failure
@@ -36,7 +35,6 @@ from kvgossip.api.migration_hints import (
     hints_for_headers,
 )
 from kvgossip.api.routes.route import Route
-from kvgossip.api.session import SESSION, SESSION_HEADER, SessionReply, find_session
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_key, name_of
 from kvgossip.runtime.node import Node
 from kvgossip.service import operations
@@ -76,7 +74,7 @@ class DataAdapter:
     async def dispatch(
         self, service: Service, route: Route, request: Request, path_suffix: str, raw_query: str
     ) -> Response:
-        permit, is_read = permit_of(request), route.method in SAFE_METHODS
+        permit, is_read = request.permit, route.method in SAFE_METHODS
         key, query = self._read_target(route, request, path_suffix, raw_query, permit)
         if query and is_read and self.can_watch and self.scope is not TargetScope.NONE:
             element_parameters = (ELEMENT_NOUNS[self.kind],) if self.scope is TargetScope.COLLECTION else ()
@@ -85,21 +83,20 @@ class DataAdapter:
                 return await watch.handle_watch(watcher, request, key, query, is_prefix=not path_suffix)
             if self.scope is TargetScope.KEY:
                 _reject_watch_parameters(route, request, path_suffix, raw_query)
-        session = find_session(service.sessions, request) if SESSION_HEADER in route.headers else None
+        session = find_session(service.sessions, request.headers) if SESSION_HEADER in route.headers else None
         token = None if session is None else session.token
         caller = Caller(service.node, permit, token, is_disconnected=lambda: request.connection.is_lost)
         if is_read:
-            caller.recorder = request.get(RECORDER)  # present if the response will be cached
-        reply = None
+            caller.recorder = request.recorder
         if session is not None:
-            reply = request[SESSION] = SessionReply(caller, session.in_header, session.in_cookie)
+            request.session = SessionReply(caller, session.in_header, session.in_cookie)
         try:
             response = await self._run(caller, request, key, query)
         except (ProblemError, OperationError) as error:
             raise self._enrich_error(problem_of(error), caller, request, key) from None
         # a stream has already sent its headers
-        if reply is not None and isinstance(response, BufferedResponse):
-            response.add_headers(reply.headers())
+        if request.session is not None and isinstance(response, BufferedResponse):
+            response.add_headers(request.session.headers())
         # The fast path's headers include none that need a hint.
         if not is_read and request.head.fast_path_headers is None and isinstance(response, BufferedResponse):
             for hint in hints_for_headers(request.headers, route.query):
@@ -149,7 +146,7 @@ class DataAdapter:
         if self.scope is TargetScope.KEY and error.problem is Problem.PRECONDITION_FAILED:
             detail = explain_failure(request, operations.read(caller, key))
             error = ProblemError(error.problem, detail, headers=error.headers)
-        reply = request.get(SESSION)
+        reply = request.session
         # BEHIND means that the node lacks writes that the session has seen; a cookie session is then reset.
         # NOT_READY and STALE (``max-staleness`` exceeded) return no data, so the client keeps its token.
         if reply is not None and error.problem is Problem.BEHIND:
@@ -166,7 +163,7 @@ class AdminAdapter:
     async def dispatch(
         self, service: Service, route: Route, request: Request, path_suffix: str, raw_query: str
     ) -> Response:
-        permit_of(request).require(route.permissions or ())
+        request.permit.require(route.permissions or ())
         query = parse_query(raw_query, route.query)
         name = decode_percent(path_suffix, Problem.BAD_TARGET).decode(errors="replace")
         return await self.handler(service.node, request, name, query)

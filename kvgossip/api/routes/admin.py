@@ -17,6 +17,7 @@ from kvgossip.api.admin import (
 )
 from kvgossip.api.http import health
 from kvgossip.api.http.problem import Problem
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.keys import writes
 from kvgossip.api.routes.adapters import (
     AdminAdapter,
@@ -39,7 +40,6 @@ from kvgossip.api.routes.route import (
     get_and_head,
     raw_response,
 )
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
 from kvgossip.model.permissions import Action
 

@@ -9,6 +9,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.keys import kv, watch, writes
 from kvgossip.api.keys.items import ELEMENT_NOUNS, JSON_LINES_TYPE
 from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
@@ -32,7 +33,6 @@ from kvgossip.api.routes.route import (
     get_and_head,
     raw_response,
 )
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 

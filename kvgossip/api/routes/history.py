@@ -5,6 +5,7 @@ from functools import partial
 from kvgossip.api.history import policies, revert, versions
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.keys import writes
 from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
 from kvgossip.api.routes.keys import ACKS_PENDING
@@ -21,7 +22,6 @@ from kvgossip.api.routes.route import (
     get_and_head,
     raw_response,
 )
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
 
 _READ_PROBLEMS = (*KEY_PROBLEMS, Problem.ROW_UNREADABLE, Problem.STALE)

@@ -3,6 +3,7 @@
 from kvgossip.api.batches import handler
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.keys import key_browser, kv, listing, mv, prefix_delete, rewind_report, watch, writes
 from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.routes.adapters import (
@@ -27,7 +28,6 @@ from kvgossip.api.routes.route import (
     get_and_head,
     raw_response,
 )
-from kvgossip.api.session import SESSION_HEADER
 from kvgossip.model.ids import Kind
 
 VERSION_HEADERS = ("ETag", "Kv-Stamp", "Kv-Dot")

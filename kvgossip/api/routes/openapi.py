@@ -12,9 +12,9 @@ import kvgossip
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.response import Json
+from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS, SCHEMAS, SECURITY_SCHEMES
 from kvgossip.api.routes.route import Route
-from kvgossip.api.session import SESSION_HEADER
 
 _COMMON_HEADERS = (
     "Cache-Control",

@@ -8,11 +8,11 @@ The final token of a stream is known only at its end, so JSON Lines responses se
 short response also has it in its headers. Watches use separate tokens.
 """
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
 
-from kvgossip.api.http.request import Request, RequestKey
 from kvgossip.errors import TokenError
 from kvgossip.service.caller import Caller
 from kvgossip.service.sessions import NEW, SessionCache, SessionToken
@@ -56,16 +56,13 @@ class SessionReply(NamedTuple):
         return b'{"session": "%b"}\n' % self.caller.token().encode() if self.in_header else b""
 
 
-SESSION = RequestKey[SessionReply]("session")
-
-
-def find_session(sessions: SessionCache, request: Request) -> RequestSession | None:
+def find_session(sessions: SessionCache, headers: Mapping[str, str]) -> RequestSession | None:
     """Return a request's session, if it has one. The header takes precedence over the cookie.
 
     Raises ``TokenError`` for an invalid header. An invalid cookie starts a new session.
     """
-    token = request.headers.get(SESSION_HEADER)
-    cookies = request.headers.get("Cookie", "")
+    token = headers.get(SESSION_HEADER)
+    cookies = headers.get("Cookie", "")
     cookie = None
     if SESSION_COOKIE in cookies:
         cookie = dict(part.strip().partition("=")[::2] for part in cookies.split(";")).get(SESSION_COOKIE)
