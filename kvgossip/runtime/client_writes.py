@@ -23,13 +23,15 @@ from kvgossip.node.interface.results import (
 )
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.replaced_collections import ReplacedCollections
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
-from kvgossip.runtime.write_batcher import Reply, TransactionBody
+from kvgossip.runtime.write_batcher import WRITE_OVERHEAD_BYTES, QueuedWrite, Reply, TransactionBody
 
 _STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another node")
+_new_tuple = tuple.__new__
+"""Builds a named tuple twice as fast as its constructor, for the hot path. It applies no field defaults."""
 
 
 class ClientWrites:
@@ -67,7 +69,8 @@ class ClientWrites:
             reply(_STOPPING)
         else:
             assert self._engine is not None, "the node was not started"
-            self._engine.put(key, value, context, condition, reply, account)
+            write = _new_tuple(Write, (key, value, context, condition, account))
+            self._engine.submit(QueuedWrite(write, reply, len(value.body) + WRITE_OVERHEAD_BYTES))
 
     async def delete(
         self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
@@ -88,7 +91,8 @@ class ClientWrites:
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._require_engine().delete(key, context, condition, reply)
+            write = Write(key, None, context, condition)
+            self._require_engine().submit(QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES))
 
     async def change(self, changes: Sequence[Change]) -> Sequence[WriteOutcome]:
         """Apply ``changes`` in a single commit, and return the outcome of each."""

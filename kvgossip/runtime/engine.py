@@ -3,7 +3,7 @@
 Everything except ``store.write`` runs on one event loop. Each input schedules ``_pump``, which runs once in
 the next loop iteration. A PUT takes these steps:
 
-1. ``put`` queues the write with its ``reply`` callback (``write_batcher.py``).
+1. ``submit`` queues the write with its ``reply`` callback (``write_batcher.py``).
 2. ``_pump`` stages the queued writes on the replica, which returns a ticket. All writes of one iteration
    therefore share a commit. On a busy node, several iterations do (``disk/commit_delay.py``).
 3. The replica returns a ``Commit`` effect, which goes to the disk thread.
@@ -23,11 +23,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import ParamSpec
 
+from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
@@ -37,7 +36,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.node.write_path.operations import Change, Condition, Write
+from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
@@ -69,9 +68,6 @@ _STALLED = Rejected(
     "the disk has not confirmed the write in time; it will take effect if the disk recovers",
 )
 
-_new_tuple = tuple.__new__
-"""Builds a named tuple twice as fast as its constructor, for the hot path. It applies no field defaults."""
-
 P = ParamSpec("P")
 
 
@@ -85,17 +81,12 @@ class Engine:
         log: Log,
         metrics: RuntimeMetrics,
         reporter: ReplicaReporter,
+        tuning: Tuning,
         *,
-        queued_bytes_max: int,
-        drift_ms_max: int,
-        commit_timeout_ms: int,
         read_cache: ReadCache,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
-        """``queued_bytes_max`` limits the writes that are waiting to be staged.
-
-        ``on_commit`` receives the row count of each commit as it starts.
-        """
+        """``on_commit`` receives the row count of each commit as it starts."""
         self.is_started = False
         """True once the first commit has ended or stalled. Until one succeeds, the node serves only reads."""
         self.is_ready = False
@@ -108,7 +99,9 @@ class Engine:
         """Called when a peer's Hello changes the account mode."""
         self.internal_errors = 0
         self.nx_conflicts = NxConflicts(log.write)
-        self.replaced_collections = ReplacedCollections(replica, store, drift_ms_max=drift_ms_max)
+        self.replaced_collections = ReplacedCollections(
+            replica, store, drift_ms_max=tuning.clock_drift_ms_max
+        )
 
         self._replica = replica
         self._store = store
@@ -134,7 +127,7 @@ class Engine:
         self._write_replies: dict[Ticket, Reply] = {}
         self._batcher = WriteBatcher(
             replica,
-            queued_bytes_max=queued_bytes_max,
+            queued_bytes_max=tuning.staged_bytes_max,
             on_staged=self._write_replies.__setitem__,
             on_error=self._record_internal_error,
         )
@@ -146,10 +139,10 @@ class Engine:
             store,
             self._handle_commit_done,
             metrics.commit_duration,
-            timeout_s=commit_timeout_ms / 1_000,
+            timeout_s=tuning.commit_timeout_ms / 1_000,
             on_stalled=self._handle_commit_stalled,
         )
-        self._commit_timeout_ms = commit_timeout_ms
+        self._commit_timeout_ms = tuning.commit_timeout_ms
         self._stalled_at_s: float | None = None
         """When the commit in flight was found to be stalled, if it is."""
         self._on_commit = on_commit
@@ -193,23 +186,7 @@ class Engine:
 
     # -- inputs from clients
 
-    def put(
-        self,
-        key: Key,
-        value: Value,
-        context: VersionVector | None,
-        condition: Condition,
-        reply: Reply,
-        account: str = "",
-    ) -> None:
-        write = _new_tuple(Write, (key, value, context, condition, account))
-        request = QueuedWrite(write, reply, len(value.body) + WRITE_OVERHEAD_BYTES)
-        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
-            self._schedule_pump()
-
-    def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
-        write = Write(key, None, context, condition)
-        request = QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES)
+    def submit(self, request: QueuedWrite | QueuedBatch | QueuedTransaction) -> None:
         if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
@@ -218,15 +195,11 @@ class Engine:
         value_bytes = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        request = QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES)
-        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
-            self._schedule_pump()
+        self.submit(QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES))
 
     def transact(self, body: TransactionBody, reply: Reply) -> None:
         """Queue a transaction, in order with other writes. It may be rejected without ``body`` having run."""
-        request = QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES)
-        if self._batcher.enqueue(request) and not self._is_pump_scheduled:
-            self._schedule_pump()
+        self.submit(QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES))
 
     def check(self, reply: Reply) -> None:
         """Request the members' Merkle roots. ``reply`` receives a ``ConvergenceReport``."""

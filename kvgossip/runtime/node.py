@@ -34,7 +34,7 @@ from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, choose_advertised_addresses
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import PeerNetwork
-from kvgossip.runtime.peering.seed_publisher import SeedPublisher
+from kvgossip.runtime.peering.seed_publisher import publish_seeds
 from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
@@ -89,6 +89,7 @@ class Node(ClientWrites):
     backups: BackupManager
     compactor: Compactor
     pubsub: ClusterPubSub
+    key_feed: WatchFeed
     is_declared_complete = False
     """True if an operator has declared the data complete since the start."""
     _store: MemoryStore | RocksStore
@@ -134,7 +135,6 @@ class Node(ClientWrites):
         self._on_commit = on_commit
         self.measures = RuntimeMetrics()
         self.member_feed = MemberFeed(self._log.write)
-        self.key_feed = WatchFeed()
         sizes = choose_sizes(settings.tuning, read_memory_limit())
         self.streams = StreamBudget(sizes.stream_bytes_max)
         self.read_cache = ReadCache(sizes.read_cache_bytes)
@@ -284,7 +284,7 @@ class Node(ClientWrites):
 
     @property
     def refused_because(self) -> str | None:
-        return self._join_tracker.rejection_reason
+        return self._network.transport.rejection_reason
 
     @property
     def why_incomplete(self) -> str | None:
@@ -321,10 +321,10 @@ class Node(ClientWrites):
         self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
         await self._network.transport.start(sock)
         seed_interval_s = self.settings.tuning.seed_interval_ms / 1_000
-        seed_publisher = SeedPublisher(
+        publishing = publish_seeds(
             self._seeds, self._network.transport, engine, self.replica, interval_s=seed_interval_s
         )
-        self._tasks.append(asyncio.create_task(seed_publisher.run()))
+        self._tasks.append(asyncio.create_task(publishing))
         if self._trace is not None:
             self._tasks.append(asyncio.create_task(self._trace.flush_periodically()))
         await engine.start()
@@ -398,9 +398,7 @@ class Node(ClientWrites):
             self._log,
             self.measures,
             reporter,
-            queued_bytes_max=self.settings.tuning.staged_bytes_max,
-            drift_ms_max=self.settings.tuning.clock_drift_ms_max,
-            commit_timeout_ms=self.settings.tuning.commit_timeout_ms,
+            self.settings.tuning,
             read_cache=self.read_cache,
             on_commit=self._on_commit,
         )
@@ -413,7 +411,6 @@ class Node(ClientWrites):
             advertised=advertised,
             secret=self.secret,
             tls=self._peer_tls,
-            members=self.members_at_start,
             member_feed=self.member_feed,
             join_tracker=self._join_tracker,
             resolver=self._resolver,
@@ -423,7 +420,7 @@ class Node(ClientWrites):
             pubsub_bytes_max=self.streams.bytes_max,
         )
         self.pubsub = self._network.pubsub
-        self.key_feed.attach(engine)
+        self.key_feed = WatchFeed(engine)
         return engine
 
     def _start_maintenance(self, engine: Engine) -> None:

@@ -91,10 +91,6 @@ class WatchSubscription:
                     self._engine.refresh()
         return None
 
-    def current_position(self) -> WatchToken | None:
-        """Return a resume token for the current position, or None if changes are still pending."""
-        return self.watch.current_token()
-
     def end(self, reason: EndReason) -> None:
         self.end_reason = self.end_reason or reason
         self._wakeup.set()
@@ -108,15 +104,12 @@ class WatchSubscription:
 
 
 class WatchFeed:
-    def __init__(self) -> None:
-        self._engine: Engine | None = None
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
         self._subscriptions: dict[WatchSubscription, None] = {}
         self._waiting_tokens: OrderedDict[int, tuple[float, float]] = OrderedDict()
         """``(first seen, disconnected)`` times for tokens whose clients left while this node was behind."""
         self._is_closed = False
-
-    def attach(self, engine: Engine) -> None:
-        self._engine = engine
 
     @property
     def count(self) -> int:
@@ -130,7 +123,6 @@ class WatchFeed:
         ``token`` is the resume token as the client sent it, and ``seen`` is its decoded form. If the token is
         unusable, ``seen`` is None, and the watch starts with a reset for ``reset_reason``.
         """
-        assert self._engine is not None, "the node was not started"
         now_s = asyncio.get_running_loop().time()
         token_hash = hash(token)  # the empty string hashes to 0
         first_seen_s, disconnected_s = self._waiting_tokens.pop(token_hash, (now_s, now_s))
@@ -143,7 +135,6 @@ class WatchFeed:
         return subscription
 
     def unsubscribe(self, subscription: WatchSubscription) -> None:
-        assert self._engine is not None
         del self._subscriptions[subscription]
         self._engine.end_watch(subscription.watch)
         if subscription.token_hash and subscription.watch.is_behind:

@@ -168,7 +168,7 @@ class Watcher:
 
     def heartbeat(self) -> WatchEvent:
         """Return a heartbeat. If the client is caught up, advance its token so that it does not go stale."""
-        position = self._subscription.current_position()
+        position = self._subscription.watch.current_token()
         node = self._caller.node
         # A new token says that no other keys have changed, which an incomplete node cannot know.
         if position is not None and can_report_absence(self._caller):

@@ -15,7 +15,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.handlers import TransportHandlers
+from kvgossip.runtime.transport.handlers import TransportConfig, TransportHandlers
 from kvgossip.runtime.transport.handshake import PeerHello
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
@@ -58,20 +58,18 @@ class LoopbackPeer:
         self.failed: Counter[Address] = Counter()
         self.events: list[Event] = []
         hello = PeerHello(cluster=cluster, address=self.address, instance=urandom(16), nonce=b"")
+        keys = ClusterSecret.derive(cluster, secret, *other_secrets)
         self.transport = Transport(
             hello,
-            ClusterSecret.derive(cluster, secret, *other_secrets),
+            TransportConfig(
+                keys, Random(self.port), DnsResolver(), self.faults, tls, policy=policy or LinkPolicy()
+            ),
             TransportHandlers(
                 receive=lambda sender, data: self.on_frame(sender, data),
                 handle_connected=lambda to: self.connected.update([to]),
                 handle_send_failed=lambda to: self.failed.update([to]),
                 handle_event=self.events.append,
             ),
-            rng=Random(self.port),
-            resolver=DnsResolver(),
-            faults=self.faults,
-            tls=tls,
-            policy=policy,
         )
 
     async def __aenter__(self) -> "LoopbackPeer":

@@ -12,6 +12,7 @@ from typing import cast
 
 import pytest
 
+from kvgossip.config import Tuning
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
@@ -70,9 +71,7 @@ def make_engine(replica: StubReplica, store: MemoryStore) -> Engine:
         log,
         metrics,
         reporter,
-        queued_bytes_max=1,
-        drift_ms_max=1,
-        commit_timeout_ms=0,
+        Tuning(commit_timeout_ms=0),
         read_cache=ReadCache(1),
     )
 

@@ -75,7 +75,17 @@ class InvitationStore:
     def redeem(self, id_: str, redemption: Redemption) -> IssuedInvitation | None:
         """Redeem the invitation if it is still open, and return its resulting state."""
         with self._redeem_lock:
-            return self._redeem(id_, redemption)
+            issued = self.find(id_)
+            if issued is None or issued.state(redemption.at_s) is not InvitationState.OPEN:
+                return issued
+            used_path = self._path / f"{id_}.{redemption.applicant_id}"
+            try:
+                os.rename(self._path / id_, used_path)
+            except FileNotFoundError:
+                return self.find(id_)
+            sync_directory(self._path)
+            write_atomically(used_path, issued.with_redemption(redemption).encode())
+            return issued.with_redemption(redemption)
 
     def revoke(self, id_: str) -> IssuedInvitation | None:
         """Revoke the invitation if it is unused, and return its resulting state."""
@@ -95,19 +105,6 @@ class InvitationStore:
                 if issued is not None:
                     invitations.append(issued)
         return sorted(invitations, key=lambda issued: (-issued.created_s, issued.id))
-
-    def _redeem(self, id_: str, redemption: Redemption) -> IssuedInvitation | None:
-        issued = self.find(id_)
-        if issued is None or issued.state(redemption.at_s) is not InvitationState.OPEN:
-            return issued
-        used_path = self._path / f"{id_}.{redemption.applicant_id}"
-        try:
-            os.rename(self._path / id_, used_path)
-        except FileNotFoundError:
-            return self.find(id_)
-        sync_directory(self._path)
-        write_atomically(used_path, issued.with_redemption(redemption).encode())
-        return issued.with_redemption(redemption)
 
     def _create_directory(self) -> None:
         """Create a private directory. If running as root, assign it to the data directory's owner."""

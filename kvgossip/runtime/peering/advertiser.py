@@ -5,7 +5,6 @@ triggers a check with that peer.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -20,6 +19,7 @@ from kvgossip.runtime.addresses.address_discovery import (
 from kvgossip.runtime.addresses.address_from_seeds import HostCandidate, infer_host_from_seeds
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.addresses.seeds import SeedResolver
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.settings import Settings
@@ -27,8 +27,6 @@ from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.rejection_messages import loopback_remedy
 from kvgossip.runtime.transport.transport import Transport
 
-SeedLookups = Callable[[], list[tuple[str, Sequence[Address], str]]]
-"""Returns ``(name, resolved addresses, last lookup error)`` for each configured seed."""
 WARNED_PEERS_MAX = 4_096
 _BY_HOST_NAME = "that is its host name"
 
@@ -67,10 +65,10 @@ async def choose_advertised_addresses(
 
 class Advertiser:
     def __init__(
-        self, settings: Settings, seed_lookups: SeedLookups, replica: Replica, engine: Engine, log: Log
+        self, settings: Settings, seeds: SeedResolver, replica: Replica, engine: Engine, log: Log
     ) -> None:
         self._settings = settings
-        self._seed_lookups = seed_lookups
+        self._seeds = seeds
         self._replica = replica
         self._engine = engine
         self._log = log
@@ -110,7 +108,7 @@ class Advertiser:
 
     def handle_reached_at(self, dialed: str) -> None:
         """Record that a member reached this node at ``dialed``, if that address belongs to a seed."""
-        for seed, addresses, _ in self._seed_lookups():
+        for seed, addresses, _ in self._seeds.lookups():
             if dialed in (seed, *addresses):
                 # Prefer the seed's name, unless it resolves to several addresses and may mean other nodes.
                 self._reached_at = Endpoint.parse(seed if len(addresses) <= 1 else dialed)

@@ -1,6 +1,6 @@
 """Tracks whether a node has joined its cluster, from the DNS and dial results of its seeds."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
@@ -17,7 +17,7 @@ class JoinTracker:
     """Reports the status of the seeds and join targets. Call ``attach`` first."""
 
     def __init__(self, seeds: SeedResolver, member_feed: MemberFeed) -> None:
-        self._seeds = seeds
+        self.seeds = seeds
         self._join_targets: list[Address] = []
         self._has_seen_member = False
         member_feed.add_hook(MemberEventKind.ALIVE, self._on_member_alive)
@@ -27,17 +27,14 @@ class JoinTracker:
         self._transport = transport
         self._is_foreign = is_foreign
 
-    def lookups(self) -> list[tuple[str, Sequence[Address], str]]:
-        return self._seeds.lookups()
-
     def statuses(self) -> list[SeedStatus]:
-        lookups = self._seeds.lookups()
+        lookups = self.seeds.lookups()
         join_targets = [(address, (address,), "") for address in self._join_targets]
         return seed_statuses([*lookups, *join_targets], self._last_dial_result)
 
     def unreached_seeds(self) -> list[str]:
         """The configured seeds, other than this node, at which no peer has been reached since the start."""
-        lookups = self._seeds.lookups()
+        lookups = self.seeds.lookups()
         statuses = seed_statuses(lookups, self._last_dial_result)
         unreached = []
         for (name, addresses, _), status in zip(lookups, statuses, strict=True):
@@ -54,7 +51,8 @@ class JoinTracker:
         """Return the seed or join target that resolves to ``address``, or None."""
         if address in self._join_targets:
             return address
-        return next((name for name, addresses, _ in self.lookups() if address in (name, *addresses)), None)
+        lookups = self.seeds.lookups()
+        return next((name for name, addresses, _ in lookups if address in (name, *addresses)), None)
 
     def was_reached(self, address: Address) -> bool:
         """Return True if a node has been reached at ``address`` since startup, even if it is down now."""
@@ -65,7 +63,7 @@ class JoinTracker:
         return bool(self._transport.connected_peers())
 
     def add_join_target(self, address: Address) -> None:
-        if address not in self._join_targets and address not in self._seeds.addresses():
+        if address not in self._join_targets and address not in self.seeds.addresses():
             self._join_targets.append(address)
 
     @property
@@ -75,18 +73,14 @@ class JoinTracker:
         A node is isolated if it has seen no live member since startup, or if it has no links and a seed
         rejects it, as happens after the secret changes.
         """
-        if self.rejection_reason is not None:
+        if self._transport.rejection_reason is not None:
             return False
-        seeds = seed_statuses(self._seeds.lookups(), self._last_dial_result)
+        seeds = seed_statuses(self.seeds.lookups(), self._last_dial_result)
         states = {seed.result.state for seed in seeds} - {SeedState.ITSELF}
         if SeedState.REFUSED in states and not self._transport.connected_peers():
             return False
         # ``states`` is empty if the node has no seed but itself, and so has nothing to join.
         return self._has_seen_member or not states
-
-    @property
-    def rejection_reason(self) -> str | None:
-        return self._transport.rejection_reason
 
     def _last_dial_result(self, address: Address) -> DialResult:
         result = self._transport.last_dial_result(address)

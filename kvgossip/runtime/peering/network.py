@@ -7,7 +7,6 @@
 """
 
 from collections import Counter
-from collections.abc import Sequence
 from contextlib import suppress
 from os import urandom
 from random import Random
@@ -15,7 +14,6 @@ from random import Random
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
@@ -31,7 +29,7 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.handlers import TransportHandlers
+from kvgossip.runtime.transport.handlers import TransportConfig, TransportHandlers
 from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, PeerHello
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.tuning import CongestionControl, LinkPolicy, RemoteZonePeers
@@ -51,7 +49,6 @@ class PeerNetwork:
         advertised: AdvertisedAddresses,
         secret: ClusterSecret,
         tls: PortTls | None,
-        members: Sequence[MemberStatus],
         member_feed: MemberFeed,
         join_tracker: JoinTracker,
         resolver: DnsResolver,
@@ -60,16 +57,15 @@ class PeerNetwork:
         pubsub_drops: Counter[str],
         pubsub_bytes_max: int,
     ) -> None:
-        """``members`` are those known at startup, and ``member_feed`` reports later changes."""
         self._settings = settings
         self._engine = engine
-        self.advertiser = Advertiser(settings, join_tracker.lookups, replica, engine, log)
+        self.advertiser = Advertiser(settings, join_tracker.seeds, replica, engine, log)
         self.unreachable_log = UnreachableLog(log.write, join_tracker, lambda: replica.members(read_now()))
-        remote_zones = RemoteZonePeers(settings.zone, (status.member for status in members))
-        self.transport = Transport(
-            PeerHello(secret.cluster, advertised.peer, instance=urandom(INSTANCE_BYTES), nonce=b""),
+        remote_zones = RemoteZonePeers(
+            settings.zone, (status.member for status in replica.members(read_now()))
+        )
+        config = TransportConfig(
             secret,
-            self._make_handlers(),
             rng=rng,
             resolver=resolver,
             faults=faults,
@@ -82,6 +78,18 @@ class PeerNetwork:
                 is_in_other_zone=remote_zones.contains,
             ),
         )
+        handlers = TransportHandlers(
+            receive=self._receive,
+            handle_connected=self._handle_connected,
+            handle_send_failed=engine.handle_send_failed,
+            handle_event=self.unreachable_log.handle_event,
+            handle_rejected=self._handle_rejected,
+            handle_reached_at=self.advertiser.handle_reached_at,
+            handle_address_conflict=self.advertiser.handle_address_conflict,
+            handle_advertised=engine.handle_advertised,
+        )
+        hello = PeerHello(secret.cluster, advertised.peer, instance=urandom(INSTANCE_BYTES), nonce=b"")
+        self.transport = Transport(hello, config, handlers)
         engine.attach(self.transport)
         self.pubsub = ClusterPubSub(replica, self.transport, pubsub_drops, rng, budget_bytes=pubsub_bytes_max)
         for kind in MemberEventKind:
@@ -89,18 +97,6 @@ class PeerNetwork:
             member_feed.add_hook(kind, self.pubsub.handle_member_event)
         join_tracker.attach(self.transport, replica.is_foreign_node)
         self.advertiser.attach(self.transport, advertised)
-
-    def _make_handlers(self) -> TransportHandlers:
-        return TransportHandlers(
-            receive=self._receive,
-            handle_connected=self._handle_connected,
-            handle_send_failed=self._engine.handle_send_failed,
-            handle_event=self.unreachable_log.handle_event,
-            handle_rejected=self._handle_rejected,
-            handle_reached_at=self.advertiser.handle_reached_at,
-            handle_address_conflict=self.advertiser.handle_address_conflict,
-            handle_advertised=self._engine.handle_advertised,
-        )
 
     def _receive(self, sender: Address, frame: bytes) -> None:
         if not self.pubsub.receive(sender, frame):

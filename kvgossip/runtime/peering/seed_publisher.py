@@ -16,48 +16,32 @@ from kvgossip.runtime.transport.transport import Transport
 PENDING_POLL_S = 0.05
 
 
-class SeedPublisher:
-    """Passes the seeds to ``replica`` through ``engine``. Names are resolved every ``interval_s``."""
+async def publish_seeds(
+    seeds: SeedResolver, transport: Transport, engine: Engine, replica: Replica, *, interval_s: float
+) -> None:
+    """Publish the addresses whenever DNS changes them, and also every ``interval_s``, until canceled."""
 
-    def __init__(
-        self,
-        seeds: SeedResolver,
-        transport: Transport,
-        engine: Engine,
-        replica: Replica,
-        *,
-        interval_s: float,
-    ) -> None:
-        self._seeds = seeds
-        self._transport = transport
-        self._engine = engine
-        self._replica = replica
-        self._interval_s = interval_s
+    def publish_addresses() -> None:
+        if not replica.is_waiting_for_seeds:
+            seeds.requires_all_seeds = False  # ``--wait-for-seeds`` applies only to the first wait
+        engine.handle_seeds([seed for seed in seeds.addresses() if not transport.is_self(seed)])
 
-    async def run(self) -> None:
-        """Publish the addresses whenever DNS changes them, and also periodically, until canceled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._publish_pending_seeds())
-            tasks.create_task(self._seeds.keep_resolved(self._interval_s, self._publish_addresses))
-            while True:
-                # A connection can reveal that a seed is this node itself, without any change in DNS.
-                self._publish_addresses()
-                await asyncio.sleep(self._seeds.interval_s(self._interval_s))
-
-    def _publish_addresses(self) -> None:
-        if not self._replica.is_waiting_for_seeds:
-            self._seeds.requires_all_seeds = False  # ``--wait-for-seeds`` applies only to the first wait
-        addresses = [seed for seed in self._seeds.addresses() if not self._transport.is_self(seed)]
-        self._engine.handle_seeds(addresses)
-
-    async def _publish_pending_seeds(self) -> None:
+    async def publish_pending_seeds() -> None:
         """Report each change to the pending seeds, until the replica stops waiting for them."""
         published = None
-        while self._replica.is_waiting_for_seeds:
-            connecting = filter(self._transport.may_connect, self._seeds.addresses())
-            pending = [*self._seeds.pending_names(), *connecting]
+        while replica.is_waiting_for_seeds:
+            connecting = filter(transport.may_connect, seeds.addresses())
+            pending = [*seeds.pending_names(), *connecting]
             if pending != published:
                 published = pending
-                self._publish_addresses()
-                self._engine.handle_pending_seeds(pending)
+                publish_addresses()
+                engine.handle_pending_seeds(pending)
             await asyncio.sleep(PENDING_POLL_S)
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(publish_pending_seeds())
+        tasks.create_task(seeds.keep_resolved(interval_s, publish_addresses))
+        while True:
+            # A connection can reveal that a seed is this node itself, without any change in DNS.
+            publish_addresses()
+            await asyncio.sleep(seeds.interval_s(interval_s))

@@ -12,21 +12,17 @@ An address conflict fails the handshake, and a node that chose its address autom
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from random import Random
 
 from aiohttp import ClientError
 
 from kvgossip.errors import connect_failure_reason
-from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError, is_loopback_address
-from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import DialResults, SeedState
 from kvgossip.runtime.telemetry.watchdog import CpuStarvation, LoopLag
 from kvgossip.runtime.transport.connection_log import ConnectionLog, describe_rejection
-from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.frame_scheduler import FrameScheduler
-from kvgossip.runtime.transport.handlers import DroppedFrames, TransportHandlers
+from kvgossip.runtime.transport.handlers import DroppedFrames, TransportConfig, TransportHandlers
 from kvgossip.runtime.transport.handshake import (
     AddressConflictError,
     DuplicateLinkError,
@@ -42,9 +38,8 @@ from kvgossip.runtime.transport.rejection_messages import (
     address_conflict_reason,
     peer_label,
 )
-from kvgossip.runtime.transport.wan.tuning import LinkPolicy, LinkTuner
+from kvgossip.runtime.transport.wan.tuning import LinkTuner
 from kvgossip.runtime.transport.websocket import AcceptedSocket, PeerSocket
-from kvgossip.security.tls.contexts import PortTls
 
 RECONNECT_DELAY_S = 0.5
 """How long links stay open after this node has announced another address."""
@@ -59,18 +54,11 @@ class Connector:
     def __init__(
         self,
         hello: PeerHello,
-        secret: ClusterSecret,
+        config: TransportConfig,
         handlers: TransportHandlers,
-        *,
         peers: PeerTable,
         dropped: DroppedFrames,
         log: ConnectionLog,
-        rng: Random,
-        resolver: DnsResolver,
-        faults: Faults | None,
-        tls: PortTls | None,
-        rejects_public_peers: bool,
-        policy: LinkPolicy,
         on_link_closed: Callable[[], None],
     ) -> None:
         self.address = hello.address
@@ -81,22 +69,10 @@ class Connector:
         self._peers = peers
         self._dropped = dropped
         self._log = log
-        self._rng = rng
-        self._faults = faults
-        self._policy = policy
+        self._config = config
         self._on_link_closed = on_link_closed
         self._loop = asyncio.get_running_loop()
-        self._opener = LinkOpener(
-            hello,
-            secret,
-            faults,
-            resolver,
-            tls,
-            rejects_public_peers=rejects_public_peers,
-            compression=self._policy.compression,
-            link_to=self._peers.link_to,
-            register_link=self._register_link,
-        )
+        self._opener = LinkOpener(hello, config, link_to=peers.link_to, register_link=self._register_link)
         self.dial_scheduler = DialScheduler(
             self._opener, self.dial_results, start_dial=lambda peer: self._spawn(self._dial(peer))
         )
@@ -189,7 +165,7 @@ class Connector:
         """Handle a dial that reached an already connected peer, by using the existing link."""
         reached = self._peers.get(advertised) if advertised is not None else None
         if reached is None or reached.link is None:  # that link has closed in the meantime
-            peer.schedule_dial(self._rng, since_s=started_s, delay_s=RETRY_S)
+            peer.schedule_dial(self._config.rng, since_s=started_s, delay_s=RETRY_S)
         elif reached is not peer and not self._peers.was_removed(peer):
             self._add_alias(peer.address, reached)
 
@@ -205,7 +181,7 @@ class Connector:
     ) -> None:
         if peer.link is not None or self._peers.was_removed(peer):
             return  # during this dial, another connection reached the peer or made its address an alias
-        peer.schedule_dial(self._rng, since_s=started_s, delay_s=delay_s)
+        peer.schedule_dial(self._config.rng, since_s=started_s, delay_s=delay_s)
         self.mark_failed(peer, state, reason)
 
     def mark_failed(self, peer: PeerState, state: SeedState, reason: str) -> None:
@@ -278,13 +254,12 @@ class Connector:
             sock,
             remote,
             peer.queue,
-            tuner=LinkTuner(sock, remote.address, self._policy),
-            receive=self._receive,
-            faults=self._faults,
+            tuner=LinkTuner(sock, remote.address, self._config.policy),
+            receive=self._handlers.receive,
+            faults=self._config.faults,
             counters=self.link_counters,
             frame_scheduler=self._frame_scheduler,
             local_address=local_address,
-            now_s=self._loop.time(),
         )
         if local_address != self.address:  # the address changed during the handshake
             self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
@@ -328,9 +303,6 @@ class Connector:
         self._handlers.handle_connected(alias)
         if peer.link is not None:
             peer.link.wake()
-
-    def _receive(self, link: Link, data: bytes) -> None:
-        self._handlers.receive(link.peer.address, data)
 
     async def _run(self, link: Link) -> None:
         try:

@@ -1,11 +1,31 @@
-"""The callbacks through which a transport reports to its node, and the reporting of dropped frames."""
+"""What a transport gets from its node: its configuration, and the callbacks through which it reports."""
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from random import Random
 
+from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.invitations.server import InvitationServer
+from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.wan.tuning import LinkPolicy
+from kvgossip.security.tls.contexts import PortTls
+
+
+@dataclass(frozen=True, slots=True)
+class TransportConfig:
+    secret: ClusterSecret
+    rng: Random
+    resolver: DnsResolver
+    faults: Faults | None = None
+    tls: PortTls | None = None
+    rejects_public_peers: bool = False
+    """If True, hosts on public IP addresses get no link and no information."""
+    invitation_server: InvitationServer | None = None
+    policy: LinkPolicy = field(default_factory=LinkPolicy)
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,12 +78,11 @@ class Link:
         queue: SendQueue,
         *,
         tuner: LinkTuner,
-        receive: Callable[["Link", bytes], None],
+        receive: Callable[[Address, bytes], None],
         faults: Faults | None,
         counters: LinkCounters,
         frame_scheduler: FrameScheduler,
         local_address: Address,
-        now_s: float,
     ) -> None:
         """``local_address`` is the address that this node advertised in the handshake."""
         self.peer = peer
@@ -91,7 +90,6 @@ class Link:
         self.tuner = tuner
         self.keepalive = Keepalive(sock, peer.address, faults)
         self.is_encrypted = bool(sock.certificate_hash)
-        self.opened_s = now_s
         self.replaced_instance = b""
         """If this link displaced a link to another process at the same address, that process's instance ID.
 
@@ -106,7 +104,7 @@ class Link:
         self._counters = counters
         self._frame_scheduler = frame_scheduler
         self._loop = asyncio.get_running_loop()
-        self._last_used_s = now_s
+        self.opened_s = self._last_used_s = self._loop.time()
         self._last_received_s = -inf
         self._is_closing = False
         self._is_ping_due = False
@@ -209,7 +207,7 @@ class Link:
                 self._counters.frames_malformed += 1
                 self.abort()
             else:
-                self._receive(self, frame)
+                self._receive(self.peer.address, frame)
         elif message.type is WSMsgType.PING:
             self._is_pong_due = True
             self.wake()

@@ -23,12 +23,9 @@ from os import urandom
 
 from aiohttp import WebSocketError, WSMsgType
 
-from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.address_discovery import is_public_address
-from kvgossip.runtime.addresses.resolver import DnsResolver
-from kvgossip.runtime.transport.compression import Compression
-from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handlers import TransportConfig
 from kvgossip.runtime.transport.handshake import (
     NONCE_BYTES,
     AddressConflictError,
@@ -46,7 +43,6 @@ from kvgossip.runtime.transport.link import Link
 from kvgossip.runtime.transport.rejection_messages import PUBLIC_PEER_WITHOUT_SECRET, address_conflict_reason
 from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S, PeerDialer, PeerSocket
 from kvgossip.security.tls.certificate import channel_binding
-from kvgossip.security.tls.contexts import PortTls
 
 OUTBOUND_WAIT_S = 1.5
 """How long an inbound handshake waits for an outbound one.
@@ -66,30 +62,25 @@ class LinkOpener:
     def __init__(
         self,
         hello: PeerHello,
-        secret: ClusterSecret,
-        faults: Faults | None,
-        resolver: DnsResolver,
-        tls: PortTls | None,
+        config: TransportConfig,
         *,
-        rejects_public_peers: bool,
-        compression: Compression,
         link_to: Callable[[Address], Link | None],
         register_link: Callable[[PeerSocket, PeerHello, Address], Link],
     ) -> None:
         self._hello = hello
-        self._secret = secret
-        self._faults = faults
+        self._secret = config.secret
+        self._faults = config.faults
         self._link_to = link_to
         self._register_link = register_link
         self._loop = asyncio.get_running_loop()
-        self._tls = tls
-        self._tls_mode = TlsMode.from_config(tls)
-        self._rejects_public_peers = rejects_public_peers
+        self._tls = config.tls
+        self._tls_mode = TlsMode.from_config(config.tls)
+        self._rejects_public_peers = config.rejects_public_peers
         self._dialer = PeerDialer(
-            resolver,
-            tls,
-            rejects_public_peers=rejects_public_peers,
-            compression=compression,
+            config.resolver,
+            config.tls,
+            rejects_public_peers=config.rejects_public_peers,
+            compression=config.policy.compression,
             make_hello=self._make_hello,
         )
         self._proofs_sent: dict[Address, asyncio.Event] = {}

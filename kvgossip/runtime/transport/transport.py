@@ -17,27 +17,20 @@ import asyncio
 import socket
 from contextlib import suppress
 from dataclasses import asdict
-from random import Random
 
-from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Lane
-from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import DialResult, SeedState
 from kvgossip.runtime.clock import aligned_delay_s
-from kvgossip.runtime.invitations.server import InvitationServer
 from kvgossip.runtime.transport.connection_log import ConnectionLog
 from kvgossip.runtime.transport.connector import Connector
-from kvgossip.runtime.transport.fault_injection import Faults
-from kvgossip.runtime.transport.handlers import DroppedFrames, TransportHandlers
+from kvgossip.runtime.transport.handlers import DroppedFrames, TransportConfig, TransportHandlers
 from kvgossip.runtime.transport.handshake import PeerHello
 from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S, LinkState, PeerState, PeerTable
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.remote_lookup import RemoteNameLookup
-from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import PeerListener
-from kvgossip.security.tls.contexts import PortTls
 
 FLUSH_TIMEOUT_S = 1.0
 _TICK_S = 0.1
@@ -50,48 +43,26 @@ FULL_CHECK_TICKS = 30
 class Transport:
     """``hello`` is this node's identity. Its nonce is replaced for each connection."""
 
-    def __init__(
-        self,
-        hello: PeerHello,
-        secret: ClusterSecret,
-        handlers: TransportHandlers,
-        *,
-        rng: Random,
-        resolver: DnsResolver,
-        faults: Faults | None = None,
-        tls: PortTls | None = None,
-        rejects_public_peers: bool = False,
-        invitation_server: InvitationServer | None = None,
-        policy: LinkPolicy | None = None,
-    ) -> None:
-        """With ``rejects_public_peers``, hosts on public IP addresses get no link and no information."""
-        policy = policy or LinkPolicy()
-        self._faults = faults
+    def __init__(self, hello: PeerHello, config: TransportConfig, handlers: TransportHandlers) -> None:
+        secret, tls = config.secret, config.tls
+        self._faults = config.faults
         self._loop = asyncio.get_running_loop()
         self._peers = PeerTable(hello.address, on_added=self._tick_soon)
         self._log = ConnectionLog(handlers.handle_event, secret, tls)
         self._dropped = DroppedFrames(handlers.handle_send_failed)
         self._connector = Connector(
-            hello,
-            secret,
-            handlers,
-            peers=self._peers,
-            dropped=self._dropped,
-            log=self._log,
-            rng=rng,
-            resolver=resolver,
-            faults=faults,
-            tls=tls,
-            rejects_public_peers=rejects_public_peers,
-            policy=policy,
-            on_link_closed=self._tick_soon,
+            hello, config, handlers, self._peers, self._dropped, self._log, on_link_closed=self._tick_soon
         )
         self._dial_scheduler = self._connector.dial_scheduler
         self.remote_lookup = RemoteNameLookup(
-            secret.handshake_keys, resolver, tls, rejects_public_peers=rejects_public_peers
+            secret.handshake_keys, config.resolver, tls, rejects_public_peers=config.rejects_public_peers
         )
         self._listener = PeerListener(
-            self._connector.accept, self.remote_lookup, tls, invitation_server, compression=policy.compression
+            self._connector.accept,
+            self.remote_lookup,
+            tls,
+            config.invitation_server,
+            config.policy.compression,
         )
         self._tick_due_s = self._loop.time()
         self._tick_count = 0

@@ -234,9 +234,8 @@ class PeerListener:
         self,
         accept: Callable[[AcceptedSocket, str, Callable[[], None]], Awaitable[None]],
         remote_lookup: RemoteNameLookup,
-        tls: PortTls | None = None,
-        invitation_server: InvitationServer | None = None,
-        *,
+        tls: PortTls | None,
+        invitation_server: InvitationServer | None,
         compression: Compression,
     ) -> None:
         self._compression = compression
