@@ -7,6 +7,7 @@ suits a few long-lived processes that share little data. Otherwise, run ``kvgoss
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from math import inf
 from os import PathLike, getpid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -21,13 +22,14 @@ from kvgossip.client.settings import TIMEOUT_S
 from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.embedded.operations import entry_of, execute, to_client_error
-from kvgossip.embedded.watch import InProcessWatchPool, wait_until_ready
+from kvgossip.embedded.watch import InProcessWatchPool
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
 from kvgossip.ports import ClientPorts
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.settings import Settings, default_node_name
 from kvgossip.service import operations
 from kvgossip.service.caller import STALENESS_S_MAX, Caller, parse_seconds
@@ -144,7 +146,7 @@ class Node(AsyncClient):
             await ports.serve(node)
             cleanup.push_async_callback(ports.close)
             cleanup.push_async_callback(node.drain)
-            await wait_until_ready(node)
+            await wait_until(lambda: node.is_ready, inf)  # it serves no requests while it bootstraps
             self._node = node
             self._pool = InProcessWatchPool(node)
             self._token_cache = SessionCache(node)
@@ -225,7 +227,7 @@ class Node(AsyncClient):
         """
         caller = self._caller
         staleness = operation.duration if operation.action == "get" else None
-        await wait_until_ready(caller.node, TIMEOUT_S)
+        await wait_until(lambda: caller.node.is_ready, TIMEOUT_S)
         staleness_s = (
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
         )

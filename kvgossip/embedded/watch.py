@@ -4,10 +4,7 @@ The client's watch code sends a request through its connection pool, and iterate
 response. The pool here imitates that response, so the same code works in process.
 """
 
-import asyncio
 from collections.abc import AsyncIterator
-from math import inf
-from time import monotonic
 
 from kvgossip.client.following.subscription import Event
 from kvgossip.client.http.async_pool import AsyncConnectionPool
@@ -19,20 +16,13 @@ from kvgossip.client.settings import TIMEOUT_S
 from kvgossip.embedded.operations import entry_of, key_or_element_name, to_client_error
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind
+from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import Caller
 from kvgossip.service.watch import Watcher, keys_target
 
-POLL_INTERVAL_S = 0.01
 # A placeholder for the node list that the base class requires. Nothing connects to it.
 _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
-
-
-async def wait_until_ready(node: Node, timeout_s: float = inf) -> None:
-    """Wait up to ``timeout_s`` for the node, which serves no requests while it bootstraps from its peers."""
-    deadline_s = monotonic() + timeout_s
-    while not node.is_ready and monotonic() < deadline_s:
-        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 class InProcessWatchPool(AsyncConnectionPool):
@@ -45,7 +35,7 @@ class InProcessWatchPool(AsyncConnectionPool):
     async def send(self, request: Request) -> HttpResponse:
         assert request.operation is not None
         prefix, token = request.operation.key, request.operation.token or ""
-        await wait_until_ready(self._caller.node, TIMEOUT_S)
+        await wait_until(lambda: self._caller.node.is_ready, TIMEOUT_S)
         events = self._events(str(prefix).encode(), token)
         await anext(events)  # a watch that cannot begin fails here
         return HttpResponse(200, Headers(), b"", events)

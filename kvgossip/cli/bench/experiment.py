@@ -323,7 +323,8 @@ class _Experiment:
         # True if every node already has every write that any other node has.
         if _agree(before, before):
             raise CommandError("the partition had no effect: both sides hold the same data before the heal")
-        link_bytes, lost_segment_count = self._link_bytes(), self._lost_segment_count()
+        link = self._cluster.link
+        link_bytes, lost_segment_count = (link.sent_bytes, link.lost_segment_count) if link else (0, 0)
         meter = HostLoadMeter(self._cluster.pids)
         outcome.healed_at_s = await self._cluster.partition.heal()
         outcome.missing.append((0.0, 1.0))
@@ -338,9 +339,9 @@ class _Experiment:
             outcome.missing.append((outcome.converged_s, 0.0))
             outcome.sent = _sent_totals(after) - _sent_totals(before)
             outcome.frame_bytes = _frame_bytes(after) - _frame_bytes(before)
-            if self._cluster.link is not None:
-                outcome.link_bytes = self._link_bytes() - link_bytes
-                outcome.lost_segment_count = self._lost_segment_count() - lost_segment_count
+            if link is not None:
+                outcome.link_bytes = link.sent_bytes - link_bytes
+                outcome.lost_segment_count = link.lost_segment_count - lost_segment_count
 
     async def _follow_heal(self, before: Sequence[NodeStatus]) -> list[NodeStatus]:
         """Sample the nodes' counters until the nodes converge, and return their last statuses."""
@@ -405,12 +406,6 @@ class _Experiment:
                     f"{failure} within {self._plan.convergence_timeout_s:.0f} s", ExitCode.UNHEALTHY
                 )
             await asyncio.sleep(poll_s)
-
-    def _link_bytes(self) -> int:
-        return 0 if self._cluster.link is None else self._cluster.link.sent_bytes
-
-    def _lost_segment_count(self) -> int:
-        return 0 if self._cluster.link is None else self._cluster.link.lost_segment_count
 
     def _since_heal_s(self) -> float:
         return time.monotonic() - self._outcome.healed_at_s

@@ -4,7 +4,6 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
 from rich import box
 from rich.console import Console
@@ -40,36 +39,47 @@ class StatusRow:
         )
 
 
-class DemoView(Protocol):
-    def begin(self, title: str) -> None:
-        """Print the heading of the next step."""
-
-    def log(self, line: str) -> None:
-        """Print a permanent, timestamped line."""
-
-    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
-        """Show the state of the nodes. In plain lines, at most one table is printed in ``period_s``."""
-
-    def close(self) -> None: ...
-
-
-def open_view() -> DemoView:
-    return LiveView(Console(highlight=False)) if sys.stdout.isatty() else _PlainView()
-
-
-class _Clock:
-    """Formats the elapsed time that prefixes every line."""
+class DemoView:
+    """Prints plain lines, and a table whenever something has changed."""
 
     def __init__(self) -> None:
         self._started_s = time.monotonic()
+        self._printed_rows: list[StatusRow] = []
+        self._printed_at_s = 0.0
 
-    def stamp(self) -> str:
+    def begin(self, title: str) -> None:
+        """Print the heading of the next step."""
+        print(title, flush=True)
+
+    def log(self, line: str) -> None:
+        """Print a permanent, timestamped line."""
+        print(f"{self._stamp()}{line}", flush=True)
+
+    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
+        """Show the state of the nodes. In plain lines, at most one table is printed in ``period_s``."""
+        now_s = time.monotonic()
+        if rows == self._printed_rows or now_s < self._printed_at_s + period_s:
+            return
+        self._printed_rows, self._printed_at_s = list(rows), now_s
+        lines = [HEADER, *(row.cells() for row in rows)]
+        for name, keys, root, hot, exchanged in lines:
+            print(f"{'':9}{name:<5}{keys:>7}  {root:<{ROOT_CHARS_SHOWN}}  {hot:>12}  {exchanged:>18}")
+        sys.stdout.flush()
+
+    def close(self) -> None:
+        return
+
+    def _stamp(self) -> str:
         return f"{time.monotonic() - self._started_s:5.1f} s  "
 
 
-class LiveView:
+def open_view() -> DemoView:
+    return LiveView(Console(highlight=False)) if sys.stdout.isatty() else DemoView()
+
+
+class LiveView(DemoView):
     def __init__(self, console: Console) -> None:
-        self._clock = _Clock()
+        super().__init__()
         self._live = Live(console=console, auto_refresh=False)
         self._live.start()
 
@@ -80,7 +90,7 @@ class LiveView:
         columns = Table.grid()  # indents wrapped lines past the timestamp
         columns.add_column(no_wrap=True)
         columns.add_column(overflow="fold")
-        columns.add_row(Text(self._clock.stamp(), style="dim"), Text(line))
+        columns.add_row(Text(self._stamp(), style="dim"), Text(line))
         self._live.console.print(columns)
 
     def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
@@ -98,31 +108,3 @@ class LiveView:
 
     def close(self) -> None:
         self._live.stop()
-
-
-class _PlainView:
-    """Prints a table whenever something has changed."""
-
-    def __init__(self) -> None:
-        self._clock = _Clock()
-        self._printed_rows: list[StatusRow] = []
-        self._printed_at_s = 0.0
-
-    def begin(self, title: str) -> None:
-        print(title, flush=True)
-
-    def log(self, line: str) -> None:
-        print(f"{self._clock.stamp()}{line}", flush=True)
-
-    def show(self, rows: Sequence[StatusRow], *, period_s: float = 0.0) -> None:
-        now_s = time.monotonic()
-        if rows == self._printed_rows or now_s < self._printed_at_s + period_s:
-            return
-        self._printed_rows, self._printed_at_s = list(rows), now_s
-        lines = [HEADER, *(row.cells() for row in rows)]
-        for name, keys, root, hot, exchanged in lines:
-            print(f"{'':9}{name:<5}{keys:>7}  {root:<{ROOT_CHARS_SHOWN}}  {hot:>12}  {exchanged:>18}")
-        sys.stdout.flush()
-
-    def close(self) -> None:
-        return

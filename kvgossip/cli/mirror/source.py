@@ -136,7 +136,8 @@ class Source:
         self._join_session(NEW_SESSION)
         for kind, prefix in self.ranges:
             keys = [key for key, _ in islice(read_range(self.node, kind, prefix), SAMPLE_KEYS)]
-            self._inspect(keys)
+            for _ in self._get(keys):  # adds them to the session, and notes their writers
+                pass
             if keys:
                 self.empty_prefixes = [
                     other
@@ -223,11 +224,6 @@ class Source:
     def _request_in_session(self, session: str) -> Reply:
         target = prefix_target("kv", raw(self._prefixes[0]), {"keys": FLAG, "limit": 1, "max-wait": "0"})
         return self.client.request("GET", target, headers={"Kv-Session": session})
-
-    def _inspect(self, keys: Sequence[Key]) -> None:
-        """Read keys only to add them to the session and to learn their writers."""
-        for _ in self._get(keys):
-            pass
 
     def _get(self, keys: Sequence[Key]) -> Iterator[Mapping[str, Any]]:
         """Yield the batch result of each key, and note its writers or its tombstone."""

@@ -95,57 +95,42 @@ class Status:
 @contextmanager
 def reporting(status: Status, interval_s: float, *, is_json: bool) -> Iterator[None]:
     """Print the status at each interval, when its state changes, and at the end."""
-    reporter = _Reporter(status, interval_s, is_json=is_json)
+    finished, printed = Event(), replace(status)
+
+    def print_status() -> None:
+        nonlocal printed
+        printed = replace(status)
+        with suppress(OSError, StdoutError):  # a broken log must not stop the mirror
+            print(printed.to_json() if is_json else printed.to_text(), flush=True)
+
+    def report() -> None:
+        due_s = time.monotonic() + interval_s
+        while not finished.wait(REFRESH_INTERVAL_S):
+            if status.state is State.COMPARING and sys.stderr.isatty():
+                _show_progress_bar(status, finished)
+            has_changed = (status.state, status.problem) != (printed.state, printed.problem)
+            if has_changed or time.monotonic() >= due_s:
+                due_s = time.monotonic() + interval_s
+                print_status()
+
+    reporter = Thread(target=report, daemon=True)
     reporter.start()
     try:
         yield
     finally:
-        reporter.finish()
+        finished.set()
+        reporter.join()
+        if status != printed:
+            print_status()
 
 
-class _Reporter(Thread):
-    def __init__(self, status: Status, interval_s: float, *, is_json: bool) -> None:
-        super().__init__(daemon=True)
-        self._status = status
-        self._interval_s = interval_s
-        self._is_json = is_json
-        self._finished = Event()
-        self._printed = replace(status)
-        self._due_s = time.monotonic() + interval_s
+def _show_progress_bar(status: Status, finished: Event) -> None:
+    """Draw a bar on stderr until the comparison ends."""
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-    def run(self) -> None:
-        status = self._status
-        while not self._finished.wait(REFRESH_INTERVAL_S):
-            if status.state is State.COMPARING and sys.stderr.isatty():
-                self._show_progress_bar()
-            has_changed = (status.state, status.problem) != (self._printed.state, self._printed.problem)
-            if has_changed or time.monotonic() >= self._due_s:
-                self._print()
-
-    def finish(self) -> None:
-        self._finished.set()
-        self.join()
-        if self._status != self._printed:
-            self._print()
-
-    def _print(self) -> None:
-        self._printed = replace(self._status)
-        self._due_s = time.monotonic() + self._interval_s
-        with suppress(OSError, StdoutError):  # a broken log must not stop the mirror
-            print(self._printed.to_json() if self._is_json else self._printed.to_text(), flush=True)
-
-    def _show_progress_bar(self) -> None:
-        """Draw a bar on stderr until the comparison ends."""
-        from rich.console import Console
-        from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
-
-        status = self._status
-        columns = (
-            BarColumn(bar_width=16),
-            TextColumn("{task.description}"),
-            TimeRemainingColumn(compact=True),
-        )
-        with Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
-            task = bar.add_task(status.progress, total=status.expected)
-            while status.state is State.COMPARING and not self._finished.wait(REFRESH_INTERVAL_S):
-                bar.update(task, completed=status.compared, description=status.progress)
+    columns = (BarColumn(bar_width=16), TextColumn("{task.description}"), TimeRemainingColumn(compact=True))
+    with Progress(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
+        task = bar.add_task(status.progress, total=status.expected)
+        while status.state is State.COMPARING and not finished.wait(REFRESH_INTERVAL_S):
+            bar.update(task, completed=status.compared, description=status.progress)

@@ -54,8 +54,7 @@ class ProgramRunner:
         self._builder = builder
         self._trackers = {prefix: ChangeTracker(keeps_events=True) for prefix in prefixes}
         self._environment: dict[bytes, bytes] | None = None
-        self._supervisor = Supervisor()
-        self._supervisor.forward_signals([signal.SIGHUP] if forwards_hup else [])
+        self._supervisor = Supervisor([signal.SIGHUP] if forwards_hup else [])
 
     def handler(self, prefix: str) -> Handler:
         return lambda event: self._trackers[prefix].handle_event(event["event"], event)

@@ -27,83 +27,22 @@ POLL_INTERVAL_S = 0.02
 _FORWARDED = "QUIT USR1 USR2 WINCH ALRM VTALRM PROF ABRT TRAP SYS IO PWR STKFLT XCPU"
 
 
-class ChildProcess:
-    """One run of a command, in a process group of its own with its descendants.
+class Supervisor:
+    """The current child process, if there is one. Only the main thread may use it.
 
-    Terminating the group also stops a server that was started through a shell or npm, and frees its port.
-    Ctrl-C on the terminal reaches only the parent, which then terminates the group.
+    The child is in a process group of its own with its descendants. Terminating the group also stops a server
+    that was started through a shell or npm, and frees its port. Ctrl-C on the terminal reaches only the
+    parent, which then terminates the group.
     """
 
-    def __init__(
-        self,
-        argv: Sequence[str],
-        environment: Mapping[bytes, bytes],
-        *,
-        stdin: int | IO[bytes] | None,
-        executable: str | None = None,
-    ) -> None:
-        """Start ``executable``, which defaults to ``argv[0]``. Raises ``CommandError`` on failure."""
-        try:
-            self._process = subprocess.Popen(
-                argv, executable=executable, stdin=stdin, env=environment, process_group=0
-            )
-        except OSError as error:
-            raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None
-
-    def wait(self) -> int:
-        """Wait for the exit code. As in a shell, death by a signal gives 128 plus its number."""
-        code = self._process.wait()
-        return 128 - code if code < 0 else code
-
-    def poll(self) -> int | None:
-        return None if self._process.poll() is None else self.wait()
-
-    def send_signal(self, signum: int) -> None:
-        """Signal only the child itself, which is responsible for notifying its own children."""
-        self._process.send_signal(signum)
-
-    def terminate(self) -> None:
-        """Send SIGTERM to the process group, and SIGKILL at most ``STOP_TIMEOUT_S`` later."""
-        deadline_s = time.monotonic() + STOP_TIMEOUT_S
-        self._signal_group(signal.SIGTERM)
-        try:
-            while self._is_group_alive() and time.monotonic() < deadline_s:
-                time.sleep(POLL_INTERVAL_S)
-        finally:
-            self._signal_group(signal.SIGKILL)
-            with suppress(subprocess.TimeoutExpired):  # a process of another user cannot be killed
-                self._process.wait(STOP_TIMEOUT_S)
-
-    def _is_group_alive(self) -> bool:
-        if self._process.poll() is None:
-            return True
-        with suppress(ChildProcessError):  # as PID 1 in a container, this process must reap orphans
-            while os.waitpid(-self._process.pid, os.WNOHANG)[0]:
-                pass
-        return self._signal_group(0)
-
-    def _signal_group(self, signum: int) -> bool:
-        """Return False if the group has no process left that this process may signal."""
-        try:
-            os.killpg(self._process.pid, signum)
-        except (ProcessLookupError, PermissionError):
-            return False
-        return True
-
-
-class Supervisor:
-    """The current child process, if there is one. Only the main thread may use it."""
-
-    def __init__(self) -> None:
-        self.child: ChildProcess | None = None
+    def __init__(self, extra_signals: Iterable[int] = ()) -> None:
+        """Install the handlers. A signal that this process inherited as ignored stays ignored."""
+        self.child: subprocess.Popen[bytes] | None = None
         self._deferred: list[int] | None = None
         """Signals that arrived while a child was being started; None at other times."""
-
-    def forward_signals(self, extra: Iterable[int] = ()) -> None:
-        """Install the handlers. A signal that this process inherited as ignored stays ignored."""
         named = [getattr(signal, f"SIG{name}", None) for name in _FORWARDED.split()]
         real_time = range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1)
-        for signum in (*filter(None, named), *real_time, *extra):
+        for signum in (*filter(None, named), *real_time, *extra_signals):
             if signal.getsignal(signum) is not signal.SIG_IGN:
                 signal.signal(signum, self._handle)
 
@@ -114,28 +53,47 @@ class Supervisor:
         *,
         stdin: int | IO[bytes] | None,
         executable: str | None = None,
-    ) -> ChildProcess:
+    ) -> None:
         """Start a child, and forward signals that arrive meanwhile. Raises ``CommandError`` on failure."""
         self._deferred = []
         try:
-            self.child = ChildProcess(argv, environment, stdin=stdin, executable=executable)
+            self.child = subprocess.Popen(
+                argv, executable=executable, stdin=stdin, env=environment, process_group=0
+            )
+        except OSError as error:
+            raise CommandError(f"{argv[0]} cannot be run: {error.strerror}") from None
         finally:
             deferred, self._deferred = self._deferred, None
         for signum in deferred:
             self.child.send_signal(signum)
-        return self.child
+
+    def wait(self) -> int:
+        """Wait for the child's exit code. As in a shell, death by a signal gives 128 plus its number."""
+        assert self.child is not None
+        code = self.child.wait()
+        return 128 - code if code < 0 else code
 
     def poll(self) -> int | None:
         """The exit code of the child; None while it runs, or if there is none."""
-        return None if self.child is None else self.child.poll()
+        return None if self.child is None or self.child.poll() is None else self.wait()
 
     def stop(self) -> None:
+        """Send SIGTERM to the process group, and SIGKILL at most ``STOP_TIMEOUT_S`` later."""
         child, self.child = self.child, None
-        if child is not None:
-            child.terminate()
+        if child is None:
+            return
+        deadline_s = time.monotonic() + STOP_TIMEOUT_S
+        _signal_group(child.pid, signal.SIGTERM)
+        try:
+            while _is_group_alive(child) and time.monotonic() < deadline_s:
+                time.sleep(POLL_INTERVAL_S)
+        finally:
+            _signal_group(child.pid, signal.SIGKILL)
+            with suppress(subprocess.TimeoutExpired):  # a process of another user cannot be killed
+                child.wait(STOP_TIMEOUT_S)
 
     def _handle(self, signum: int, _: object) -> None:
-        """Forward a signal to the child.
+        """Forward a signal to the child only, which is responsible for notifying its own children.
 
         Without a child, SIGQUIT exits this process. Other signals are dropped, because delivering them later
         could kill the next child.
@@ -146,3 +104,21 @@ class Supervisor:
             self.child.send_signal(signum)
         elif signum == signal.SIGQUIT:
             sys.exit(128 + signum)
+
+
+def _is_group_alive(child: subprocess.Popen[bytes]) -> bool:
+    if child.poll() is None:
+        return True
+    with suppress(ChildProcessError):  # as PID 1 in a container, this process must reap orphans
+        while os.waitpid(-child.pid, os.WNOHANG)[0]:
+            pass
+    return _signal_group(child.pid, 0)
+
+
+def _signal_group(group_id: int, signum: int) -> bool:
+    """Return False if the group has no process left that this process may signal."""
+    try:
+        os.killpg(group_id, signum)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True

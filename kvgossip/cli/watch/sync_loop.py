@@ -22,7 +22,7 @@ from kvgossip.cli.terminal.output import print_note
 from kvgossip.cli.watch.file_origin import OriginTracker
 from kvgossip.cli.watch.file_sync import UNRECORDED, DirectoryMirror
 from kvgossip.cli.watch.pending_changes import ChangeTracker, Event
-from kvgossip.cli.watch.supervisor import ChildProcess, Supervisor
+from kvgossip.cli.watch.supervisor import Supervisor
 from kvgossip.formats.text import body_from_json, escape_fully, pluralize
 
 NAMES_BYTES_MAX = 64 << 10
@@ -157,7 +157,6 @@ class ExecAction:
         self._reload_signal = reload_signal
         self._is_long_running = restarts or reload_signal is not None
         self._supervisor = Supervisor()
-        self._supervisor.forward_signals()
 
     def react(self, changed: Sequence[str], make_stdin: Callable[[], bytes] | None) -> None:
         """Notify the command of the ``changed`` keys. ``make_stdin`` produces its standard input.
@@ -165,7 +164,8 @@ class ExecAction:
         Raises ``CommandError`` if the command cannot be run, or if a long-running command has exited.
         """
         if not self._is_long_running:
-            code = self._start(changed, make_stdin).wait()
+            self._start(changed, make_stdin)
+            code = self._supervisor.wait()
             self._supervisor.child = None
             if code:
                 print(f"kvgossip: {self._argv[0]} exited with code {code}", file=sys.stderr)
@@ -188,7 +188,7 @@ class ExecAction:
     def stop(self) -> None:
         self._supervisor.stop()
 
-    def _start(self, changed: Sequence[str], make_stdin: Callable[[], bytes] | None) -> ChildProcess:
+    def _start(self, changed: Sequence[str], make_stdin: Callable[[], bytes] | None) -> None:
         """Start the command. Its stdin is a file, so a command that never reads cannot block the watch."""
         environment = {**os.environb, CHANGED_VARIABLE.encode(): _names(changed)}
         with ExitStack() as stack:
@@ -197,7 +197,7 @@ class ExecAction:
                 stdin = stack.enter_context(TemporaryFile())
                 stdin.write(make_stdin())
                 stdin.seek(0)
-            return self._supervisor.start(self._argv, environment, stdin=stdin)
+            self._supervisor.start(self._argv, environment, stdin=stdin)
 
 
 def _parse_signal(name: str) -> signal.Signals:
