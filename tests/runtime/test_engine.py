@@ -38,6 +38,7 @@ from tests.runtime.peers import until
 class StubReplica:
     """A minimal replica with one deadline, which records the order of its inputs."""
 
+    account_mode = None
     clock_correction_ms = 0
     is_incomplete = False
     may_have_collections = False
