@@ -9,7 +9,6 @@ contains only puts and deletes.
 
 import asyncio
 from collections.abc import Iterable
-from datetime import datetime
 from functools import partial
 from typing import Any, get_args
 
@@ -17,7 +16,7 @@ from kvgossip.client.calls import too_few_replicas, warn_if_unrecorded
 from kvgossip.client.entry import Entry, Siblings, WriteResult
 from kvgossip.client.errors import RejectedError, rejection_error
 from kvgossip.client.history.calls import NO_VALUE_PROBLEMS
-from kvgossip.client.history.results import HistoryPolicy, Reverted, RevertedKey, Version, VersionPage
+from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
 from kvgossip.client.http.request import ClientOperation, HistoryAction
 from kvgossip.model.causality.hlc import format_stamp
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -31,7 +30,6 @@ from kvgossip.model.ids import (
     collection_of,
     element_name,
     is_element,
-    kind_of,
     make_collection_key,
     make_element_key,
     make_key,
@@ -47,7 +45,6 @@ from kvgossip.service.caller import DEFAULT_WAIT_S, Caller
 from kvgossip.service.errors import OperationError, Reason, classify
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
-from kvgossip.service.history.revert_plan import RevertResult
 from kvgossip.service.pipeline import Pipeline
 from kvgossip.service.validation import parse_condition
 
@@ -281,11 +278,10 @@ async def _run_history_on_key(caller: Caller, operation: ClientOperation, key: K
         return await policies.unreachable_members(caller)
     if operation.action == "revert":
         is_dry_run = "dry-run" in parameters
-        return _convert_revert_result(
-            await revert.revert_key(
-                caller, key, parameters["to"], ttl=parameters.get("ttl"), is_dry_run=is_dry_run
-            )
+        result = await revert.revert_key(
+            caller, key, parameters["to"], ttl=parameters.get("ttl"), is_dry_run=is_dry_run
         )
+        return Reverted.of_json(result.to_json())
     selection = versions.parse_filter(
         caller, parameters.get("since"), only_conflicts="conflicts" in parameters
     )
@@ -314,7 +310,7 @@ async def _run_history_on_prefix(caller: Caller, operation: ClientOperation, pre
         result = await revert.revert_prefix(
             caller, prefix, parameters["to"], cursor=cursor, is_dry_run="dry-run" in parameters
         )
-        return _convert_revert_result(result), result.cursor
+        return Reverted.of_json(result.to_json()), result.cursor
     selection = versions.parse_filter(
         caller, parameters.get("since"), only_conflicts="conflicts" in parameters
     )
@@ -358,29 +354,5 @@ def _convert_version(key: Key, version: reader.Version) -> Version:
 
 
 def _convert_policy(policy: Policy | None) -> HistoryPolicy | None:
-    if policy is None:
-        return None
-    keep_ms, versions_max = policy.retention.keep_ms, policy.retention.versions_max
-    return HistoryPolicy(*_kind_and_name(policy.prefix), keep_ms, versions_max, policy.since_ms)
-
-
-def _convert_revert_result(result: RevertResult) -> Reverted:
-    keys = (
-        RevertedKey(
-            _kind_and_name(step.key)[1], step.action.value, tuple(map(str, step.versions)), step.is_unrecorded
-        )
-        for step in result.steps
-    )
-    return Reverted(
-        None if result.to_ms is None else datetime.fromisoformat(format_time(result.to_ms)),
-        tuple(keys),
-        tuple(result.unsynchronized),
-        tuple(map(_kind_and_name, result.collections)),
-        result.is_beyond_retention,
-        result.is_partly_covered,
-        tuple(map(_kind_and_name, sorted(result.not_reverted))),
-    )
-
-
-def _kind_and_name(key: Key) -> tuple[str, str]:
-    return kind_of(key).name.lower(), name_of(key).decode()
+    document = policies.to_json(policy)
+    return None if document is None else HistoryPolicy.of_json(document)

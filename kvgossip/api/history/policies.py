@@ -8,8 +8,7 @@ from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, compact_json_response
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.history.policy import Policy
-from kvgossip.model.ids import Key, Kind, kind_of, name_of
+from kvgossip.model.ids import Key, Kind, name_of
 from kvgossip.model.permissions import Action
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies
@@ -19,7 +18,7 @@ PARAMETERS = ("prefix", "keep", "versions")
 
 async def get(caller: Caller, request: Request, _: Key, query: Query) -> BufferedResponse:
     return compact_json_response(
-        {"policies": [policy_json(policy) for policy in policies.list_policies(caller)]}
+        {"policies": [policies.to_json(policy) for policy in policies.list_policies(caller)]}
     )
 
 
@@ -33,7 +32,7 @@ async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query
     prefix = policies.prefix_key(kind, query["prefix"].encode())
     await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
     request.audit_details = query
-    return compact_json_response({"policy": policy_json(policies.find_policy(caller, prefix))})
+    return compact_json_response({"policy": policies.to_json(policies.find_policy(caller, prefix))})
 
 
 async def purge(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
@@ -54,16 +53,3 @@ async def list_purges(caller: Caller, request: Request, prefix: Key, query: Quer
     keys, cursor = policies.list_purged(caller, prefix, query.get("cursor"))
     purges: list[Json] = [{"key": key.name.decode(), "purged_until_ms": key.until_ms} for key in keys]
     return compact_json_response({"purges": purges, "cursor": cursor})
-
-
-def policy_json(policy: Policy | None) -> Json:
-    """Return a policy in the API's format. ``since_ms`` is when history was switched on."""
-    if policy is None:
-        return None
-    return {
-        "kind": kind_of(policy.prefix).name.lower(),
-        "prefix": name_of(policy.prefix).decode(),
-        "keep_ms": policy.retention.keep_ms,
-        "versions": policy.retention.versions_max,
-        "since_ms": policy.since_ms,
-    }

@@ -8,7 +8,6 @@ import asyncio
 import json
 from collections.abc import Sequence
 
-from kvgossip.api.history.policies import policy_json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
@@ -80,7 +79,7 @@ async def _page_response(
             await asyncio.sleep(0)
     since = format_time(selection.since_ms) if selection.since_ms else None
     rest = json.dumps(
-        {"policy": policy_json(policies.find_policy(caller, key)), "since": since, "cursor": cursor}
+        {"policy": policies.to_json(policies.find_policy(caller, key)), "since": since, "cursor": cursor}
     )
     # Splice the encoded versions into the object; ``rest[1:]`` drops its opening brace.
     body = f'{{"versions": [{", ".join(encoded)}], {rest[1:]}\n'

@@ -15,13 +15,12 @@ Everything runs on one event loop. ``TransportHandlers`` are called on it, but n
 
 import asyncio
 import socket
-from contextlib import suppress
 from dataclasses import asdict
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.addresses.seeds import DialResult, SeedState
-from kvgossip.runtime.clock import aligned_delay_s
+from kvgossip.runtime.clock import aligned_delay_s, wait_until
 from kvgossip.runtime.transport.connection_log import ConnectionLog
 from kvgossip.runtime.transport.connector import Connector
 from kvgossip.runtime.transport.handlers import DroppedFrames, TransportConfig, TransportHandlers
@@ -79,10 +78,8 @@ class Transport:
         self._connector.begin_shutdown()
         if self._tick_handle is not None:
             self._tick_handle.cancel()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(FLUSH_TIMEOUT_S):
-                while any(peer.link is not None and peer.queue for peer in self._peers.values()):
-                    await asyncio.sleep(0.01)
+        peers = self._peers.values()
+        await wait_until(lambda: not any(peer.link and peer.queue for peer in peers), FLUSH_TIMEOUT_S)
         await self._connector.close()
         await self._listener.stop()
 

@@ -13,7 +13,7 @@ from kvgossip.duration import parse_duration_ms
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_DEFAULT, VERSIONS_MAX, Policy, purge_key
-from kvgossip.model.ids import Key, Kind, make_key, name_of
+from kvgossip.model.ids import Key, Kind, kind_of, make_key, name_of
 from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.scan import STEP_BYTES
@@ -48,6 +48,19 @@ def list_policies(caller: Caller) -> list[Policy]:
 
 def find_policy(caller: Caller, key: Key) -> Policy | None:
     return caller.node.replica.history_policies.find(key)
+
+
+def to_json(policy: Policy | None) -> dict[str, str | int] | None:
+    """Return a policy in the API's format. ``since_ms`` is when history was switched on."""
+    if policy is None:
+        return None
+    return {
+        "kind": kind_of(policy.prefix).name.lower(),
+        "prefix": name_of(policy.prefix).decode(),
+        "keep_ms": policy.retention.keep_ms,
+        "versions": policy.retention.versions_max,
+        "since_ms": policy.since_ms,
+    }
 
 
 async def set_policy(caller: Caller, prefix: Key, keep: str, versions: str | None) -> None:

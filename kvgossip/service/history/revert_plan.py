@@ -14,14 +14,14 @@ An ``mv`` key can have several versions at once, so targets are lists.
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.point_in_time import UnknownReason
 from kvgossip.model.history.record import Record
-from kvgossip.model.ids import Key, Kind
+from kvgossip.model.ids import Key, Kind, kind_of, name_of
 from kvgossip.node.history.reader import Version, VersionState, read_value
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.view import View
@@ -194,6 +194,33 @@ class RevertResult:
     @property
     def written_count(self) -> int:
         return sum(step.action in (RevertAction.RESTORE, RevertAction.DELETE) for step in self.steps)
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "to": None if self.to_ms is None else format_time(self.to_ms),
+            "keys": [_step_json(step) for step in self.steps],
+            "unsynchronized": self.unsynchronized,
+            "not_covered": [_key_json(key) for key in self.collections],
+            "not_reverted": [_key_json(key) for key in sorted(self.not_reverted)],
+            "is_complete": self.is_complete,
+            "is_beyond_retention": self.is_beyond_retention,
+            "is_partly_covered": self.is_partly_covered,
+            "cursor": self.cursor,
+        }
+
+
+def _key_json(key: Key) -> dict[str, str]:
+    return {"kind": kind_of(key).name.lower(), "key": name_of(key).decode()}
+
+
+def _step_json(step: RevertStep) -> dict[str, object]:
+    """Describe the outcome for one key. ``unrecorded`` means that the history lacks the revert's write."""
+    item: dict[str, object] = {
+        "key": name_of(step.key).decode(),
+        "action": step.action.value,
+        "versions": [str(dot) for dot in step.versions],
+    }
+    return item | {"unrecorded": True} if step.is_unrecorded else item
 
 
 async def apply_steps(
