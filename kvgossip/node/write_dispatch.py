@@ -18,7 +18,7 @@ from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, WriteOutcome
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
-from kvgossip.node.read_path.staged_store import StagedStore
+from kvgossip.node.read_path.staged_store import StagedRowReader, StagedStore
 from kvgossip.node.read_path.view import RowSource, read_view
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.datatypes.routing import keys_read_by, stage_increment_or_expiry, stage_write
@@ -85,7 +85,7 @@ def _stage_other(
     now: Now,
 ) -> WriteOutcome:
     """Stage any change other than a plain put or delete."""
-    if isinstance(change, SetPolicy | Purge):
+    if isinstance(change, (SetPolicy, Purge)):
         return _stage_history_command(components, change, disk_full, now)
     frees_space = isinstance(change, DropCollection)
     if disk_full is not None and not frees_space:
@@ -145,12 +145,13 @@ def _open_writable(components: Components, now: Now) -> Transaction:
         return stage_changes(components, writes, prefetched, now)
 
     return Transaction(
-        rows=RowReader(staged_store, components.element_indexes, staged_store.staged_rows),
+        rows=StagedRowReader(staged_store, components.element_indexes),
         stage=stage,
         stage_meta=group_commit.stage_meta,
         clock=lambda: group_commit.clock,
         wall_ms=now.wall_ms,
         savepoints=group_commit.savepoints,
+        collection_filter=group_commit.collection_filter,
     )
 
 
@@ -167,6 +168,7 @@ def _open_read_only(components: Components, rejection: Rejected, now: Now) -> Tr
         clock=lambda: group_commit.committed_clock,
         wall_ms=now.wall_ms,
         savepoints=group_commit.savepoints,
+        collection_filter=group_commit.collection_filter,
         write_rejection=rejection,
     )
 

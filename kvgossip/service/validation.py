@@ -27,6 +27,9 @@ IDEMPOTENCY_KEY = re.compile(r"[!-~]{1,64}", re.ASCII)
 _QUORUMS = {quorum.value: quorum for quorum in Quorum}
 _ZONE_PREFIX = "zone:"
 _TOKEN_CHARS = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
+_SET = int(Kind.SET)
+_new = tuple.__new__
+"""Builds a named tuple from all of its fields in order, twice as fast as its constructor."""
 
 
 def put(
@@ -38,7 +41,8 @@ def put(
     condition: Condition = NO_CONDITION,
 ) -> Write:
     """Build a write that stores a value under a key or in a field, or adds a member to a set."""
-    if body and key[0] == Kind.SET:
+    is_member = key[0] == _SET
+    if body and is_member:
         detail = "a set member cannot have a value; send an empty body, or use a map"
         raise OperationError(Reason.BAD_BODY, detail)
     if len(body) > VALUE_BYTES_MAX:
@@ -49,7 +53,8 @@ def put(
             limit_value=VALUE_BYTES_MAX,
         )
     content_type = checked_content_type(content_type) if content_type else ""
-    return Write(key, Value(body, "" if key[0] == Kind.SET else content_type, expires_ms), context, condition)
+    value = _new(Value, (body, "" if is_member else content_type, expires_ms))
+    return _new(Write, (key, value, context, condition, ""))
 
 
 def increment(

@@ -31,7 +31,7 @@ def test_overwrite_stays_within_call_budget(command: bytes, calls_max: int) -> N
 
 
 def test_looking_for_a_replaced_collection_adds_few_calls() -> None:
-    assert 172 < asyncio.run(count_overwrite(b"SET k%d value", has_set=True)) <= 220
+    assert 172 < asyncio.run(count_overwrite(b"SET k%d value", has_set=True)) <= 180
 
 
 async def count_overwrite(command: bytes, *, has_set: bool = False) -> float:

@@ -7,9 +7,12 @@ which the first scan of each kind of key builds.
 from bisect import bisect_left
 from collections.abc import Sequence
 
+from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.ids import Key, collection_of, is_element
+from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change
+from kvgossip.store.element_index import ElementIndexes
 from kvgossip.store.interface import Store, StoredRow
 
 
@@ -19,6 +22,7 @@ class StagedStore:
     def __init__(self, store: Store, group_commit: GroupCommit) -> None:
         self.digest_seed = group_commit.digest_seed
         self.get = group_commit.find
+        self.find_entry = group_commit.find_entry
         self._store = store
         self._group_commit = group_commit
         self._sorted_keys: dict[int, list[Key]] = {}
@@ -85,6 +89,17 @@ class StagedStore:
         first = bisect_left(index, start)
         stop = min(first + count_max, bisect_left(index, end))
         return index[first:stop]
+
+
+class StagedRowReader(RowReader):
+    """The rows of a transaction. It shares decoded entries with the writes that follow its reads."""
+
+    def __init__(self, store: StagedStore, indexes: ElementIndexes) -> None:
+        super().__init__(store, indexes, store.staged_rows)
+        self._find_entry = store.find_entry
+
+    def get(self, key: Key) -> Entry | None:
+        return self._find_entry(key)[1]
 
 
 def _successor(key: Key) -> Key:

@@ -116,6 +116,7 @@ class GroupCommit(StagingArea):
         pending = self._in_flight
         assert pending is not None
         self._store.publish(batch)
+        self._last_read.clear()
         self._in_flight, self._is_clock_reset = None, False
         self.committed_clock = pending.clock
         self.hlc.handle_committed(pending.stamp)
@@ -141,6 +142,7 @@ class GroupCommit(StagingArea):
         """
         dropped = [pending for pending in (self._in_flight, self._open_batch) if pending is not None]
         self._in_flight = None
+        self._last_read.clear()
         self.savepoints.clear()
         self._clock_record.force_full_write()
         self.formats.reload()

@@ -20,9 +20,10 @@ from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.encoding.entries import peek_stamp
+from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, SHARED_EXPIRY_BIT, TOMBSTONE_BIT, gc_deadline_of
-from kvgossip.model.ids import Address, Key, Kind
+from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
+from kvgossip.node.write_path.collection_filter import CollectionFilter
 from kvgossip.node.write_path.metadata import GcIndex
 from kvgossip.node.write_path.pending_batch import PendingBatch, StagedRow, digest_and_gc_deadline
 from kvgossip.node.write_path.writer_id import DotIssuer
@@ -40,6 +41,7 @@ SCAN_ROWS = 256
 SCAN_BYTES = 1 << 20
 
 _KV = int(Kind.KV)
+_COLLECTIONS = frozenset(map(int, COLLECTIONS))
 
 
 class StagingArea:
@@ -52,6 +54,9 @@ class StagingArea:
         self.deletions = Deletions()
         self.scan_hints = ScanHints()
         self.gc_index = GcIndex(store, self.stage_meta, self.is_meta_staged)
+        self.collection_filter = CollectionFilter(store, self.staged_keys)
+        self._last_read: dict[Key, tuple[bytes | None, Entry | None]] = {}
+        """The committed row that ``find_entry`` decoded last. It is forgotten when a commit ends."""
 
     @property
     def disk_full_reason(self) -> str | None:
@@ -69,10 +74,24 @@ class StagingArea:
 
         Raises ``CorruptRowError``.
         """
+        row = self._open_batch.rows.get(key)  # ``_staged_row``, inlined for speed
+        if row is not None or (self._in_flight is not None and (row := self._in_flight.rows.get(key))):
+            return row.data
+        if key in prefetched:
+            return prefetched[key]
+        return self._last_read[key][0] if key in self._last_read else self._store.get(key)
+
+    def find_entry(
+        self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH
+    ) -> tuple[bytes | None, Entry | None]:
+        """Like ``find``, but also decode the row. Reading a key and then changing it does that only once."""
         row = self._staged_row(key)
         if row is not None:
-            return row.data
-        return prefetched[key] if key in prefetched else self._store.get(key)
+            return row.data, row.entry
+        if key not in self._last_read:
+            data = prefetched[key] if key in prefetched else self._store.get(key)
+            self._last_read = {key: (data, None if data is None else decode_entry(key, data))}
+        return self._last_read[key]
 
     def find_summary(self, key: Key, prefetched: RowSummaries) -> RowSummary | None:
         """Like ``find``, but return only the row summary. Raises ``CorruptRowError``."""
@@ -208,6 +227,9 @@ class StagingArea:
             # The store gets one change per key.
             row.coalesce(previous)
             self._record_overwritten(previous)
+        # A local write has read the row that it replaces, so the filter has that name or will find it.
+        if (replaced is None or not is_local_write) and key[0] in _COLLECTIONS:
+            self.collection_filter.add(key)
         # The bit is a cheap first test, but is also set for a counter that has expired for good.
         is_kv_delete = gc_deadline & TOMBSTONE_BIT and key[0] == _KV and entry.is_tombstone
         if is_kv_delete:  # watches need to know whether it has removed a live value

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.interface.results import Rejected, WriteOutcome
+from kvgossip.node.write_path.collection_filter import CollectionFilter
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.operations import Change
 from kvgossip.node.write_path.staging_area import Savepoints
@@ -28,6 +29,7 @@ class Transaction:
         clock: Callable[[], NodeClock],
         wall_ms: int,
         savepoints: Savepoints,
+        collection_filter: CollectionFilter,
         write_rejection: Rejected | None = None,
     ) -> None:
         self.rows = rows
@@ -38,6 +40,7 @@ class Transaction:
         self.wall_ms = wall_ms
         """The wall time at which the transaction began."""
         self.savepoints = savepoints
+        self.collection_filter = collection_filter
         self.outcomes: list[WriteOutcome] = []
         """The outcome of each change passed to ``write``, in order."""
         self.write_rejection = write_rejection

@@ -68,14 +68,7 @@ def type_(client: RedisClient, name: bytes) -> Steps[Reply]:
 def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *arguments: bytes) -> Steps[Reply]:
     """Run EXPIRE or a variant. The prefix ``p`` means milliseconds, and the suffix ``at`` a Unix time."""
     keyspace = client.keyspace
-    options = {argument.lower() for argument in arguments}
-    for argument in arguments:
-        if argument.lower() not in (b"nx", b"xx", b"gt", b"lt"):
-            raise CommandError(f"ERR Unsupported option {format_argument(argument)}")
-    if b"nx" in options and len(options) > 1:
-        raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
-    if {b"gt", b"lt"} <= options:
-        raise CommandError("ERR GT and LT options at the same time are not compatible")
+    options = _parse_expire_options(arguments) if arguments else ()
     unit_ms = 1 if command.startswith("p") else 1_000
     since_ms = 0 if command.endswith("at") else keyspace.wall_ms
     expires_ms = expiry_ms(time, command, unit_ms=unit_ms, since_ms=since_ms, must_be_positive=False)
@@ -87,18 +80,31 @@ def _expire(command: str, client: RedisClient, name: bytes, time: bytes, *argume
         return 0
     old_ms = existing.expires_ms
     has_ttl = old_ms > 0
-    conditions = {
-        b"nx": not has_ttl,
-        b"xx": has_ttl,
-        b"gt": has_ttl and expires_ms > old_ms,
-        b"lt": not has_ttl or expires_ms < old_ms,
-    }
-    if not all(conditions[option] for option in options):
-        return 0
+    for option in options:
+        if option == b"gt":
+            holds = has_ttl and expires_ms > old_ms
+        elif option == b"lt":
+            holds = not has_ttl or expires_ms < old_ms
+        else:
+            holds = has_ttl == (option == b"xx")
+        if not holds:
+            return 0
     yield from generic.expire(keyspace, existing.key, expires_ms)
     if expires_ms <= keyspace.wall_ms:
         client.server.expired_count += 1
     return 1
+
+
+def _parse_expire_options(arguments: Sequence[bytes]) -> set[bytes]:
+    for argument in arguments:
+        if argument.lower() not in (b"nx", b"xx", b"gt", b"lt"):
+            raise CommandError(f"ERR Unsupported option {format_argument(argument)}")
+    options = {argument.lower() for argument in arguments}
+    if b"nx" in options and len(options) > 1:
+        raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
+    if {b"gt", b"lt"} <= options:
+        raise CommandError("ERR GT and LT options at the same time are not compatible")
+    return options
 
 
 def _ttl(command: str, client: RedisClient, name: bytes) -> Steps[Reply]:

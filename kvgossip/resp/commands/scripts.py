@@ -7,7 +7,7 @@ never scripts.
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from functools import partial
 from time import monotonic
 from typing import cast
 
@@ -25,11 +25,14 @@ from kvgossip.resp.client_state import (
 )
 from kvgossip.resp.commands.queued_keys import keys_of, storage_key
 from kvgossip.resp.replies import (
+    AGGREGATE_TYPES,
+    CHUNK_BYTES,
     OK,
     ChunkedReply,
     CommandError,
     EncodedReply,
     Reply,
+    encode,
     encode_error,
     error_text,
     format_argument,
@@ -49,27 +52,13 @@ COST_PER_S = 40_000
 """The ``Keyspace.cost`` of running scripts. The budget of a transaction then covers 15 seconds of them."""
 
 
-@COMMANDS.add("eval", -3, CommandMode.WRITE, NO_KEYS)
-def eval_(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
-    return _uninterrupted(client, _evaluate(client, arguments, by_sha=False, is_read_only=False))
-
-
-@COMMANDS.add("evalsha", -3, CommandMode.WRITE, NO_KEYS)
-def evalsha(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
-    return _uninterrupted(client, _evaluate(client, arguments, by_sha=True, is_read_only=False))
+def _eval(by_sha: bool, is_read_only: bool, client: RedisClient, *arguments: bytes) -> Steps[Reply]:
+    return _uninterrupted(client, _evaluate(client, arguments, by_sha=by_sha, is_read_only=is_read_only))
 
 
 # The read-only forms have the mode WRITE too, because no write may come between their reads.
-
-
-@COMMANDS.add("eval_ro", -3, CommandMode.WRITE, NO_KEYS)
-def eval_ro(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
-    return _uninterrupted(client, _evaluate(client, arguments, by_sha=False, is_read_only=True))
-
-
-@COMMANDS.add("evalsha_ro", -3, CommandMode.WRITE, NO_KEYS)
-def evalsha_ro(client: RedisClient, *arguments: bytes) -> Steps[Reply]:
-    return _uninterrupted(client, _evaluate(client, arguments, by_sha=True, is_read_only=True))
+for _name in sorted(EVAL_COMMANDS):
+    COMMANDS.add(_name, -3, CommandMode.WRITE, NO_KEYS)(partial(_eval, "sha" in _name, _name.endswith("_ro")))
 
 
 @COMMANDS.add("script", -2, CommandMode.NO_DATA)
@@ -266,7 +255,7 @@ class ScriptExecution:
     def _request(self, request: list[bytes | int]) -> Steps[ChunkedReply | CommandError]:
         """Send a request, and serve the interpreter's messages until it reports a result or an error."""
         interpreter = self._interpreter
-        reply = ReplyEncoder(self._keyspace, self._client.protocol)
+        parts: list[bytes] = []
         with interpreter.reserved():
             yield from interpreter.start(self._client.node.settings.tuning.script_timeout_ms)
             yield from self._send(request)
@@ -274,14 +263,14 @@ class ScriptExecution:
                 kind, fields = yield from interpreter.receive()
                 if kind == b"error":
                     return CommandError(fields[0].decode("utf-8", "replace").strip())
-                if kind not in (b"part", b"result"):
+                if kind in (b"part", b"result"):
+                    self._keyspace.result.charge(len(fields[0]))
+                    parts += fields  # all but the last have at least ``CHUNK_BYTES``
+                else:
                     yield from self._answer(kind, fields)
-                    continue
-                self._keyspace.result.charge(len(fields[0]))
-                reply.add(ChunkedReply(fields))
-                yield from reply.encode_added()
                 if kind == b"result":
-                    return reply.finish()
+                    return ChunkedReply(parts)
+                yield
 
     def _answer(self, kind: bytes, fields: list[bytes]) -> Steps[None]:
         match kind, fields:
@@ -315,12 +304,17 @@ class ScriptExecution:
                 raise ScriptStoppedError("ERR the Lua interpreter sent an invalid message")
 
     def _send(self, value: Reply, protocol: int = 2) -> Steps[None]:
+        if type(value) not in AGGREGATE_TYPES:
+            yield from self._interpreter.send(encode(value, protocol))
+            return
         encoder = ReplyEncoder(self._keyspace, protocol)
         encoder.add(value)
         del value  # lets the encoder free each item
         yield from encoder.encode_added()
         for chunk in encoder.finish().chunks:
             yield from self._interpreter.send(chunk)
+            if len(chunk) >= CHUNK_BYTES:
+                yield
 
     def _call(self, arguments: list[bytes]) -> Steps[Reply]:
         """Execute ``redis.call``. An error of the command becomes a reply, which the script may handle."""
@@ -406,14 +400,15 @@ class ScriptExecution:
 
 def after_each_step(steps: Steps[T], action: Callable[[], None]) -> Steps[T]:
     """Run ``steps``, and call ``action`` before each of their yields."""
-    with closing(steps):
+    try:
         while True:
-            try:
-                next(steps)
-            except StopIteration as finished:
-                return cast("T", finished.value)
+            next(steps)
             action()
             yield
+    except StopIteration as finished:
+        return cast("T", finished.value)
+    finally:
+        steps.close()
 
 
 def _error_reply(error: Exception) -> Reply:

@@ -11,8 +11,8 @@ followed by the fields. For ``return redis.call('get', 'a')``, they exchange::
     node:   "x"
     child:  result 7\\n$1\\r\\nx\\r\\n       the encoded reply for the client
 
-``send`` and ``receive`` block for at most ``POLL_MS`` between two yields. A short script therefore finishes
-without a round through the event loop, and a long one does not stall it.
+``send`` and ``receive`` yield after waiting for ``POLL_MS``, and their caller yields between messages. A
+short script therefore finishes without a round through the event loop, and a long one does not stall it.
 """
 
 import os
@@ -22,7 +22,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
-from itertools import accumulate, pairwise
 from math import inf
 from pathlib import Path
 from time import monotonic
@@ -92,24 +91,32 @@ class Interpreter:
 
     def send(self, data: bytes) -> Steps[None]:
         unsent = memoryview(data)
-        while unsent:
-            pipe = yield from self._wait_for_pipe(select.POLLOUT)
+        while True:
+            pipe, _ = self._pipes()
             try:
-                sent_bytes = os.write(pipe, unsent)
+                unsent = unsent[os.write(pipe, unsent) :]
+            except BlockingIOError:
+                _wait_for_pipe(pipe, select.POLLOUT)
             except BrokenPipeError:
                 return  # ``receive`` reports why the process has ended
-            unsent = unsent[sent_bytes:]
+            if not unsent:
+                return
+            yield
 
     def receive(self) -> Steps[tuple[bytes, list[bytes]]]:
         received = self._received
-        while (line_end := received.find(b"\n")) < 0:
-            yield from self._read()
-        kind, *lengths = bytes(received[:line_end]).split()
-        offsets = list(accumulate(map(int, lengths), initial=line_end + 1))
-        while len(received) < offsets[-1]:
-            yield from self._read()
-        fields = [bytes(received[start:end]) for start, end in pairwise(offsets)]
-        del received[: offsets[-1]]
+        while (end := received.find(b"\n") + 1) == 0:
+            if not self._read():
+                yield
+        kind, *lengths = bytes(received[:end]).split()
+        fields = []
+        for length in lengths:
+            start, end = end, end + int(length)
+            while len(received) < end:
+                yield
+                self._read()
+            fields.append(bytes(received[start:end]))
+        del received[:end]
         return kind, fields
 
     def request_kill(self) -> None:
@@ -131,30 +138,35 @@ class Interpreter:
         self._process = None
         self._received.clear()
 
-    def _read(self) -> Steps[None]:
+    def _read(self) -> bool:
+        """Wait briefly for output of the child, and return False if there was none."""
         if len(self._received) > COMMAND_BYTES_MAX:
             raise ScriptStoppedError(
                 f"ERR a command of the script exceeds the limit of {COMMAND_BYTES_MAX >> 20} MiB; split it"
             )
-        pipe = yield from self._wait_for_pipe(select.POLLIN)
+        _, pipe = self._pipes()
+        if not _wait_for_pipe(pipe, select.POLLIN):
+            return False
         data = os.read(pipe, _READ_BYTES)
         if not data:
             raise ScriptStoppedError(_CRASHED)
         self._received += data
+        return True
 
-    def _wait_for_pipe(self, event: int) -> Steps[int]:
-        """Wait until the child can be read (``POLLIN``) or written to, and return the file descriptor."""
-        while True:
-            yield
-            self.check_may_continue()
-            if self._process is None:
-                raise ScriptStoppedError("LOADING the node is stopping")
-            pipe = self._process.stdout if event == select.POLLIN else self._process.stdin
-            assert pipe is not None
-            poller = select.poll()
-            poller.register(pipe, event)
-            if poller.poll(POLL_MS):
-                return pipe.fileno()
+    def _pipes(self) -> tuple[int, int]:
+        """Return the file descriptors of the child's input and output, if the request may continue."""
+        self.check_may_continue()
+        if self._process is None:
+            raise ScriptStoppedError("LOADING the node is stopping")
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        return self._process.stdin.fileno(), self._process.stdout.fileno()
+
+
+def _wait_for_pipe(pipe: int, event: int) -> bool:
+    poller = select.poll()
+    poller.register(pipe, event)
+    return bool(poller.poll(POLL_MS))
 
 
 def _spawn() -> subprocess.Popen[bytes]:

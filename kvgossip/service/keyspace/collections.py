@@ -28,19 +28,13 @@ from kvgossip.service.completeness import can_report_absence, check_complete, ch
 from kvgossip.service.keyspace import staging
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
 from kvgossip.service.keyspace.key_types import (
-    COLLECTION_TYPES,
     WrongTypeError,
     collection_exists,
     has_live_element,
-    may_be_collection,
+    possible_collections,
 )
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
-from kvgossip.service.keyspace.naming import (
-    redis_name_of,
-    stored_key,
-    string_key,
-    validated_key,
-)
+from kvgossip.service.keyspace.naming import redis_name_of, stored_key, string_key, validated_key
 
 WRITES_PER_STEP = 64
 DRAWN_MAX = 1_024
@@ -220,9 +214,8 @@ def remove(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> St
 def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     """Delete the hash and the set with this name. False if there is neither."""
     has_deleted = False
-    if may_be_collection(keyspace, name):
-        for kind in reversed(COLLECTION_TYPES):  # the set first, while the hash still hides it
-            has_deleted |= yield from delete_collection(keyspace, stored_key(keyspace, kind, name))
+    for kind in reversed(possible_collections(keyspace, name)):  # the set first, while the hash hides it
+        has_deleted |= yield from delete_collection(keyspace, stored_key(keyspace, kind, name))
     return has_deleted
 
 

@@ -26,7 +26,7 @@ from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
 from kvgossip.node.write_path.staging_area import DeleteObserver
 from kvgossip.service.completeness import check_complete
-from kvgossip.service.keyspace.key_types import COLLECTION_TYPES, may_be_collection
+from kvgossip.service.keyspace.key_types import possible_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps
 from kvgossip.service.keyspace.naming import stored_key, string_key
 
@@ -79,8 +79,7 @@ def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
         add(string)
     if not size:
         check_complete(keyspace.caller)
-    possible_kinds = COLLECTION_TYPES if may_be_collection(keyspace, name) else ()
-    for kind in possible_kinds:
+    for kind in possible_collections(keyspace, name):
         elements_start, _ = element_bounds(stored_key(keyspace, kind, name))
         scan = Scan(elements_start)
         while not scan.is_done:

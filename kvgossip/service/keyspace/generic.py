@@ -7,12 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
-from kvgossip.model.ids import (
-    Key,
-    Kind,
-    element_bounds,
-    kind_of,
-)
+from kvgossip.model.ids import Key, Kind, element_bounds, kind_of
 from kvgossip.model.permissions import Action
 from kvgossip.node.read_path.scan import STEP_BYTES
 from kvgossip.node.read_path.view import expiry_ms, read_collection_expiry
@@ -24,9 +19,10 @@ from kvgossip.service.keyspace import collections, staging, strings
 from kvgossip.service.keyspace.key_types import (
     COLLECTION_TYPES,
     collection_exists,
+    has_collection_rows,
     hidden_types,
     look_up,
-    may_be_collection,
+    possible_collections,
     require_no_collection,
 )
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
@@ -102,7 +98,7 @@ def delete_many(keyspace: Keyspace, names: Sequence[bytes]) -> Steps[int]:
     for start in range(0, len(distinct), _NAMES_PER_STEP):
         page = distinct[start : start + _NAMES_PER_STEP]
         is_batched = len(page) > 1 and not keyspace.is_incomplete
-        singles = _names_of_collections(keyspace, page) if is_batched else set(page)
+        singles = {name for name in page if not is_batched or has_collection_rows(keyspace, name)}
         writes: list[Write] = []
         batch_bytes = 0
         for name in page:
@@ -125,26 +121,6 @@ def delete_many(keyspace: Keyspace, names: Sequence[bytes]) -> Steps[int]:
     return deleted
 
 
-def _names_of_collections(keyspace: Keyspace, names: Sequence[bytes]) -> set[bytes]:
-    """Return the names that have any row of a hash or set. One read rules out all names before its row."""
-    names = [name for name in names if may_be_collection(keyspace, name)]
-    found = set()
-    for kind in COLLECTION_TYPES if names else ():
-        candidates = sorted((stored_key(keyspace, kind, name), name) for name in names)
-        _, end = element_bounds(candidates[-1][0])
-        next_row = b""
-        for collection, name in candidates:
-            if next_row < collection:
-                keyspace.cost += 1
-                rows = keyspace.rows.scan_bytes(collection, end, rows_max=1, bytes_max=STEP_BYTES)
-                if not rows:
-                    break
-                next_row, _ = rows[0]
-            if next_row < element_bounds(collection)[1]:
-                found.add(name)
-    return found
-
-
 def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:
     """Set the expiry of a key that ``find`` returned. A time in the past deletes the key."""
     if at_ms <= keyspace.wall_ms:
@@ -161,8 +137,8 @@ def _set_expiry(keyspace: Keyspace, key: Key, expires_ms: int) -> None:
     """Change the TTL of a key and of the types that it hides. One with only tombstones is not written."""
     name = redis_name_of(keyspace, key)
     staging.write(keyspace, [Touch(key, expires_ms)])
-    if may_be_collection(keyspace, name):
-        for kind in hidden_types(kind_of(key)):
+    for kind in possible_collections(keyspace, name):
+        if kind in hidden_types(kind_of(key)):
             hidden = stored_key(keyspace, kind, name)
             if keyspace.rows.scan_bytes(*element_bounds(hidden), rows_max=1, bytes_max=STEP_BYTES):
                 staging.write(keyspace, [Touch(hidden, expires_ms)])

@@ -4,16 +4,12 @@ from collections.abc import Sequence
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import (
-    Key,
-    Kind,
-    element_bounds,
-)
+from kvgossip.model.ids import Key, Kind, element_bounds
 from kvgossip.node.read_path.scan import INDEXED_ROWS_MIN, STEP_BYTES
 from kvgossip.node.read_path.view import peek_element, read_collection_expiry
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps
-from kvgossip.service.keyspace.naming import stored_key, string_key, supports_databases
+from kvgossip.service.keyspace.naming import stored_key, stored_name, string_key, supports_databases
 
 COLLECTION_TYPES = (Kind.MAP, Kind.SET)
 TYPES = (Kind.KV, *COLLECTION_TYPES)
@@ -41,7 +37,7 @@ def look_up(
     key = string_key(keyspace, name)
     first_run = keyspace.run_count
     value = keyspace.read_string(key)
-    if value is None and may_be_collection(keyspace, name):
+    if value is None and possible_collections(keyspace, name):
         for kind in COLLECTION_TYPES:
             has_elements = yield from collection_exists(keyspace, kind, name)
             is_new_run = first_run != keyspace.run_count
@@ -71,9 +67,32 @@ def may_be_collection(keyspace: Keyspace, name: bytes) -> bool:
     return b"\0" not in name or supports_databases(keyspace)
 
 
+def possible_collections(keyspace: Keyspace, name: bytes) -> Sequence[Kind]:
+    """Return the types of collection that may have a row with this name. A transaction rules most out."""
+    if not may_be_collection(keyspace, name):
+        return ()
+    if keyspace.transaction is None:  # the read cache must see the search, to know what a reply depends on
+        return COLLECTION_TYPES
+    return keyspace.transaction.collection_filter.possible_kinds(stored_name(keyspace, Kind.MAP, name))
+
+
+def has_collection_rows(keyspace: Keyspace, name: bytes) -> bool:
+    """Return True if a hash or set of this name has any row, even a deleted or expired one.
+
+    The row with its TTL directly precedes its elements, so one seek per type finds both.
+    """
+    for kind in possible_collections(keyspace, name):
+        collection = stored_key(keyspace, kind, name)
+        _, end = element_bounds(collection)
+        keyspace.cost += 2
+        if keyspace.rows.scan_bytes(collection, end, rows_max=1, bytes_max=1):
+            return True
+    return False
+
+
 def collection_exists(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
     """Return True if the hash or set exists, even if another type hides it."""
-    return may_be_collection(keyspace, name) and (
+    return kind in possible_collections(keyspace, name) and (
         yield from has_live_element(keyspace, stored_key(keyspace, kind, name))
     )
 

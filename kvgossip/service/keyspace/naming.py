@@ -73,13 +73,19 @@ def validated_key(keyspace: Keyspace, kind: Kind, name: bytes) -> Key:
 
 def stored_key(keyspace: Keyspace, kind: Kind, name: bytes) -> Key:
     """Return the storage key for a lookup. It may be too long to exist."""
+    return Key(_KIND_BYTES[kind] + stored_name(keyspace, kind, name))
+
+
+def stored_name(keyspace: Keyspace, kind: Kind, name: bytes) -> bytes:
+    if not keyspace.database and name.isascii() and 0 not in name and not name.startswith(RESERVED_PREFIX):
+        return name  # fast path
     stored = encode_name(kind, keyspace.database, name)
     is_prefixed = stored != name
     if is_prefixed and not supports_databases(keyspace):
         if keyspace.database != 0 or not is_storable(kind, name):
             require_databases(keyspace)
-        stored = name  # the name itself starts with the reserved prefix, as release 0.4.0 allowed
-    return Key(_KIND_BYTES[kind] + stored)
+        return name  # the name itself starts with the reserved prefix, as release 0.4.0 allowed
+    return stored
 
 
 # -- from a key to a Redis name

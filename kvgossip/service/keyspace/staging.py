@@ -8,9 +8,7 @@ from collections.abc import Sequence
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.ids import (
-    Key,
-)
+from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Rejected, RejectReason, Written
 from kvgossip.node.write_path.operations import Change
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, T
@@ -32,8 +30,9 @@ def write(
     changes = caller.permit.authorize(changes)
     keyspace.cost += WRITE_COST * len(changes)
     if keyspace.is_atomic:
-        redis_keys = (redis_key_of(keyspace, change.key) for change in changes)
-        keyspace.uncommitted.atomic_names.update(key.name for key in redis_keys if key is not None)
+        for change in changes:
+            if (redis_key := redis_key_of(keyspace, change.key)) is not None:
+                keyspace.uncommitted.atomic_names.add(redis_key.name)
     outcomes = keyspace.transaction.write(changes)
     if len(outcomes) == 1 and isinstance(only := outcomes[0], Written):  # fast path
         keyspace.uncommitted.writes.append(only)

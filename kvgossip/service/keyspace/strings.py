@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from kvgossip.model.crdt.counter import COUNTER_VALUE_MAX
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, element_bounds
+from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
 from kvgossip.node.write_path.operations import Increment, Write
 from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
@@ -21,14 +21,13 @@ from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace import staging
 from kvgossip.service.keyspace.collections import delete_collections
 from kvgossip.service.keyspace.key_types import (
-    COLLECTION_TYPES,
     WrongTypeError,
+    has_collection_rows,
     look_up,
-    may_be_collection,
     require_no_collection,
 )
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps
-from kvgossip.service.keyspace.naming import redis_name_of, stored_key, string_key
+from kvgossip.service.keyspace.naming import redis_name_of, string_key
 
 
 def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Steps[Value | None]:
@@ -74,14 +73,12 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
         staging.record_nx_write(keyspace, write.key, written, value.expires_ms)
     else:
         staging.record_replacement(keyspace, write.key, written.stamp)
-    if not keyspace.caller.node.replica.may_have_collections:
-        return None
     if keyspace.is_incomplete and not written.created:
         # The old string may have hidden a collection, which stays hidden. For a new string, ``put`` has
         # already rejected any collection that this node must not delete.
         return None
     name = redis_name_of(keyspace, write.key)
-    return delete_collections(keyspace, name) if _has_collection_rows(keyspace, name) else None
+    return delete_collections(keyspace, name) if has_collection_rows(keyspace, name) else None
 
 
 def replace(keyspace: Keyspace, name: bytes, old: Value | None, body: bytes) -> None:
@@ -101,19 +98,3 @@ def increment(keyspace: Keyspace, key: Key, amount: int) -> int:
     assert written is not None
     assert written.counter_value is not None
     return written.counter_value
-
-
-def _has_collection_rows(keyspace: Keyspace, name: bytes) -> bool:
-    """Return True if a hash or set of this name has any row, even a deleted or expired one.
-
-    The row with its TTL directly precedes its elements, so one seek per type finds both.
-    """
-    if not may_be_collection(keyspace, name):
-        return False
-    for kind in COLLECTION_TYPES:
-        collection = stored_key(keyspace, kind, name)
-        _, end = element_bounds(collection)
-        keyspace.cost += 2
-        if keyspace.rows.scan_bytes(collection, end, rows_max=1, bytes_max=1):
-            return True
-    return False

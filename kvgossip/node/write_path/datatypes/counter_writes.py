@@ -9,7 +9,7 @@ from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import write_lww
 from kvgossip.model.crdt.value import Value, parse_integer
 from kvgossip.model.digest import format_digest
-from kvgossip.model.encoding.entries import decode_entry, encode_entry
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.idempotency_record import IDEMPOTENCY_TTL_MS, IdempotencyRecord
 from kvgossip.model.ids import collection_of, is_element
 from kvgossip.node.interface.effects import EffectQueue, Now
@@ -91,8 +91,8 @@ def try_stage_increment(
     key, amount = increment.key, increment.amount
     if is_element(key) and group_commit.find(collection_of(key), prefetched) is not None:
         return None  # the counter is a field of a map that has, or once had, a TTL
-    old_data = group_commit.find(key, prefetched)
-    old = EMPTY_COUNTER if old_data is None else decode_entry(key, old_data)
+    old_data, old = group_commit.find_entry(key, prefetched)
+    old = old or EMPTY_COUNTER
     if not isinstance(old, CounterEntry) or old.register is not None:
         return None  # the key was also written by a PUT or DELETE
 

@@ -56,8 +56,7 @@ class KeyState:
         if is_element(key):
             self.collection = collection_of(key)
             self.collection_expiry = find_collection_expiry(group_commit, self.collection, prefetched)
-        self._old_data = group_commit.find(key, prefetched)
-        entry = None if self._old_data is None else decode_entry(key, self._old_data)
+        self._old_data, entry = group_commit.find_entry(key, prefetched)
         assert not isinstance(entry, CollectionExpiry), "an expiry row is not an element"
         self.entry: Register | CounterEntry | None = entry
         """The CRDT state, including deleted and expired data. None if the key has no row."""

@@ -15,7 +15,6 @@ from kvgossip.model.crdt.counter import is_integer_with_ttl
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.counters import COUNTER_FORMAT
-from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, Kind, collection_of, is_collection_key, is_element
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.results import NoChange, Rejected, Written
@@ -55,7 +54,7 @@ def stage_write(
     holds_counter = old_data is not None and old_data[0] == COUNTER_FORMAT  # a row starts with its format
     if holds_counter:
         return stage_counter_overwrite(group_commit, write, now, prefetched)
-    current = None if old_data is None else decode_entry(key, old_data)
+    _, current = group_commit.find_entry(key, {key: old_data})
     if isinstance(current, LwwRegister):
         has_ttl = current.value is not None and current.value.expires_ms != NO_TTL
         if has_ttl and _must_remember_ttl(group_commit, current):
@@ -70,15 +69,13 @@ def stage_increment_or_expiry(
     effects: EffectQueue,
     prefetched: PrefetchedRows = NO_PREFETCH,
 ) -> Written | NoChange | Rejected:
-    match change:
-        case Increment():
-            return stage_increment(group_commit, change, now, effects, prefetched)
-        case Touch():
-            if is_collection_key(change.key):
-                return stage_collection_touch(group_commit, change, now)
-            return stage_touch(group_commit, change, now)
-        case DropCollection():
-            return stage_drop(group_commit, change, now)
+    if isinstance(change, Increment):
+        return stage_increment(group_commit, change, now, effects, prefetched)
+    if isinstance(change, DropCollection):
+        return stage_drop(group_commit, change, now)
+    if is_collection_key(change.key):
+        return stage_collection_touch(group_commit, change, now)
+    return stage_touch(group_commit, change, now)
 
 
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:
