@@ -50,7 +50,9 @@ class ReplyEncoder:
             if not stack:
                 return
             item = stack.pop()
-            if isinstance(item, ChunkedReply):
+            if isinstance(item, bytes):  # ``encode``, inlined for the most common item
+                data = b"$%d\r\n%b\r\n" % (len(item), item)
+            elif isinstance(item, ChunkedReply):
                 data = item.chunks.pop(0)
                 if item.chunks:
                     stack.append(item)

@@ -339,6 +339,8 @@ class StagingArea:
 
 UNDONE_ROWS_MAX = 1_024
 """The size of one step of a rollback."""
+COPIED_DOTS_MAX = 64
+"""Up to this number, copying the staged dots is cheaper than adding them to the node clock."""
 ROW_OVERHEAD_BYTES = 1_024
 """The approximate memory use of a staged row, excluding its value."""
 
@@ -367,8 +369,11 @@ class Savepoints:
 
     def set_savepoint(self) -> None:
         batch = self._get_open_batch()
-        clock = batch.merge_dots()
-        self.innermost = Savepoint(len(batch.rows), batch.bytes_count, clock, enclosing=self.innermost)
+        if len(batch.dots) > COPIED_DOTS_MAX:
+            batch.merge_dots()
+        self.innermost = Savepoint(
+            len(batch.rows), batch.bytes_count, batch.clock, [*batch.dots], self.innermost
+        )
 
     def memory_since_savepoint(self) -> int:
         assert self.innermost is not None
@@ -383,8 +388,9 @@ class Savepoints:
         assert savepoint is not None
         if not savepoint.undo_rows(batch):
             return False
-        batch.revert_clock(savepoint.clock)
-        self._get_writer().rollback(savepoint.clock)
+        batch.merge_dots()  # records the writers of the earlier dots as changed
+        batch.revert_clock(savepoint.clock.with_dots(savepoint.dots))
+        self._get_writer().rollback(batch.clock)
         return True
 
     def release_savepoint(self) -> None:
@@ -410,6 +416,8 @@ class Savepoint:
     row_count: int
     bytes_count: int
     clock: NodeClock
+    dots: list[Dot]
+    """The staged dots that were not in ``clock`` yet."""
     enclosing: "Savepoint | None"
     overwritten: dict[Key, StagedRow] = field(default_factory=dict)
     """For each key, the first staged row that was overwritten after the savepoint."""

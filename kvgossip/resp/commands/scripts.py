@@ -235,10 +235,9 @@ class ScriptExecution:
         """
         client, keyspace = self._client, self._keyspace
         request = self._request([b"run", self._script.sha, client.protocol, key_count, *arguments])
-        message_count = len(client.held_messages)
+        message_count, database = len(client.held_messages), keyspace.database
         try:
-            with keyspace.using(keyspace.database):  # a SELECT lasts until the script ends
-                outcome = yield from staging.all_or_nothing(keyspace, request)
+            outcome = yield from staging.all_or_nothing(keyspace, request)
         except Exception as error:
             client.discard_messages_after(message_count)
             if isinstance(error, NoMemoryError):
@@ -246,6 +245,8 @@ class ScriptExecution:
             reason = error_text(error)
             client.node.log_event("script-stopped", script=self._script.sha.decode(), reason=reason)
             raise CommandError(f"{reason} (the script has changed nothing)") from None
+        finally:
+            keyspace.database = database  # a SELECT lasts until the script ends
         if isinstance(outcome, CommandError):
             # Scripts can invent any number of error codes, so the metric does not tell them apart.
             client.node.measures.redis_errors["ERR"] += 1
@@ -256,7 +257,9 @@ class ScriptExecution:
         """Send a request, and serve the interpreter's messages until it reports a result or an error."""
         interpreter = self._interpreter
         parts: list[bytes] = []
-        with interpreter.reserved():
+        kind = b""
+        interpreter.reserve()
+        try:
             yield from interpreter.start(self._client.node.settings.tuning.script_timeout_ms)
             yield from self._send(request)
             while True:
@@ -271,6 +274,8 @@ class ScriptExecution:
                 if kind == b"result":
                     return ChunkedReply(parts)
                 yield
+        finally:
+            interpreter.release(is_finished=kind in (b"error", b"result"))
 
     def _answer(self, kind: bytes, fields: list[bytes]) -> Steps[None]:
         match kind, fields:

@@ -52,18 +52,16 @@ class Interpreter:
         self._deadline_s = 0.0
         self._is_kill_requested = False
 
-    @contextmanager
-    def reserved(self) -> Iterator[None]:
-        """Hold the interpreter for one request. If that is cut short, the process is ended."""
+    def reserve(self) -> None:
+        """Hold the interpreter for one request, until ``release``."""
         assert not self.is_busy
         self.is_busy, self._is_kill_requested = True, False
-        try:
-            yield
-        except BaseException:
+
+    def release(self, *, is_finished: bool) -> None:
+        """If the request was cut short, the process is ended."""
+        self.is_busy = False
+        if not is_finished:
             self.close()
-            raise
-        finally:
-            self.is_busy = False
 
     def start(self, timeout_ms: int) -> Steps[None]:
         """Start the process unless it is running, and then the clock of the time limit."""

@@ -138,6 +138,24 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(inbound, "QUEUED_BYTES_MAX", 16 << 10)
 
 
+@pytest.mark.parametrize("kept_count", [0, 3, staging_area.COPIED_DOTS_MAX + 1])
+def test_a_rollback_keeps_exactly_the_dots_from_before_the_savepoint(kept_count):
+    node = ManualReplica()
+    node.write(kv("first"), b"v")
+    transaction = node.replica.begin_transaction(node.now)
+    transaction.write([Write(kv(f"kept/{number}"), Value(b"v")) for number in range(kept_count)])
+    transaction.savepoints.set_savepoint()
+    (undone,) = transaction.write([Write(kv("undone"), Value(b"v"))])
+    assert transaction.savepoints.roll_back_some()
+    transaction.savepoints.release_savepoint()
+    node.replica.end_transaction(transaction, node.now)
+    node.pump()
+    node.commit()
+    writer, counter = undone.dot
+    assert node.crash_and_restart(start=2).replica.clock.max_counter(writer) == counter - 1
+    assert node.write(kv("next"), b"v").dot == undone.dot
+
+
 @pytest.mark.long
 def test_transactions_are_atomic_and_isolated_under_faults():
     events = sum((Scenario(seed).play() for seed in range(6)), Counter())

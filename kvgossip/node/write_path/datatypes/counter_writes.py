@@ -58,13 +58,14 @@ def stage_increment(
     entry = increment_counter(state.entry, increment.amount, increment.expires_ms, event)
     # Read the result back for its expiry time.
     value = state.read_value(entry)
-    written = state.stage(entry, event, expires_ms=0 if value is None else value.expires_ms)
+    written = state.stage(
+        entry, event, expires_ms=0 if value is None else value.expires_ms, counter_value=total
+    )
     if isinstance(written, Rejected):
         return written
     # Warn only when a shard is added, not on every increment.
     if len(entry.shards) >= SHARDS_WARNING_COUNT and len(entry.shards) > _shard_count(state.entry):
         effects.log("counter-grown", key=repr(bytes(increment.key[:80])), parts=len(entry.shards))
-    written = written._replace(counter_value=total)
     if idempotency_row is not None:
         _stage_idempotency_record(
             idempotency_row, IdempotencyRecord.from_result(increment.amount, written), now

@@ -95,10 +95,11 @@ class KeyState:
         *,
         is_ttl_only: bool = False,
         expires_ms: int = 0,
+        counter_value: int | None = None,
     ) -> Written | Rejected:
         """Stage ``entry``, and return the result for the client.
 
-        ``is_ttl_only`` tells watches that the value has not changed. ``expires_ms`` is copied to the result.
+        ``is_ttl_only`` tells watches that the value has not changed. The other keywords go into the result.
         """
         group_commit = self._group_commit
         data = encode_entry(entry)
@@ -113,9 +114,7 @@ class KeyState:
         group_commit.formats.mark_extended_types(entry)
         group_commit.hlc.use(event.stamp, self.now)
         etag = etag_of(group_commit, self.key, entry, data, self.now)
-        return Written(
-            event.dot, event.stamp, etag, created=self.value is None, context=None, expires_ms=expires_ms
-        )
+        return Written(event.dot, event.stamp, etag, self.value is None, None, counter_value, expires_ms)
 
     def _check_limits(self, event: WriteEvent, data: bytes) -> Rejected | None:
         if event.stamp > STAMP_MAX:
