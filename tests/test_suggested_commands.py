@@ -20,6 +20,7 @@ PACKAGE = Path(kvgossip.__file__).parent
 SUGGESTED_COMMAND = re.compile(rf"\b(?:kvgossip (?:{'|'.join(COMMANDS)})|openssl|rm -r) [^`;:,\n]*")
 PART = re.compile(r"\{(\d+)\}")
 SAFE = {
+    "security/auth/ledger.py": {"kind"},
     "cli/host/account.py": {"credential_type"},
     "cli/host/certificate_directory.py": {"cert", "key", "ca", "url"},
     "runtime/startup.py": {"quoted_dir"},

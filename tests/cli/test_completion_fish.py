@@ -27,8 +27,10 @@ def script(capfd: pytest.CaptureFixture[str]) -> str:
 def complete(script: str, home: Path, *lines: str, directory: Path | None = None) -> list[dict[str, str]]:
     """Return fish's completions for each line, with their descriptions."""
     queries = "".join(f"complete -C {line!r}; echo ---\n" for line in lines)
+    program = home / "queries.fish"  # the script is too long for an argument
+    program.write_text(f"{script}\n{queries}")
     result = subprocess.run(
-        ["fish", "--no-config", "-c", f"{script}\n{queries}"],
+        ["fish", "--no-config", program],
         capture_output=True,
         text=True,
         check=True,
