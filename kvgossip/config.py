@@ -68,6 +68,8 @@ PUBSUB_SINCE = 8
 """A node with at least this feature level receives and relays subscriptions and published messages."""
 ACCOUNTS_SINCE = 9
 """A node with at least this feature level enforces replicated accounts, and publishes its account mode."""
+LEAF_RANGES_SINCE = 9
+"""A node with at least this feature level compares ranges at any Merkle tree level, and long listings."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12
@@ -365,7 +367,8 @@ class Tuning:
 
     rows_listed_max: int = 16
     """The largest key range, in entries, that anti-entropy compares entry by entry. A larger range is split
-    into 16 parts, whose fingerprints are compared.
+    into 16 parts, whose fingerprints are compared. Within a zone, the limit is eight times as high while at
+    least a fifth of the entries differ.
 
     Raise it to find a difference in fewer round trips, at the cost of bandwidth: each listed entry takes
     about 16 bytes, while all 16 fingerprints take 64 bytes together.

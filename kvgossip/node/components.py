@@ -157,7 +157,9 @@ class Components:
         self._members = self.peers.membership.table
 
     def _create_gossip(self, now: Now) -> None:
-        self.repair_limits = RepairLimits(self._tuning.repair_bytes_per_s, self.peers.shares_zone)
+        self.repair_limits = RepairLimits(
+            self._tuning.repair_bytes_per_s, self.peers.shares_zone, self.peers.is_cross_zone
+        )
         load_rumor = partial(self._load_rumor, self._tuning.rumor_inline_bytes_max)
         self.rumors = RumorMonger(self._tuning, self._rng, self.outbox, load_rumor)
         # The second loader has an inline limit of 0, so it always returns an offer.

@@ -26,7 +26,7 @@ unless the last batch completed a level, in which case the next batch performs t
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import NamedTuple, Protocol
 
 from kvgossip.model.digest import DIGEST_MASK
@@ -86,7 +86,7 @@ class LeafCorrection(NamedTuple):
 
 
 ReadFingerprints = Callable[[Sequence[tuple[int, int]]], list[Fingerprint]]
-"""Computes the fingerprint of each (first, last) hash range from the published rows. The ranges ascend."""
+"""Computes the fingerprint of each (first, last) hash range from the published rows."""
 
 
 class MerkleTree:
@@ -172,6 +172,18 @@ class MerkleTree:
             return self._read_halves(range(first // 2, end // 2), child_bits - 1)
         return self._read_children(prefix, bits, child_bits)
 
+    def children_of_each(self, parents: Sequence[tuple[int, int, int]]) -> list[list[Fingerprint]]:
+        """Return ``children`` for each (prefix, bits, child_bits). Leaves and their parts share one read."""
+        to_read = {
+            (prefix, bits, child_bits): hash_ranges(range(*descendants(prefix, bits, child_bits)), child_bits)
+            for prefix, bits, child_bits in parents
+            if not self.is_at_or_above_leaves(2 * prefix, bits + 1)
+            and self.may_contain(*hash_range(prefix, bits))
+        }
+        fingerprints = iter(self._read(list(chain.from_iterable(to_read.values()))))
+        found = {parent: list(islice(fingerprints, len(bounds))) for parent, bounds in to_read.items()}
+        return [found.get(parent) or self.children(*parent) for parent in parents]
+
     def leaf_at(self, hash_: int) -> tuple[int, int]:
         """The range (prefix, bits) of the leaf that holds ``hash_``."""
         bits = self._header.depth
@@ -185,15 +197,16 @@ class MerkleTree:
 
         Reads no rows, so it is also True for an empty part of a leaf that has some.
         """
-        # Convert the bounds to a range (prefix, bits). If it is smaller than a leaf, check its whole leaf.
+        leaf, leaf_bits = self.leaf_at(first)
+        leaves = self._deep if leaf_bits > self._header.depth else self._shallow
+        if leaves[leaf][1]:  # the common case
+            return True
+        # Convert the bounds to a range (prefix, bits).
         bits = HASH_BITS - (last - first).bit_length()
         prefix = first >> (HASH_BITS - bits)
         if hash_range(prefix, bits) != (first, last):
             return True  # not aligned with a single tree node
-        leaf, leaf_bits = self.leaf_at(first)
-        if bits > leaf_bits:
-            prefix, bits = leaf, leaf_bits
-        return self._node_fingerprint(prefix, bits).row_count > 0
+        return bits < leaf_bits and self._node_fingerprint(prefix, bits).row_count > 0
 
     # -- commits
 
@@ -311,10 +324,8 @@ class MerkleTree:
     def _leaf_sum(self, prefix: int, bits: int) -> Fingerprint:
         """The fingerprint of a range of at least ``TOP_BITS`` bits, from the leaves."""
         depth, split_count = self._header.depth, self._header.split_count
-        if bits > depth:
-            return Fingerprint(*self._deep[prefix])
-        if bits == depth and prefix >= split_count:
-            return Fingerprint(*self._shallow[prefix])
+        if bits > depth or (bits == depth and prefix >= split_count):  # a single leaf
+            return tuple.__new__(Fingerprint, (self._deep if bits > depth else self._shallow)[prefix])
         first, end = descendants(prefix, bits, depth)
         # The leaves before ``middle`` have been split, so each is represented by two deep leaves.
         middle = min(max(first, split_count), end)

@@ -109,7 +109,7 @@ def test_corrupt_range_scan_after_a_give_ends_the_session() -> None:
     def corrupt(*args: object, **kwargs: object) -> list[object]:
         raise CorruptRowError("block 7")
 
-    node.store.scan_ranges = corrupt  # type: ignore[method-assign, assignment]
+    node.store.scan_positions = corrupt  # type: ignore[method-assign, assignment]
     node.receive(
         peer,
         messages.Give(7, 1, (messages.InlineEntry(kv("given"), peer.store.get(kv("given")) or b""),), (), 1),

@@ -22,6 +22,7 @@ from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
 from kvgossip.protocol.anti_entropy.initiator import Exchange, ExchangePhase, ExchangeSnapshot
+from kvgossip.protocol.anti_entropy.request_window import PeerLink
 from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Batch, RowChange
@@ -53,6 +54,7 @@ class ExchangePeer:
         self.store = store or MemoryStore(SEED)
         self.clock = NodeClock()
         self.outbox = Outbox()
+        self.link = PeerLink(supports_leaf_ranges=True)
         self.exchange: Exchange | None = None
         self.responder = ExchangeResponder(
             store=self.store,
@@ -166,7 +168,7 @@ class ExchangePeer:
             case messages.Compare() | messages.Fetch() | messages.Give() | messages.ClockShare():
                 self._handle_request(sender, message, now_ms)
             case messages.ExchangeOpened() if exchange is not None and exchange.session == message.session:
-                exchange.handle_opened(message, now_ms)
+                exchange.handle_opened(message, now_ms, link=self.link)
             case messages.ExchangeOver() if exchange is not None and exchange.session == message.session:
                 exchange.handle_closed(is_busy=message.is_busy)
             case messages.ExchangeOver():

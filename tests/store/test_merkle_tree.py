@@ -86,6 +86,15 @@ def test_may_contain_has_no_false_negatives(store: Store) -> None:
     assert tree.may_contain(5, 11), "not a range of the tree"
 
 
+@pytest.mark.usefixtures("small_leaves")
+def test_children_of_several_ranges_may_be_requested_in_any_order(store: Store) -> None:
+    rng = Random(4)
+    fill(store, rng, row_count=700)
+    levels = [(8, 10), (9, 13), (10, 14), (14, 18)] * 10
+    parents = [(rng.getrandbits(bits), bits, child_bits) for bits, child_bits in levels] * 2
+    assert store.tree.children_of_each(parents) == [store.children(*parent) for parent in parents]
+
+
 @pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_children_are_the_fingerprints_of_the_ranges_below(store: Store) -> None:

@@ -9,7 +9,7 @@ peers. If both nodes have a limit, the lower one applies.
 
 from collections.abc import Callable
 
-from kvgossip.config import PACING_SINCE, REPAIR_BYTES_PER_S_MIN
+from kvgossip.config import LEAF_RANGES_SINCE, PACING_SINCE, REPAIR_BYTES_PER_S_MIN
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
@@ -18,15 +18,18 @@ from kvgossip.wire.messages import Hello
 
 
 class RepairLimits:
-    def __init__(self, bytes_per_s: int, shares_zone: Callable[[Address], bool]) -> None:
+    def __init__(
+        self,
+        bytes_per_s: int,
+        shares_zone: Callable[[Address], bool],
+        is_cross_zone: Callable[[Address], bool],
+    ) -> None:
         """``bytes_per_s`` is 0 for no limit."""
         self._own = BandwidthLimit(bytes_per_s) if bytes_per_s else None
         self._shares_zone = shares_zone
+        self._is_cross_zone = is_cross_zone
         self._announced: dict[Address, PeerLink] = {}
-        """What each peer announced, oldest Hello first, so that a full table evicts the oldest.
-
-        Peers that support limits but have none (``UNLIMITED``) are omitted.
-        """
+        """What each peer announced, oldest Hello first, so that a full table evicts the oldest."""
 
     def handle_hello(self, sender: Address, hello: Hello) -> None:
         """Record the limit that ``sender`` announces. An unchanged limit keeps its token bucket."""
@@ -38,15 +41,17 @@ class RepairLimits:
             bandwidth = BandwidthLimit(bytes_per_s)
         # From ``PACING_SINCE`` on, a peer observes bandwidth limits and lets a request cap the response size
         # (``supports_size_limit``).
-        link = PeerLink(hello.features >= PACING_SINCE, bandwidth)
-        if link != UNLIMITED:
-            self._announced[sender] = link
-            if len(self._announced) > MEMBERS_MAX:
-                del self._announced[next(iter(self._announced))]
+        self._announced[sender] = PeerLink(
+            hello.features >= PACING_SINCE, bandwidth, hello.features >= LEAF_RANGES_SINCE
+        )
+        if len(self._announced) > MEMBERS_MAX:
+            del self._announced[next(iter(self._announced))]
 
     def link_to(self, peer: Address) -> PeerLink:
-        """Return the limit for ``peer``, and whether its release lets a request cap the response size."""
-        return PeerLink(self._announced.get(peer, UNLIMITED).supports_size_limit, self.bandwidth_to(peer))
+        """Return the limit for ``peer``, and what an exchange with it may use."""
+        announced, bandwidth = self._announced.get(peer, UNLIMITED), self.bandwidth_to(peer)
+        is_cheap = bandwidth is None and not self._is_cross_zone(peer)
+        return PeerLink(announced.supports_size_limit, bandwidth, announced.supports_leaf_ranges and is_cheap)
 
     def bandwidth_to(self, peer: Address) -> BandwidthLimit | None:
         """The limit that applies to repair with ``peer``, if any."""

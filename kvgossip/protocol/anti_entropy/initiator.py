@@ -127,7 +127,7 @@ class Exchange:
         self._outbox = outbox
         view = RangeView(store, snapshot.salt, rows_listed_max=tuning.rows_listed_max)
         self._repair_queue = RepairQueue(snapshot.session, store=store, load=load, view=view, tuning=tuning)
-        self._diff = MerkleDiff(view, self._repair_queue, tuning)
+        self._diff = MerkleDiff(view, self._repair_queue)
         self._follow_up = FollowUp(self._repair_queue, hash_key, drop)
         self._in_flight = InFlightRequests(
             peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms
@@ -201,6 +201,7 @@ class Exchange:
             # A lower bound on the number of rows to transfer, in either direction.
             missing_count = abs(opened.row_count - self._snapshot.row_count)
             self._in_flight.handle_opened(link, now_ms, missing_count=missing_count)
+            self._repair_queue.supports_leaf_ranges = link.supports_leaf_ranges
             self._start_repair(opened)
             self._advance(now_ms)
 
@@ -318,7 +319,8 @@ class Exchange:
             )
         match response:
             case Compared():
-                self._diff.handle_compared(response, listed_keys=request.local_keys)
+                assert isinstance(request.message, Compare)
+                self._diff.handle_compared(request.message, response, listed_keys=request.local_keys)
                 self._follow_up.push_colliding(response, request.local_keys)
             case Fetched():
                 assert isinstance(request.message, Fetch)
@@ -331,6 +333,7 @@ class Exchange:
                 return self._handle_clock_part(response, now_ms)
         if isinstance(response, Compared | Fetched) and (response.entries or response.offers):
             request.is_merging = True  # it stays in flight until ``handle_merged``
+            self._repair_queue.record_received(response)
             self._advance(now_ms)
             return response.entries, response.offers
         self._in_flight.remove(response.sequence)

@@ -46,6 +46,11 @@ class PeerLink:
     supports_size_limit: bool = True
     """False for releases up to 0.3.0, which do not support a request's ``bytes_max``."""
     bandwidth: BandwidthLimit | None = None
+    supports_leaf_ranges: bool = False
+    """True if the peer compares ranges at any level, and long listings (``hash_ranges.py``).
+
+    These can take more bytes, so this is False between zones and under a bandwidth limit.
+    """
 
 
 UNLIMITED = PeerLink()

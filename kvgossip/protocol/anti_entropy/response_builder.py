@@ -10,6 +10,7 @@ a ``Compared`` the limit on rows.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
@@ -18,7 +19,6 @@ from kvgossip.protocol.anti_entropy.hash_ranges import (
     HashRange,
     RangeComparison,
     RangeView,
-    checked_range,
     is_newer,
     pack_hashes,
     pack_ranges,
@@ -89,11 +89,12 @@ class _ResponseBatch:
         """Add all items, or add none and return False if they would exceed the limit on bytes or offers."""
         inline = [item for item in items if isinstance(item, InlineEntry)]
         size = bytes_of(inline)
-        offers_count = sum(isinstance(item, Offer) for item in items)
-        if self.size + size > self.bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
+        offers = [item for item in items if isinstance(item, Offer)]
+        if self.size + size > self.bytes_max or len(self.offers) + len(offers) > OFFERS_MAX:
             return False
-        for item in items:
-            self.add(item)
+        self.entries += inline
+        self.offers += offers
+        self.size += size
         return True
 
     @property
@@ -135,12 +136,7 @@ class ResponseBuilder:
         """
         if len(request.children) + len(request.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges to compare")
-        found = _Differences()
-        for described in request.children:
-            hash_range = checked_range(described.prefix, described.bits)
-            found.ranges += [
-                child for child, _ in view.differing_children(hash_range, described.fingerprints)
-            ]
+        found = _Differences([child for child, _ in view.differing_children(request.children)])
         batch = self._new_batch(request, rows_max=self._tuning.batch_rows_max)
         for comparison in view.compare_listings(request.rows):
             self._diff_rows(comparison, batch, found)
@@ -169,7 +165,8 @@ class ResponseBuilder:
         ranges = unpack_bounds(request.ranges)
         if len(ranges) > FETCHED_RANGES_MAX:
             raise RemoteError(f"more than {FETCHED_RANGES_MAX} ranges to fetch")
-        for index, (first, last) in enumerate(ranges):
+        done_count = self._add_single_rows(batch, ranges) if after is None else 0
+        for index, (first, last) in enumerate(ranges[done_count:], start=done_count):
             resume_at = self._add_range(batch, first, last, after)
             if resume_at is not None:
                 next_hash, after = resume_at
@@ -179,6 +176,19 @@ class ResponseBuilder:
                 next_range_start, _ = ranges[index + 1]
                 return self._build_fetched(request, batch, index + 1, next_range_start, after=None)
         return self._build_fetched(request, batch, done_count=len(ranges), next_hash=0, after=None)
+
+    def _add_single_rows(self, batch: _ResponseBatch, ranges: list[tuple[int, int]]) -> int:
+        """Add the leading ranges that are a single hash with one row, in few reads. Return how many fit."""
+        singles = list(takewhile(lambda bounds: bounds[0] == bounds[1], ranges))
+        done_count, read_count = 0, INITIAL_READ_COUNT
+        while done_count < len(singles) and not batch.is_full:
+            bounds = singles[done_count : done_count + min(read_count, batch.free_rows)]
+            found = takewhile(lambda rows: len(rows) == 1, self._store.scan_ranges(bounds, rows_max=2))
+            added_count = batch.add_until_full(self._load([row.key for [row] in found]))
+            done_count, read_count = done_count + added_count, 2 * read_count
+            if added_count < len(bounds):
+                break
+        return done_count
 
     def _add_range(
         self, batch: _ResponseBatch, first: int, last: int, after: Key | None
@@ -211,15 +221,13 @@ class ResponseBuilder:
 
         If the range has too many local rows, or its entries do not fit, it is left for further requests.
         """
-        if batch.is_full or comparison.row_count > self._tuning.rows_listed_max:
+        if batch.is_full or comparison.is_too_large:
             found.ranges.append(comparison.range)
             return
         remote, local = comparison.remote, comparison.local
         # Send the local rows that the initiator did not list, except where its own row is newer.
         newer_at_initiator = {
-            key_hash
-            for key_hash, remote_rows in remote.items()
-            if is_newer(remote_rows, local.get(key_hash, {}))
+            key_hash for key_hash, rows in local.items() if is_newer(remote.get(key_hash, {}), rows)
         }
         items = self._load(
             [row.key for row in comparison.unmatched_rows if row.hash not in newer_at_initiator]

@@ -381,7 +381,7 @@ def scan_gc_deadlines(
 
 
 def read_fingerprints(view: ReadView, bounds: Sequence[tuple[int, int]]) -> list[Fingerprint]:
-    """Sum the digests in each (first, last) hash range, using a single iterator. The ranges must ascend."""
+    """Sum the digests in each (first, last) hash range, using a single iterator."""
     results: list[Fingerprint] = []
     if not bounds:
         return results
@@ -394,7 +394,7 @@ def read_fingerprints(view: ReadView, bounds: Sequence[tuple[int, int]]) -> list
             if first != next_hash:  # adjacent ranges need no seek
                 cursor.seek(first.to_bytes(HASH_BYTES))
                 position = read_key()
-            end = _upper_bound(last.to_bytes(HASH_BYTES))
+            end = last.to_bytes(HASH_BYTES) + b"\xff"  # ``_upper_bound``
             digest_sum = row_count = 0
             while position is not None and position < end:
                 digest_sum += from_bytes(read_summary()[:DIGEST_BYTES])
@@ -410,7 +410,7 @@ def read_fingerprints(view: ReadView, bounds: Sequence[tuple[int, int]]) -> list
         first, _ = bounds[len(results)]  # the range that was being read
         return f"with the hash {first:#x} or above"
 
-    _, highest_hash = bounds[-1]
+    highest_hash = max([last for _, last in bounds])
     _with_iterator(
         view, Family.HASHES, _upper_bound(highest_hash.to_bytes(HASH_BYTES)), collect, describe_position
     )

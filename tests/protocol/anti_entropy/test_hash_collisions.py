@@ -22,6 +22,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind
 from kvgossip.protocol.anti_entropy import responder
+from kvgossip.protocol.anti_entropy.hash_ranges import pack_bounds
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.repair_queue import FollowUp
 from kvgossip.wire import codec, messages
@@ -149,6 +150,20 @@ def gossip_one_entry(sides: list[ExchangePeer], rng: Random) -> None:
     rows = sorted(source.rows().items())
     if rows and rng.random() < 0.2:
         target.merge((messages.InlineEntry(*rng.choice(rows)),), ())
+
+
+@pytest.mark.parametrize("bytes_max", [1, 0], ids=["one row fits", "all fit"])
+def test_fetch_of_single_hashes_returns_colliding_rows_and_skips_missing_ones(bytes_max: int) -> None:
+    hashes = {kv(name): int(name[0]) for name in ("1", "2", "3", "4", "5", "6a", "6b", "8")}
+    b = ExchangePeer(2, hash_key=hashes.__getitem__)
+    b.put_many(key[1:].decode() for key in hashes)
+    for wanted in ([1, 2, 3, 4, 5, 6, 7, 8], [8, 7, 6, 1]):
+        ranges = pack_bounds([(key_hash, key_hash) for key_hash in wanted])
+        fetched = b.responder._responses.fetch(messages.Fetch(1, 1, ranges, b"", bytes_max))
+        done = wanted[: fetched.done_count]
+        assert done == wanted if bytes_max == 0 else 0 < len(done) < len(wanted)
+        assert [entry.key for entry in fetched.entries] == [k for h in done for k in hashes if hashes[k] == h]
+        assert done == wanted or fetched.next_hash == wanted[len(done)]
 
 
 def test_lost_push_response_does_not_hide_a_collision() -> None:

@@ -15,17 +15,22 @@ from kvgossip.protocol.anti_entropy.hash_ranges import (
     HashRange,
     RangeView,
     checked_range,
+    colliding_hashes,
     pack_ranges,
     unpack_ranges,
     unpack_rows,
 )
 from kvgossip.store.interface import HASH_MAX
-from kvgossip.wire.messages import InlineEntry
-from tests.protocol.stores import ExchangePeer, true_hash
+from kvgossip.wire.messages import InlineEntry, RangeChildren
+from tests.protocol.stores import ExchangePeer, kv, true_hash
 
 
 def view(side: ExchangePeer, *, salt: int = 7, rows_listed_max: int = 16) -> RangeView:
     return RangeView(side.store, salt, rows_listed_max=rows_listed_max)
+
+
+def root_of(side: ExchangePeer) -> list[RangeChildren]:
+    return [RangeChildren(*FULL_RANGE, view(side).children(FULL_RANGE))]
 
 
 def filled(count: int) -> ExchangePeer:
@@ -37,7 +42,7 @@ def filled(count: int) -> ExchangePeer:
 def test_the_levels_are_at_0_8_12_and_so_on_to_64_bits() -> None:
     levels = [FULL_RANGE]
     while levels[-1].bits < HASH_BITS:
-        levels.append(levels[-1].child(0))
+        levels.append(HashRange(0, levels[-1].child_bits))
     assert [r.bits for r in levels] == [0, FIRST_LEVEL_BITS, *range(12, 65, 4)]
 
 
@@ -45,7 +50,10 @@ def test_the_levels_are_at_0_8_12_and_so_on_to_64_bits() -> None:
     "r", [FULL_RANGE, HashRange(0xAB, 8), HashRange(0xABC, 12), HashRange(HASH_MAX >> 4, 60)]
 )
 def test_children_partition_their_range(r: HashRange) -> None:
-    children = [r.child(i) for i in range(r.child_count)]
+    unlike_any = bytes(4 << r.child_bits - r.bits)
+    children = [
+        child for child, _ in view(ExchangePeer(1)).differing_children([RangeChildren(*r, unlike_any)])
+    ]
     assert children[0].first == r.first
     assert children[-1].last == r.last
     assert all(a.last + 1 == b.first for a, b in pairwise(children))
@@ -105,28 +113,35 @@ def test_fingerprints_do_not_depend_on_insertion_order() -> None:
     for key, data in reversed(a.rows().items()):
         b.merge((InlineEntry(key, data),), ())
     assert view(a).children(FULL_RANGE) == view(b).children(FULL_RANGE)
-    assert view(a).differing_children(FULL_RANGE, view(b).children(FULL_RANGE)) == []
+    assert view(a).differing_children(root_of(b)) == []
 
 
 def test_differing_children_are_reported_with_whether_they_are_empty_on_the_peer() -> None:
     a, b = filled(300), filled(300)
     [row] = a.store.scan_hashes(0, HASH_MAX, rows_max=1)
     a.put(row.key[1:].decode(), b"new")
-    [(child, is_empty)] = view(a).differing_children(FULL_RANGE, view(b).children(FULL_RANGE))
+    [(child, is_empty)] = view(a).differing_children(root_of(b))
     assert child.first <= row.hash <= child.last
     assert not is_empty
-    assert all(
-        empty
-        for _, empty in view(a).differing_children(FULL_RANGE, view(ExchangePeer(9)).children(FULL_RANGE))
-    )
+    assert all(empty for _, empty in view(a).differing_children(root_of(ExchangePeer(9))))
 
 
 def test_another_salt_gives_other_fingerprints_so_a_false_match_does_not_last() -> None:
     side = filled(50)
-    [row, *_] = side.store.scan_hashes(0, HASH_MAX, rows_max=1)
     assert view(side, salt=1).children(FULL_RANGE) != view(side, salt=2).children(FULL_RANGE)
-    assert view(side, salt=1).row_digest(row) != view(side, salt=2).row_digest(row)
+    first, second = (view(side, salt=salt, rows_listed_max=50).describe([FULL_RANGE]) for salt in (1, 2))
+    assert first.rows != second.rows
     assert view(side, salt=1).empty_fingerprint != view(side, salt=2).empty_fingerprint
+
+
+@pytest.mark.parametrize(
+    ("gap", "between_count"), [(100, 0), (100, 40), (1 << 62, 200)], ids=["close", "crowded", "far apart"]
+)
+def test_collisions_are_found_however_the_hashes_are_spread(gap: int, between_count: int) -> None:
+    hashes = {kv("a"): 0, kv("b"): gap, kv("other"): gap}
+    side = ExchangePeer(1, hash_key=lambda key: hashes.get(key, 1))
+    side.put_many(["a", "b", "other", *(f"k{i}" for i in range(between_count))])
+    assert colliding_hashes(side.store, [(gap, kv("b")), (0, kv("a"))]) == [gap]
 
 
 def test_row_outside_its_range_is_rejected() -> None:
@@ -134,19 +149,19 @@ def test_row_outside_its_range_is_rejected() -> None:
         unpack_rows(HashRange(1, 12), b"\xff" * 17)
 
 
-@pytest.mark.parametrize("bits", [0, 8, 12, 16, 60, 64])
+@pytest.mark.parametrize("bits", [0, 8, 12, 15, 16, 60, 63, 64])
 def test_row_listing_round_trips(bits: int) -> None:
     side = ExchangePeer(1, hash_key=lambda key: true_hash(key) >> bits)
     side.put_many(f"k{i}" for i in range(5))
     r, viewed = HashRange(0, bits), view(side)
     _, [described], _ = viewed.describe([r])
-    assert sum(map(len, unpack_rows(r, described.rows).values())) == 5
+    assert len(unpack_rows(r, described.rows)) == 5
     [itself] = viewed.compare_listings([described])
-    assert itself.local == unpack_rows(r, described.rows)
-    assert itself.unmatched_rows == []
+    assert (itself.local, itself.remote, itself.unmatched_rows) == ({}, {}, [])
     [other] = viewed.compare_listings([replace(described, rows=b"")])
-    assert other.local == itself.local
-    assert len(other.unmatched_rows) == other.row_count == 5
+    assert len(other.unmatched_rows) == 5
+    [empty] = view(ExchangePeer(2)).compare_listings([described])
+    assert empty.remote == other.local
 
 
 def test_truncated_row_listing_is_rejected() -> None:
