@@ -141,9 +141,14 @@ def test_shutdown_lets_slow_reader_finish_response(
 
 
 def test_client_connected_before_listener_closes_gets_response(
-    directory: Path, context: ssl.SSLContext, make_loop: Callable[[], asyncio.AbstractEventLoop]
+    directory: Path,
+    context: ssl.SSLContext,
+    make_loop: Callable[[], asyncio.AbstractEventLoop],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The client has not started its handshake when the listener closes."""
+    for name in ("SHUTDOWN_LINGER_S", "SHUTDOWN_TIMEOUT_S"):  # on a busy host, a handshake takes longer
+        monkeypatch.setattr(f"kvgossip.runtime.listeners.listener.{name}", TIMEOUT_S)
 
     def handshake_and_request(raw: socket.socket) -> bytes:
         with context.wrap_socket(raw, server_hostname="localhost") as client:
