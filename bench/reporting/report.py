@@ -2,7 +2,7 @@
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
 servers (``bench/reporting/comparisons.py``), ``summary``, ``workloads``,
-``mirror``, ``soak`` or ``host``.
+``catch-up``, ``mirror``, ``soak`` or ``host``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -145,12 +145,14 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return _hosts(results)
         case "summary":
             return render_summary(results)
-        case "workloads" | "soak" | "mirror" if name not in results:
+        case "workloads" | "soak" | "mirror" | "catch-up" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
             return render_workloads(results[name])
         case "mirror":
             return _mirror_table(results[name])
+        case "catch-up":
+            return _catch_up_table(results[name])
         case "soak":
             return render_soak(results[name])
         case _:
@@ -159,13 +161,31 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
 
 def _hosts(results: dict[str, Result]) -> str:
     """Name each date and machine on which a result of the benchmark page was measured, and its load."""
-    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror"}
-    hosts = {describe_machine(results[name]["environment"]) for name in shown}
+    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up"}
+    names_by_host: dict[str, list[str]] = {}
+    for name in sorted(shown):
+        names_by_host.setdefault(describe_machine(results[name]["environment"]), []).append(f"`{name}`")
+    hosts = [
+        f"{host}, for {', '.join(names)}" if len(names_by_host) > 1 else host
+        for host, names in names_by_host.items()
+    ]
     loads = [f"`{name}` {results[name]['environment']['load_average'][0]:.1f}" for name in sorted(shown)]
     return (
         f"Date and hardware: {'; '.join(sorted(hosts))}.\n"
         f"Load average at the end of each benchmark, including its own processes: {', '.join(loads)}.\n"
     )
+
+
+def _catch_up_table(result: Result) -> str:
+    points = result["points"]
+    titles = {"first_copy_s": "all, at an empty node", "redis_s": "all, at an empty Redis replica"}
+    shares = [key for key in points[0]["median"] if key not in titles]
+    sizes = " | ".join(f"{point['parameters']['keys']:,} keys" for point in points)
+    rows = [f"| keys that differ | {sizes} |", "|---" + "|--:" * len(points) + "|"]
+    for key in (*shares, *titles):
+        cells = " | ".join(format_value(key, point["median"][key]) for point in points)
+        rows.append(f"| {titles.get(key, label(key).replace('.0%', '%'))} | {cells} |")
+    return "\n".join([*rows, "", f"`{result['command']}`, medians of {points[0]['runs']} runs", ""])
 
 
 def _mirror_table(result: Result) -> str:
