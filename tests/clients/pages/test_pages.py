@@ -565,6 +565,8 @@ def test_the_last_state_stays_visible_while_the_node_is_unreachable(tab: Tab) ->
         assert second.url in tab.run("document.querySelector('#gone a').href")
         first.start()
         tab.until("document.querySelector('#gone').hidden")
+        # A node answers before it has rejoined, and would never rejoin if its only peer were killed then.
+        tab.until("(async () => (await (await fetch('/v1/status')).json()).has_joined)()")
         second.kill()
         tab.shows("1 of 2 nodes is unhealthy")
         tab.shows("n2 does not answer and is considered down")
