@@ -10,7 +10,7 @@ from kvgossip import AsyncClient, Client, Conflict, InvalidArgument, Node, Rejec
 from kvgossip.client import listings
 from kvgossip.client.history import calls
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import WriteRecorder
+from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.service.history import revert, versions
 from tests.client.conftest import BlockingAdapter
 from tests.client.timestamps import moment
@@ -188,7 +188,7 @@ def test_an_unrecorded_write_is_reported(kv, p, monkeypatch, caplog):
 
     for name in "abc":
         assert not kv.set(p + name, 1).is_unrecorded
-    monkeypatch.setattr(WriteRecorder, "record", fail)
+    monkeypatch.setattr(HistoryRecorder, "_record_write", fail)
     assert kv.set(p + "d", 1).is_unrecorded
     assert kv.batch().delete(p + "a").run()[0].is_unrecorded
     kv.delete(p + "b")

@@ -22,7 +22,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.history.entry_versions import snapshot_of, value_ends_ms, writes_in
 from kvgossip.model.history.record import Record, Retention, decode_marker, encode_marker, marker_key
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, is_element, name_of
-from kvgossip.node.history.history_rows import HistoryRows, RecordRows
+from kvgossip.node.history.history_rows import HistoryRows
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -35,8 +35,7 @@ class HistoryBackfill:
         self, group_commit: GroupCommit, table: PolicyTable, correct_skew: Callable[[Now], Now]
     ) -> None:
         self._group_commit = group_commit
-        self._records = RecordRows(group_commit)
-        self._markers = ChangeMarkers(group_commit, table)
+        self._rows = HistoryRows(group_commit)
         self._table = table
         self._correct_skew = correct_skew
 
@@ -84,10 +83,12 @@ class HistoryBackfill:
         if not self.prefixes:
             return
         now = self._correct_skew(now)
-        if not self._markers.is_needed_for(key):
+        # Sets and maps never have a history. They get a change marker, as do multi-value keys without one.
+        needs_marker = key[0] in COLLECTIONS or (key[0] == Kind.MV and self._table.policies.find(key) is None)
+        if not needs_marker:
             self._save_collected(key, entry, now)
         elif self._group_commit.disk_full_reason is None:
-            self._markers.mark(key, stamp_ms(entry.last_stamp), now)
+            self._mark_changed(key, stamp_ms(entry.last_stamp), now)
 
     def _save_collected(self, key: Key, entry: Entry, now: Now) -> None:
         retention = self._find_retention(key)
@@ -112,8 +113,8 @@ class HistoryBackfill:
         """Save a version that was current until ``ended_ms``, unless it has a record or that was trimmed."""
         if ended_ms is None:
             ended_ms = 0  # an unknown end counts as long ago, and ``save`` skips what is past its retention
-        if not self._records.was_recorded(key, record):
-            self._records.save(key, record, ended_ms + record.retention.keep_ms, now)
+        if not self._rows.was_recorded(key, record):
+            self._rows.save(key, record, ended_ms + record.retention.keep_ms, now)
 
     def _retain_expired(self, key: Key, writes: list[Record], snapshot: Record, now: Now) -> None:
         """Save the missing records of an expired value, and also correct the expiry of the existing ones.
@@ -124,23 +125,13 @@ class HistoryBackfill:
         expired_ms = value_ends_ms(snapshot)
         if expired_ms is not None:
             for record in [*writes, snapshot]:
-                self._records.save_or_set_expiry(key, record, expired_ms + snapshot.retention.keep_ms, now)
+                self._rows.save_or_set_expiry(key, record, expired_ms + snapshot.retention.keep_ms, now)
 
+    def _mark_changed(self, row_key: Key, changed_ms: int, now: Now) -> None:
+        """Advance the marker of the key to which a row belongs, if a policy covers that key's name.
 
-class ChangeMarkers:
-    """Remembers when data without a history last changed, as GC removes the rows that showed it."""
-
-    def __init__(self, group_commit: GroupCommit, table: PolicyTable) -> None:
-        self._rows = HistoryRows(group_commit)
-        self._table = table
-
-    def is_needed_for(self, row_key: Key) -> bool:
-        """True for sets and maps, which never have a history, and for multi-value keys that have none."""
-        kind = row_key[0]
-        return kind in COLLECTIONS or (kind == Kind.MV and self._table.policies.find(row_key) is None)
-
-    def mark(self, row_key: Key, changed_ms: int, now: Now) -> None:
-        """Advance the marker of the key to which a row belongs, if a policy covers that key's name."""
+        The marker remembers when the data last changed, after GC has removed the rows that showed it.
+        """
         key = collection_of(row_key) if is_element(row_key) else row_key
         keep_ms = self._longest_retention_ms(name_of(key))
         if keep_ms is None or len(key) > KEY_BYTES_MAX:  # the whole key must fit in the marker's name

@@ -1,8 +1,8 @@
 """Trims, purges and retires the history records of one key.
 
 ``KeyCleaner`` scans them from newest to oldest, one page at a time. It trims the records beyond the version
-limit, and passes the others to ``RecordCleaner``. For example, with a limit of 2 and the versions v1, v2 and
-v3 (current), v3 is left alone, v2 is retired if it has not been yet, and v1 becomes a tombstone.
+limit, and retires or purges the others. For example, with a limit of 2 and the versions v1, v2 and v3
+(current), v3 is left alone, v2 is retired if it has not been yet, and v1 becomes a tombstone.
 
 A local write retires the versions that it replaces. But if two nodes write concurrently, neither write
 replaces the other, so the loser is retired here.
@@ -10,7 +10,6 @@ replaces the other, so the loser is retired here.
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_ms
@@ -23,7 +22,7 @@ from kvgossip.model.history.entry_versions import initial_expiry_ms, is_supersed
 from kvgossip.model.history.policy import VersionLimit
 from kvgossip.model.history.record import Record, Source, decode_record, key_of, version_of
 from kvgossip.model.ids import Key
-from kvgossip.node.history.history_rows import HistoryRow, HistoryRows, RecordRows
+from kvgossip.node.history.history_rows import HistoryRow, HistoryRows
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -31,6 +30,15 @@ from kvgossip.node.write_path.staging_area import SCAN_BYTES, PrefetchedRows
 from kvgossip.store.interface import Store
 
 SCAN_ROWS = 64
+_FLAGS_OFFSET = 1
+
+# The costs of the operations, which bound how long a step delays clients. The unit is a scan of two rows.
+SCANNED_ROWS_PER_COST = 2
+BYTES_PER_COST = 4 << 10
+DECODE_COST = 2
+WRITE_COST = 3
+ARRIVAL_LOOKUPS_COST = 4
+PAGE_LOOKUPS_COST = 8
 
 
 @dataclass(slots=True)
@@ -44,7 +52,6 @@ class KeyCursor:
     limit: VersionLimit | None = None
     """Decides which versions to keep. It is unknown until the newest record has been read."""
     is_history_disabled: bool = False
-    is_done: bool = False
 
     @property
     def may_stop_at_tombstone(self) -> bool:
@@ -58,60 +65,77 @@ class KeyCursor:
         return self.limit.seen_count >= self.limit.versions_max
 
 
+class FollowUp(Enum):
+    """The cleaning that a key needs after one of its records has arrived from a peer."""
+
+    NONE = auto()
+    TRIM = auto()
+    """A concurrent write has added a replaced version, so the key may now exceed its version limit."""
+    PURGE = auto()
+    """The record holds a value from before a purge, which must be erased."""
+
+
 class KeyCleaner:
     """Stages changes for the next commit. Its methods raise ``CorruptRowError`` or ``EncodingError``."""
 
     def __init__(
-        self,
-        store: Store,
-        group_commit: GroupCommit,
-        table: PolicyTable,
-        effects: EffectQueue,
-        cost: "CleanupCost",
+        self, store: Store, group_commit: GroupCommit, table: PolicyTable, effects: EffectQueue
     ) -> None:
-        """The work is charged to ``cost``, so that the caller can pause between pages."""
         self._store = store
         self._group_commit = group_commit
         self._rows = HistoryRows(group_commit)
-        self._records = RecordRows(group_commit)
-        self._record_cleaner = RecordCleaner(group_commit, cost)
         self._table = table
         self._effects = effects
-        self._cost = cost
+        self.cost = 0
+        """The estimated work since the caller last reset this, so that it can pause between pages."""
 
-    def clean_page(self, cursor: KeyCursor, now: Now) -> None:
-        """Process the next records of a key."""
+    def clean_page(self, cursor: KeyCursor, now: Now) -> bool:
+        """Process the next records of a key. Return False once the key is done."""
         page = self._read_page(cursor)
         if not page:
-            cursor.is_done = True
-            return
-        client_key = self._record_cleaner.read_client_key(cursor.key)
+            return False
+        current, purged_before = self._current_entry(cursor.key), self._rows.purged_before(cursor.key)
         for row_key in page:
             cursor.end = row_key  # the scan runs backward, so the remaining range shrinks from its end
             encoded_row = self._group_commit.find(row_key, page)  # includes uncommitted changes
             if encoded_row is None or _is_tombstone(encoded_row):
                 if cursor.may_stop_at_tombstone:
-                    cursor.is_done = True
-                    return
+                    return False
                 continue
             is_within_limit = self._count_version(row_key, cursor, page)
             # A current version, such as an old sibling of a multi-value key, is not removable.
-            if not is_within_limit and self._record_cleaner.is_removable(row_key, client_key.entry):
+            if not is_within_limit and self._is_removable(row_key, current):
                 self._trim(self._rows.find(row_key, page), now)
-            elif client_key.was_purged or not _has_updated_ttl(encoded_row):
+            elif purged_before != STAMP_ZERO or not _has_updated_ttl(encoded_row):
                 # A record's TTL is updated when its version is replaced. After that, only a purge changes the
                 # record, so most records need no decoding.
-                row = self._rows.find(row_key, page)
-                self._record_cleaner.expire_or_purge(
-                    row, client_key, now, is_history_disabled=cursor.is_history_disabled
-                )
+                self._expire_or_purge(self._rows.find(row_key, page), cursor, current, purged_before, now)
+        return True
+
+    def check_arrival(self, row_key: Key, now: Now) -> FollowUp:
+        """Check a record from a peer, and start its retention period if its version is no longer current."""
+        row, key = self._rows.find(row_key), key_of(row_key)
+        self.cost += ARRIVAL_LOOKUPS_COST + len(row.data) // BYTES_PER_COST
+        if row.value is None:
+            return FollowUp.NONE
+        record = decode_record(row_key, row.value.body)
+        if _needs_purge(record, self._rows.purged_before(key)):
+            return FollowUp.PURGE
+        if _has_retention_begun(row, record):
+            return FollowUp.NONE  # another node has already set the TTL
+        current = self._current_entry(key)
+        expires_ms = self._expiry_if_retention_starts(row.value, record, current, now)
+        if self._is_removable(row_key, current) and expires_ms != row.value.expires_ms:
+            self._rows.expire_at(row, expires_ms, now)
+            return FollowUp.TRIM
+        return FollowUp.NONE
 
     def _read_page(self, cursor: KeyCursor) -> dict[Key, bytes]:
         rows = self._store.scan(
             cursor.start, cursor.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True
         )
-        self._cost.add_page(len(rows))
-        self._cost.add_bytes_read(sum([len(data) for _, data in rows]))
+        self.cost += PAGE_LOOKUPS_COST + len(rows) // SCANNED_ROWS_PER_COST
+        self.cost += sum([len(data) for _, data in rows]) // BYTES_PER_COST
         return dict(rows)
 
     def _count_version(self, row_key: Key, cursor: KeyCursor, page: PrefetchedRows) -> bool:
@@ -123,7 +147,7 @@ class KeyCleaner:
         # A version has two records if a node that lacked the original has reconstructed it. They count once.
         if not cursor.limit.has_counted(version):
             # Rewriting the same value does not use up the limit. Only the original record shows that.
-            original = self._records.find(cursor.key, version, Source.WRITE, page)
+            original = self._rows.find_record(cursor.key, version, Source.WRITE, page)
             cursor.limit.count(version, repeat_of=None if original is None else original.repeat_of)
         return cursor.limit.keeps(version)
 
@@ -146,86 +170,29 @@ class KeyCleaner:
     def _trim(self, row: HistoryRow, now: Now) -> None:
         self._rows.put(row, None, now)  # writes a tombstone
         self._effects.count("history_trimmed")
-        self._cost.add_write()
+        self.cost += WRITE_COST
 
+    # -- one record
 
-# -- one record
-
-
-_FLAGS_OFFSET = 1
-
-
-class FollowUp(Enum):
-    """The cleaning that a key needs after one of its records has arrived from a peer."""
-
-    NONE = auto()
-    TRIM = auto()
-    """A concurrent write has added a replaced version, so the key may now exceed its version limit."""
-    PURGE = auto()
-    """The record holds a value from before a purge, which must be erased."""
-
-
-class ClientKey(NamedTuple):
-    """The state of the client's key, by which its records are judged."""
-
-    entry: Entry | None
-    purged_before: Stamp
-
-    @property
-    def was_purged(self) -> bool:
-        return self.purged_before != STAMP_ZERO
-
-
-class RecordCleaner:
-    """Stages changes for the next commit. Its methods raise ``CorruptRowError`` or ``EncodingError``."""
-
-    def __init__(self, group_commit: GroupCommit, cost: "CleanupCost") -> None:
-        self._group_commit = group_commit
-        self._rows = HistoryRows(group_commit)
-        self._records = RecordRows(group_commit)
-        self._cost = cost
-
-    def read_client_key(self, key: Key) -> ClientKey:
-        return ClientKey(self._current_entry(key), self._records.purged_before(key))
-
-    def expire_or_purge(
-        self, row: HistoryRow, client_key: ClientKey, now: Now, *, is_history_disabled: bool
+    def _expire_or_purge(
+        self, row: HistoryRow, cursor: KeyCursor, current: Entry | None, purged_before: Stamp, now: Now
     ) -> None:
         """Bring a record up to date. Once history is disabled, even the current version's record expires."""
         assert row.value is not None
         record = decode_record(row.key, row.value.body)
-        self._cost.add_decode()
+        self.cost += DECODE_COST
         expires_ms = row.value.expires_ms
-        should_expire = is_history_disabled or self.is_removable(row.key, client_key.entry)
+        should_expire = cursor.is_history_disabled or self._is_removable(row.key, current)
         if should_expire and not _has_retention_begun(row, record):
-            expires_ms = self._expiry_if_retention_starts(row.value, record, client_key.entry, now)
-        if _needs_purge(record, client_key.purged_before):
-            self._records.put(row, record.purged(), expires_ms, now)
-            self._cost.add_write()
+            expires_ms = self._expiry_if_retention_starts(row.value, record, current, now)
+        if _needs_purge(record, purged_before):
+            self._rows.put_record(row, record.purged(), expires_ms, now)
+            self.cost += WRITE_COST
         elif expires_ms != row.value.expires_ms:
             self._rows.expire_at(row, expires_ms, now)
-            self._cost.add_write()
+            self.cost += WRITE_COST
 
-    def check_arrival(self, row_key: Key, now: Now) -> FollowUp:
-        """Check a record from a peer, and start its retention period if its version is no longer current."""
-        row, key = self._rows.find(row_key), key_of(row_key)
-        self._cost.add_arrival()
-        self._cost.add_bytes_read(len(row.data))
-        if row.value is None:
-            return FollowUp.NONE
-        record = decode_record(row_key, row.value.body)
-        if _needs_purge(record, self._records.purged_before(key)):
-            return FollowUp.PURGE
-        if _has_retention_begun(row, record):
-            return FollowUp.NONE  # another node has already set the TTL
-        current = self._current_entry(key)
-        expires_ms = self._expiry_if_retention_starts(row.value, record, current, now)
-        if self.is_removable(row_key, current) and expires_ms != row.value.expires_ms:
-            self._rows.expire_at(row, expires_ms, now)
-            return FollowUp.TRIM
-        return FollowUp.NONE
-
-    def is_removable(self, row_key: Key, current: Entry | None) -> bool:
+    def _is_removable(self, row_key: Key, current: Entry | None) -> bool:
         """Return True if the record is a snapshot, or its write is no longer current.
 
         Even the latest snapshot is removable, because the current value can be read from the key's own row.
@@ -238,7 +205,7 @@ class RecordCleaner:
     def _current_entry(self, key: Key) -> Entry | None:
         """Read the entry of the client's key itself, as opposed to its history records."""
         data = self._group_commit.find(key)
-        self._cost.add_bytes_read(len(data or b""))
+        self.cost += len(data or b"") // BYTES_PER_COST
         return None if data is None else decode_entry(key, data)
 
     def _expiry_if_retention_starts(
@@ -279,39 +246,3 @@ def _has_updated_ttl(encoded_row: bytes) -> bool:
 
 def _is_tombstone(encoded_row: bytes) -> bool:
     return bool(encoded_row[_FLAGS_OFFSET] & TOMBSTONE_FLAG)
-
-
-# -- the cost of cleaning
-
-
-BYTES_PER_COST = 4 << 10
-SCANNED_ROWS_PER_COST = 2
-DECODE_COST = 2
-WRITE_COST = 3
-ARRIVAL_LOOKUPS_COST = 4
-PAGE_LOOKUPS_COST = 8
-
-
-class CleanupCost:
-    """Estimates the work of a step, so that it does not delay clients for long. 1 is a scan of two rows."""
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    def reset(self) -> None:
-        self.total = 0
-
-    def add_page(self, row_count: int) -> None:
-        self.total += PAGE_LOOKUPS_COST + row_count // SCANNED_ROWS_PER_COST
-
-    def add_arrival(self) -> None:
-        self.total += ARRIVAL_LOOKUPS_COST
-
-    def add_bytes_read(self, size: int) -> None:
-        self.total += size // BYTES_PER_COST
-
-    def add_decode(self) -> None:
-        self.total += DECODE_COST
-
-    def add_write(self) -> None:
-        self.total += WRITE_COST

@@ -1,7 +1,7 @@
 """Reads and writes the rows of the version history.
 
-``HistoryRows`` accesses any of them, and ``RecordRows`` the records. Both stage their writes for the next
-commit, and see the staged changes. ``RecordScan`` lists the records of a key for a client's read.
+``HistoryRows`` stages its writes for the next commit, and sees the staged changes. ``RecordScan`` lists the
+records of a key for a client's read.
 
 A record's ``Source`` is part of its row key, so one version can have two rows: the original and a late one.
 """
@@ -49,13 +49,15 @@ class HistoryRow(NamedTuple):
 
 
 class HistoryRows:
-    """Accesses history rows. Each change gets its own dot, so it replicates like a client write."""
+    """Each change gets its own dot, so it replicates like a client write.
+
+    The methods raise ``CorruptRowError`` or ``EncodingError``.
+    """
 
     def __init__(self, group_commit: GroupCommit) -> None:
         self._group_commit = group_commit
 
     def find(self, key: Key, prefetched: PrefetchedRows = NO_PREFETCH) -> HistoryRow:
-        """Read a row. Raises ``CorruptRowError`` or ``EncodingError``."""
         data = self._group_commit.find(key, prefetched)
         return (
             HistoryRow(key) if data is None else HistoryRow(key, as_register(decode_entry(key, data)), data)
@@ -112,49 +114,35 @@ class HistoryRows:
         group_commit.writer.history_count += 1  # keeps this dot out of the count of client writes
         return entry
 
+    # -- records
 
-def as_register(entry: Entry) -> LwwRegister:
-    """Narrow the type of a history entry. Raises ``EncodingError`` unless it is an LWW register."""
-    if not isinstance(entry, LwwRegister):
-        raise EncodingError("a history row is not a last-write-wins register")
-    return entry
-
-
-class RecordRows:
-    """Stages changes for the next commit. Its methods raise ``CorruptRowError`` or ``EncodingError``."""
-
-    def __init__(self, group_commit: GroupCommit) -> None:
-        self._rows = HistoryRows(group_commit)
-
-    def find(
+    def find_record(
         self, key: Key, version: VersionId, source: Source, prefetched: PrefetchedRows = NO_PREFETCH
     ) -> Record | None:
-        row = self._rows.find(record_key(key, version, source), prefetched)
+        row = self.find(record_key(key, version, source), prefetched)
         return None if row.value is None else decode_record(row.key, row.value.body)
 
     def was_recorded(self, key: Key, record: Record) -> bool:
         """True if ``record`` or its original has a row, even if that is a tombstone by now."""
-        rows = [
-            self._rows.find(record_key(key, record.id, source)) for source in (Source.WRITE, record.source)
-        ]
+        rows = [self.find(record_key(key, record.id, source)) for source in (Source.WRITE, record.source)]
         return any(row.entry is not None for row in rows)
 
     def purged_before(self, key: Key) -> Stamp:
         """Return the timestamp before which the versions of ``key`` were purged."""
-        marker = self._rows.find(purge_key(key)).entry
+        marker = self.find(purge_key(key)).entry
         return STAMP_ZERO if marker is None else marker.stamp
 
-    def put(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
+    def put_record(self, row: HistoryRow, record: Record, expires_ms: int, now: Now) -> None:
         """Store ``record`` in ``row``, which then expires at ``expires_ms`` (0 for never)."""
-        self._rows.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
+        self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
 
     def save(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
         """Create or overwrite a record, unless ``expires_ms`` has passed. A purged value is left out."""
         if expires_ms > now.wall_ms:
-            row = self._rows.find(record_key(key, record.id, record.source))
+            row = self.find(record_key(key, record.id, record.source))
             if record.is_covered_by_purge(self.purged_before(key)):
                 record = record.purged()
-            self.put(row, record, expires_ms, now)
+            self.put_record(row, record, expires_ms, now)
 
     def save_or_set_expiry(self, key: Key, record: Record, expires_ms: int, now: Now) -> None:
         """Set the expiry of a version's stored record. If there is none, save ``record``."""
@@ -168,7 +156,7 @@ class RecordRows:
         """Return the unexpired row that stores the same version as ``record``, preferably the original."""
         sources = (Source.WRITE, Source.LATE) if record.source is Source.LATE else (record.source,)
         for source in sources:
-            row = self._rows.find(record_key(key, record.id, source))
+            row = self.find(record_key(key, record.id, source))
             if row.value is not None and not row.value.is_expired(now.wall_ms):
                 return row
         return None
@@ -179,7 +167,7 @@ class RecordRows:
         stored_ms = row.value.expires_ms
         expires_ms = max(earliest_ms, min(stored_ms or latest_ms, latest_ms))
         if expires_ms != stored_ms:
-            self._rows.expire_at(row, expires_ms, now)
+            self.expire_at(row, expires_ms, now)
 
     def update_for_late_increments(self, key: Key, snapshot: Record, expires_ms: int, now: Now) -> None:
         """Overwrite the stored snapshot of a live counter if earlier increments have arrived since.
@@ -188,9 +176,16 @@ class RecordRows:
         """
         if not snapshot.has_increments or not snapshot.is_live(now.wall_ms):
             return
-        stored = self.find(key, snapshot.id, Source.SNAPSHOT)
+        stored = self.find_record(key, snapshot.id, Source.SNAPSHOT)
         if stored is not None and not stored.is_purged and stored.value != snapshot.value:
             self.save(key, snapshot, expires_ms, now)
+
+
+def as_register(entry: Entry) -> LwwRegister:
+    """Narrow the type of a history entry. Raises ``EncodingError`` unless it is an LWW register."""
+    if not isinstance(entry, LwwRegister):
+        raise EncodingError("a history row is not a last-write-wins register")
+    return entry
 
 
 class RecordScan:
@@ -260,11 +255,14 @@ class RecordScan:
         if self._limit.has_counted(record.id):
             return
         # A repeat does not use up the limit, and only the original record shows that it is one.
-        original = self._find_original(record.id) if record.source is Source.LATE else record
+        original: Record | None = record
+        if record.source is Source.LATE:
+            original = read_record(self._rows, self._key, record.id, Source.WRITE)
         self._limit.count(record.id, repeat_of=None if original is None else original.repeat_of)
 
-    def _find_original(self, version: VersionId) -> Record | None:
-        row_key = record_key(self._key, version, Source.WRITE)
-        entry = self._rows.get(row_key)
-        value = None if entry is None else as_register(entry).value
-        return None if value is None else decode_record(row_key, value.body)
+
+def read_record(rows: RowSource, key: Key, version: VersionId, source: Source) -> Record | None:
+    row_key = record_key(key, version, source)
+    entry = rows.get(row_key)
+    value = None if entry is None else as_register(entry).value
+    return None if value is None else decode_record(row_key, value.body)

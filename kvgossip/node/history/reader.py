@@ -20,9 +20,9 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
 from kvgossip.model.history.entry_versions import snapshot_of, writes_in
 from kvgossip.model.history.policy import VERSIONS_MAX, Policy, purge_key
-from kvgossip.model.history.record import Record, Retention, Source, VersionId, decode_record, record_key
+from kvgossip.model.history.record import Record, Retention, Source, VersionId
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.node.history.history_rows import RecordScan, as_register
+from kvgossip.node.history.history_rows import RecordScan, read_record
 from kvgossip.node.read_path.view import RowSource, View, read_view
 
 INLINE_BYTES_MAX = 4 << 10
@@ -90,13 +90,37 @@ class HistoryReader:
             # A tombstone alone is not listed: a deleted key without records has an empty history.
             if stored is None and (record.value is not None or self.scan.has_records):
                 self._add(record)
-        classifier = VersionClassifier(self.key, self._records, lost_to, self.view.entry, in_entry)
+        return self._classify(lost_to, in_entry)
+
+    def _classify(self, lost_to: Mapping[VersionId, VersionId], in_entry: list[Record]) -> list[Version]:
+        """Judge each version by the other records, and by those that the key's entry still holds."""
+        records = self._records
+        current, replaced = _current_ids(in_entry), _replaced_ids(records)
+        newest = max(records, default=None)
+        if newest is not None and _is_newer_than_entry(records[newest], self.view.entry):
+            current.add(newest)
         versions = []
-        for version_id in sorted(self._records, reverse=True):
-            record = self._records[version_id]
-            state, winner = classifier.classify(record)
-            versions.append(Version(record, self._sizes[version_id], state, winner))
+        for version_id in sorted(records, reverse=True):
+            record, winner = records[version_id], lost_to.get(version_id)
+            if winner is not None:
+                state = _state_of_loser(record, records[winner])
+            elif version_id in current:
+                state = VersionState.CURRENT
+            elif self._could_lose(record) and version_id not in replaced:
+                state = VersionState.UNKNOWN
+            else:
+                state = VersionState.REPLACED
+            winning_dot = winner.dot if winner is not None and state is VersionState.LOST else None
+            versions.append(Version(record, self._sizes[version_id], state, winning_dot))
         return versions
+
+    def _could_lose(self, record: Record) -> bool:
+        """Return True if the version is of a kind that can lose a conflict.
+
+        Only a record that was committed with its PUT or DELETE (``Source.WRITE``) is checked for conflicts,
+        so all others count as replaced. An ``mv`` key keeps concurrent writes, so none of them can lose.
+        """
+        return self.key[0] == Kind.KV and record.source is Source.WRITE
 
     def _add(self, record: Record) -> None:
         """Keep a record, without its value if that was purged, or with only a digest if it is large."""
@@ -125,14 +149,9 @@ def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Val
         return None
     if version.size <= INLINE_BYTES_MAX:
         return record.value
-    row_key = record_key(key, record.id, record.source)
-    entry = rows.get(row_key)
-    stored = None if entry is None else as_register(entry).value
-    if stored is not None:
-        candidates = [decode_record(row_key, stored.body)]
-    else:
-        # A version without a record can only be read from the key's current entry.
-        candidates = _versions_in_entry(rows.get(key), wall_ms)
+    stored = read_record(rows, key, record.id, record.source)
+    # A version without a record can only be read from the key's current entry.
+    candidates = _versions_in_entry(rows.get(key), wall_ms) if stored is None else [stored]
     for candidate in candidates:
         if candidate.id == record.id and candidate.value is not None and not candidate.is_purged:
             return record.value._replace(body=candidate.value.body)
@@ -147,51 +166,6 @@ def _versions_in_entry(entry: Entry | None, wall_ms: int) -> list[Record]:
 
 
 # -- current, replaced or lost
-
-
-class VersionClassifier:
-    """Judges each version by the other ``records`` of its key, and by the key's current ``entry``."""
-
-    def __init__(
-        self,
-        key: Key,
-        records: Mapping[VersionId, Record],
-        lost_to: Mapping[VersionId, VersionId],
-        entry: Entry | None,
-        in_entry: list[Record],
-    ) -> None:
-        """``lost_to`` maps the losers of conflicts to the winners.
-
-        ``in_entry`` has a record for each version that ``entry`` still holds, such as each of its siblings.
-        """
-        self._is_lww = key[0] == Kind.KV
-        self._records = records
-        self._lost_to = lost_to
-        self._current = _current_ids(in_entry)
-        newest = max(records, default=None)
-        if newest is not None and _is_newer_than_entry(records[newest], entry):
-            self._current.add(newest)
-        self._replaced = _replaced_ids(records)
-
-    def classify(self, record: Record) -> tuple[VersionState, Dot | None]:
-        """Return the version's state and, if that is ``LOST``, the write that won."""
-        winner = self._lost_to.get(record.id)
-        if winner is not None:
-            state = _state_of_loser(record, self._records[winner])
-            return state, winner.dot if state is VersionState.LOST else None
-        if record.id in self._current:
-            return VersionState.CURRENT, None
-        if self._is_successor_missing(record):
-            return VersionState.UNKNOWN, None
-        return VersionState.REPLACED, None
-
-    def _is_successor_missing(self, record: Record) -> bool:
-        """Return True if the version may have lost a conflict, and no record shows that it was replaced.
-
-        Only a record that was committed with its PUT or DELETE (``Source.WRITE``) is checked for conflicts,
-        so all others count as replaced. An ``mv`` key keeps concurrent writes, so none of them can lose.
-        """
-        return self._is_lww and record.source is Source.WRITE and record.id not in self._replaced
 
 
 def _replaced_ids(records: Mapping[VersionId, Record]) -> set[VersionId]:

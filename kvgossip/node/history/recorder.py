@@ -1,7 +1,12 @@
 """Wraps the write path, so that an operation and its history record go into the same commit.
 
-``HistoryRecorder`` stages each operation as usual. If that changed a key under a policy, ``WriteRecorder``
-then records a PUT or DELETE, and ``SnapshotRecorder`` an increment or a touch.
+Each operation is staged as usual. If that changed a key under a policy, a PUT or DELETE gets a record. A
+touch that is no mere renewal gets a snapshot, and so does a counter's first increment, to show that the key
+had no value before.
+
+Other increments and renewals would use up the version limit, so their result is saved only with the next
+recorded operation. For example, PUT 10, two increments by 1 and a touch that adds a TTL leave three records:
+the 10, a snapshot of the 12, and a snapshot of the 12 with its TTL. The touch saves the last two.
 
 A failure to record, for example because an old record is corrupt, does not fail the operation. It is logged,
 and the result tells the client that the write ``is_unrecorded``.
@@ -39,7 +44,7 @@ from kvgossip.model.history.record import (
 )
 from kvgossip.model.ids import Key, Kind, name_of
 from kvgossip.node.gc.horizon_state import GcHorizonState
-from kvgossip.node.history.history_rows import HistoryRow, HistoryRows, RecordRows
+from kvgossip.node.history.history_rows import HistoryRow, HistoryRows
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.results import NoChange, Rejected, Written
@@ -52,6 +57,8 @@ from kvgossip.node.write_path.staging_area import SCAN_BYTES, PrefetchedRows
 from kvgossip.store.interface import Store
 
 LOGGED_KEY_BYTES_MAX = 80
+TRIM_BATCH_DIVISOR = 4
+"""Old versions are removed in batches, so a key stores up to a quarter more than its limit."""
 
 
 class HistoryRecorder:
@@ -68,13 +75,9 @@ class HistoryRecorder:
     ) -> None:
         """``node`` names this node in its records. ``request_cleanup`` has a key's oldest records trimmed."""
         self._group_commit = group_commit
-        collected_parents = CollectedParentFinder(store, group_commit, horizon_state)
-        self._writes = WriteRecorder(
-            group_commit, collected_parents, effects, request_cleanup=request_cleanup
-        )
-        self._snapshots = SnapshotRecorder(
-            group_commit, collected_parents, effects, node=node, request_cleanup=request_cleanup
-        )
+        self._rows = HistoryRows(group_commit)
+        self._collected_parents = CollectedParentFinder(store, group_commit, horizon_state)
+        self._request_cleanup = request_cleanup
         self._table = table
         self._effects = effects
         self._node = node
@@ -103,7 +106,7 @@ class HistoryRecorder:
         record = Record(version_id, Source.WRITE, write.value, policy.retention, self._node, write.account)
         try:
             old = None if old_data is None else decode_entry(write.key, old_data)
-            self._writes.record(write.key, record, old, policy, now, has_staged_removal=has_staged_removal)
+            self._record_write(write.key, record, old, policy, now, has_staged_removal=has_staged_removal)
         except (CorruptRowError, EncodingError) as error:
             return self._report_unrecorded(write, outcome, str(error))
         return outcome
@@ -117,7 +120,7 @@ class HistoryRecorder:
             return outcome
         version_id = VersionId(outcome.stamp, outcome.dot)
         try:
-            self._snapshots.record_touch(touch, version_id, decode_entry(touch.key, old_data), policy, now)
+            self._record_touch(touch, version_id, decode_entry(touch.key, old_data), policy, now)
         except (CorruptRowError, EncodingError) as error:
             return self._report_unrecorded(touch, outcome, str(error))
         return outcome
@@ -136,7 +139,7 @@ class HistoryRecorder:
         try:
             # Restarting an expired counter is left out, or a rate limiter would use up its versions.
             if not is_retry and (old_data is None or decode_entry(key, old_data).is_tombstone):
-                self._snapshots.record_new_counter(key, policy, now, has_staged_removal=has_staged_removal)
+                self._record_new_counter(key, policy, now, has_staged_removal=has_staged_removal)
         except (CorruptRowError, EncodingError) as error:
             return self._report_unrecorded(increment, outcome, str(error))
         return outcome
@@ -148,41 +151,17 @@ class HistoryRecorder:
         self._effects.log("write-unrecorded", key=repr(name), account=account, reason=reason)
         return outcome._replace(is_unrecorded=True)
 
+    # -- PUT and DELETE
 
-# -- PUT and DELETE
-
-
-TRIM_BATCH_DIVISOR = 4
-"""Old versions are removed in batches, so a key stores up to a quarter more than its limit."""
-
-
-class WriteRecorder:
-    """Adds the record of a PUT or DELETE to the commit of that write. When B overwrites A:
-
-    1. A is retired.
-    2. The record of B is stored, with A as its parent. If A was incremented or touched after its PUT, the
-       snapshot of the result is a second parent.
-    3. If the key now has too many records, the background cleaner is asked to trim the oldest.
-    """
-
-    def __init__(
-        self,
-        group_commit: GroupCommit,
-        collected_parents: "CollectedParentFinder",
-        effects: EffectQueue,
-        *,
-        request_cleanup: Callable[[Key], None],
-    ) -> None:
-        self._group_commit = group_commit
-        self._records = RecordRows(group_commit)
-        self._collected_parents = collected_parents
-        self._effects = effects
-        self._request_cleanup = request_cleanup
-
-    def record(
+    def _record_write(
         self, key: Key, new: Record, old: Entry | None, policy: Policy, now: Now, *, has_staged_removal: bool
     ) -> None:
-        """Record the write ``new``, which has just replaced the entry ``old``.
+        """Record the write ``new``, which has just replaced the entry ``old``. When B overwrites A:
+
+        1. A is retired.
+        2. The record of B is stored, with A as its parent. If A was incremented or touched after its PUT, the
+           snapshot of the result is a second parent.
+        3. If the key now has too many records, the background cleaner is asked to trim the oldest.
 
         ``has_staged_removal`` means that GC's removal of the key's row is not committed yet.
         """
@@ -192,7 +171,7 @@ class WriteRecorder:
             # The key is absent or consists of increments alone, so GC may have collected a PUT or DELETE.
             collected = self._collected_parents.find(key, new.id, policy, include_staged=has_staged_removal)
         snapshot = snapshot_of(old, now.wall_ms, new.retention)
-        record_count = _retire_versions(self._records, key, replaced, snapshot, now, successor=new)
+        record_count = _retire_versions(self._rows, key, replaced, snapshot, now, successor=new)
         new = new._replace(
             parents=collected.parents + _as_parents(replaced, snapshot, now.wall_ms),
             unknown_parents_until=collected.unknown_parents_until,
@@ -220,12 +199,12 @@ class WriteRecorder:
         old_value = replaced[0].value if replaced else None
         if old_value is None or not is_renewal(old_value, parent.stamp, new.value, new.id.stamp):
             return None
-        stored = self._records.find(key, parent, Source.WRITE)
+        stored = self._rows.find_record(key, parent, Source.WRITE)
         return parent if stored is None else stored.repeat_of or parent
 
     def _find_repeated_delete(self, key: Key, parent: VersionId) -> VersionId | None:
         # An expired value also leaves a tombstone, so only its record shows that the parent was a delete.
-        stored = self._records.find(key, parent, Source.WRITE)
+        stored = self._rows.find_record(key, parent, Source.WRITE)
         if stored is None or stored.value is not None:
             return None
         return stored.repeat_of or parent
@@ -236,10 +215,70 @@ class WriteRecorder:
         # snapshot. Add one for each of those, and one for the new record.
         new_count = old_count + max(len(new.parents), 1)
         row = HistoryRow(record_key(key, new.id, Source.WRITE))
-        self._records.put(row, new._replace(record_count=new_count), initial_expiry_ms(new), now)
+        self._rows.put_record(row, new._replace(record_count=new_count), initial_expiry_ms(new), now)
         self._effects.count("history_records")
         if _is_trim_due(old_count, new_count, new.retention.versions_max):
             self._request_cleanup(key)
+
+    # -- touches and increments
+
+    def _record_touch(self, touch: Touch, version: VersionId, old: Entry, policy: Policy, now: Now) -> None:
+        """Save the states before and after a touch, unless it is a mere renewal.
+
+        A PUT's record is set to expire when the PUT is replaced. A touch does not replace it, and so leaves
+        that record alone.
+        """
+        assert isinstance(old, LwwRegister | CounterEntry)
+        old_value = old.live(now.wall_ms)
+        if old_value is None:
+            return
+        new_value = old_value._replace(expires_ms=touch.expires_ms)
+        set_at, retention = ttl_set_at(old), policy.retention
+        # Clearing the TTL of a value that has none changes nothing. But if the value is older than its
+        # history, only a record can show that there was no TTL to remove.
+        needs_proof = not touch.expires_ms and stamp_ms(set_at) < policy.complete_since_ms(now.wall_ms)
+        if is_renewal(old_value, set_at, new_value, version.stamp) and not needs_proof:
+            return
+        keep_until_ms = stamp_ms(version.stamp) + retention.keep_ms
+        parents = writes_in(old, retention)  # the 10 in the module's example
+        before_touch = snapshot_of(old, now.wall_ms, retention)  # the 12; None if nothing followed the PUT
+        if before_touch is not None:
+            # If it is already stored, that copy lacks any older increment that has arrived late from a peer.
+            self._rows.update_for_late_increments(touch.key, before_touch, keep_until_ms, now)
+            self._rows.save_or_set_expiry(touch.key, before_touch, keep_until_ms, now)
+            parents.append(before_touch)
+        after_touch = Record(
+            version,
+            Source.SNAPSHOT,
+            new_value,
+            retention,
+            self._node,
+            parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
+            # When the value became 12. A point-in-time read must not return the 12 for an earlier time.
+            last_increment_stamp=parents[-1].last_increment_stamp,
+        )
+        self._save_snapshot(touch.key, after_touch, keep_until_ms, now)
+
+    def _record_new_counter(self, key: Key, policy: Policy, now: Now, *, has_staged_removal: bool) -> None:
+        """Save a snapshot of the counter that was just staged."""
+        counter = decode_entry(key, self._group_commit.find(key) or b"")
+        snapshot = snapshot_of(counter, now.wall_ms, policy.retention)
+        if snapshot is None:
+            return
+        parents = snapshot.parents
+        if not parents:
+            # GC may have removed the tombstone of an earlier value, so look for the parent in the history.
+            found = self._collected_parents.find(key, snapshot.id, policy, include_staged=has_staged_removal)
+            parents = found.parents
+        keep_until_ms = stamp_ms(snapshot.id.stamp) + policy.retention.keep_ms
+        self._save_snapshot(key, snapshot._replace(node=self._node, parents=parents), keep_until_ms, now)
+
+    def _save_snapshot(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
+        """Store the snapshot of the operation that was just staged."""
+        self._rows.save(key, snapshot, keep_until_ms, now)
+        self._effects.count("history_records")
+        # Unlike a PUT, a snapshot does not know how many records the key has, so the cleaner must count them.
+        self._request_cleanup(key)
 
 
 def _as_parents(writes: list[Record], snapshot: Record | None, wall_ms: int) -> tuple[Parent, ...]:
@@ -256,7 +295,7 @@ def _is_trim_due(old_count: int, new_count: int, versions_max: int) -> bool:
 
 
 def _retire_versions(
-    rows: RecordRows, key: Key, writes: list[Record], snapshot: Record | None, now: Now, *, successor: Record
+    rows: HistoryRows, key: Key, writes: list[Record], snapshot: Record | None, now: Now, *, successor: Record
 ) -> int:
     """Start the retention period of the versions that the write ``successor`` has replaced.
 
@@ -301,97 +340,6 @@ def _visible_until_ms(version: Record, snapshot: Record | None, overwritten_ms: 
 def _running_count(row: HistoryRow | None) -> int:
     """Each record carries the number of records up to itself. Without a stored one, counting starts at 1."""
     return 1 if row is None or row.value is None else record_count_of(row.value.body)
-
-
-# -- touches and increments
-
-
-class SnapshotRecorder:
-    """Adds a snapshot to the commit of a touch that is no mere renewal, or of a counter's first increment.
-
-    The first increment is recorded to show that the key had no value before. Other increments and renewals
-    would use up the version limit, so their result is saved only with the next recorded operation. For
-    example, PUT 10, two increments by 1 and a touch that adds a TTL leave three records: the 10, a snapshot
-    of the 12, and a snapshot of the 12 with its TTL. The touch saves the last two.
-    """
-
-    def __init__(
-        self,
-        group_commit: GroupCommit,
-        collected_parents: "CollectedParentFinder",
-        effects: EffectQueue,
-        *,
-        node: str,
-        request_cleanup: Callable[[Key], None],
-    ) -> None:
-        self._group_commit = group_commit
-        self._records = RecordRows(group_commit)
-        self._collected_parents = collected_parents
-        self._effects = effects
-        self._node = node
-        self._request_cleanup = request_cleanup
-
-    def record_touch(self, touch: Touch, version: VersionId, old: Entry, policy: Policy, now: Now) -> None:
-        """Save the states before and after a touch, unless it is a mere renewal.
-
-        A PUT's record is set to expire when the PUT is replaced. A touch does not replace it, and so leaves
-        that record alone.
-        """
-        assert isinstance(old, LwwRegister | CounterEntry)
-        old_value = old.live(now.wall_ms)
-        if old_value is None:
-            return
-        new_value = old_value._replace(expires_ms=touch.expires_ms)
-        set_at, retention = ttl_set_at(old), policy.retention
-        # Clearing the TTL of a value that has none changes nothing. But if the value is older than its
-        # history, only a record can show that there was no TTL to remove.
-        needs_proof = not touch.expires_ms and stamp_ms(set_at) < policy.complete_since_ms(now.wall_ms)
-        if is_renewal(old_value, set_at, new_value, version.stamp) and not needs_proof:
-            return
-        keep_until_ms = stamp_ms(version.stamp) + retention.keep_ms
-        parents = writes_in(old, retention)  # the 10 in the example
-        before_touch = snapshot_of(old, now.wall_ms, retention)  # the 12; None if nothing followed the PUT
-        if before_touch is not None:
-            self._upsert(touch.key, before_touch, keep_until_ms, now)
-            parents.append(before_touch)
-        after_touch = Record(
-            version,
-            Source.SNAPSHOT,
-            new_value,
-            retention,
-            self._node,
-            parents=tuple(Parent(parent.id, had_value=parent.value is not None) for parent in parents),
-            # When the value became 12. A point-in-time read must not return the 12 for an earlier time.
-            last_increment_stamp=parents[-1].last_increment_stamp,
-        )
-        self._insert(touch.key, after_touch, keep_until_ms, now)
-
-    def record_new_counter(self, key: Key, policy: Policy, now: Now, *, has_staged_removal: bool) -> None:
-        """Save a snapshot of the counter that was just staged."""
-        counter = decode_entry(key, self._group_commit.find(key) or b"")
-        snapshot = snapshot_of(counter, now.wall_ms, policy.retention)
-        if snapshot is None:
-            return
-        parents = snapshot.parents
-        if not parents:
-            # GC may have removed the tombstone of an earlier value, so look for the parent in the history.
-            found = self._collected_parents.find(key, snapshot.id, policy, include_staged=has_staged_removal)
-            parents = found.parents
-        keep_until_ms = stamp_ms(snapshot.id.stamp) + policy.retention.keep_ms
-        self._insert(key, snapshot._replace(node=self._node, parents=parents), keep_until_ms, now)
-
-    def _upsert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
-        """Store the snapshot of earlier operations. If it is already stored, update its value and expiry."""
-        # A stored copy lacks any older increment that has arrived late from a peer.
-        self._records.update_for_late_increments(key, snapshot, keep_until_ms, now)
-        self._records.save_or_set_expiry(key, snapshot, keep_until_ms, now)
-
-    def _insert(self, key: Key, snapshot: Record, keep_until_ms: int, now: Now) -> None:
-        """Store the snapshot of the operation that was just staged."""
-        self._records.save(key, snapshot, keep_until_ms, now)
-        self._effects.count("history_records")
-        # Unlike a PUT, a snapshot does not know how many records the key has, so the cleaner must count them.
-        self._request_cleanup(key)
 
 
 # -- the parent of a write to a key without a row

@@ -17,7 +17,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.history.record import key_of, record_bounds
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.node.history.cleaner import CleanupCost, FollowUp, KeyCleaner, KeyCursor, RecordCleaner
+from kvgossip.node.history.cleaner import FollowUp, KeyCleaner, KeyCursor
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.write_path.admission import Admission
@@ -29,7 +29,7 @@ from kvgossip.store.interface import Store
 
 STEP_MS = 10
 STEP_COST = 256
-"""The work budget of a step, in the units of ``CleanupCost``. It amounts to a few milliseconds."""
+"""The work budget of a step, in the units of ``KeyCleaner.cost``. It amounts to a few milliseconds."""
 QUEUE_MAX = 20_000
 ARRIVAL_DELAY_MS_MIN, ARRIVAL_DELAY_MS_MAX = 1_000, 5_000
 """The range from which each node derives its delay for checking records from peers."""
@@ -60,9 +60,7 @@ class HistoryCleaner:
         now_ms: int,
     ) -> None:
         self._store = store
-        self._step_cost = CleanupCost()
-        self._key_cleaner = KeyCleaner(store, group_commit, table, effects, self._step_cost)
-        self._record_cleaner = RecordCleaner(group_commit, self._step_cost)
+        self._key_cleaner = KeyCleaner(store, group_commit, table, effects)
         self._admission = admission
         self._effects = effects
         self._interval_ms = tuning.history_walk_interval_ms
@@ -93,10 +91,9 @@ class HistoryCleaner:
     def handle_committed(self, staged: PendingBatch) -> None:
         """Queue the work that the committed rows cause."""
         if not self._is_enabled:
-            has_first_history_row = META_HISTORY in staged.meta
-            self._is_enabled = has_first_history_row
-            self.has_work = has_first_history_row  # the periodic scan now needs a timer
-            if not has_first_history_row:
+            self._is_enabled = META_HISTORY in staged.meta
+            self.has_work = self._is_enabled  # the periodic scan now needs a timer
+            if not self._is_enabled:
                 return
         for key, row in staged.rows.items():
             if key[0] == _RECORD:
@@ -134,9 +131,9 @@ class HistoryCleaner:
             self._scan_position = _RECORDS_START
             self._next_scan_ms = now_ms + self._interval_ms
         self._next_step_ms = now_ms + STEP_MS
-        self._step_cost.reset()
+        self._key_cleaner.cost = 0
         try:
-            while self._step_cost.total < STEP_COST and self._step(now):
+            while self._key_cleaner.cost < STEP_COST and self._step(now):
                 pass
         except (CorruptRowError, EncodingError) as error:  # the next scan retries
             self._effects.log_corrupt_row(CorruptRowError(str(error)))
@@ -164,8 +161,7 @@ class HistoryCleaner:
     def _step(self, now: Now) -> bool:
         """Do the next piece of work. False if there is none."""
         if self._cursor is not None:
-            self._key_cleaner.clean_page(self._cursor, now)
-            if self._cursor.is_done:
+            if not self._key_cleaner.clean_page(self._cursor, now):
                 self._cursor = None
         elif self._requested:
             key = next(iter(self._requested))
@@ -179,7 +175,7 @@ class HistoryCleaner:
         return True
 
     def _check_arrival(self, row_key: Key, now: Now) -> None:
-        follow_up = self._record_cleaner.check_arrival(row_key, now)
+        follow_up = self._key_cleaner.check_arrival(row_key, now)
         if follow_up is not FollowUp.NONE:
             self.request(key_of(row_key), is_thorough=follow_up is FollowUp.PURGE)
 

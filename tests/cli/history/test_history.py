@@ -14,7 +14,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
-from kvgossip.node.history.recorder import WriteRecorder
+from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.service.history.parsing import matches_dot
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
@@ -236,7 +236,7 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     for name in "abcd":
         kv.set(f"c/{name}", 1)
     assert run("delete", "c/a") == (ExitCode.OK, "", "")
-    monkeypatch.setattr(WriteRecorder, "record", fail)
+    monkeypatch.setattr(HistoryRecorder, "_record_write", fail)
     assert "could not record the delete of c/b" in run("delete", "c/b")[2]
     assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/")[2]
 

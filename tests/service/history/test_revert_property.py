@@ -10,8 +10,8 @@ import pytest
 
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, collection_of, make_collection_key, make_element_key
-from kvgossip.node.history.backfill import ChangeMarkers, HistoryBackfill
-from kvgossip.node.history.recorder import SnapshotRecorder, WriteRecorder
+from kvgossip.node.history.backfill import HistoryBackfill
+from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.node.read_path.view import read_view
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
 from tests.node.history.recorded import apply, set_policy
@@ -183,10 +183,10 @@ def test_a_revert_restores_or_names_every_key():
 @pytest.mark.parametrize(
     ("owner", "method"),
     [
-        (SnapshotRecorder, "record_touch"),
-        (WriteRecorder, "_find_repeated"),
+        (HistoryRecorder, "_record_touch"),
+        (HistoryRecorder, "_find_repeated"),
         (HistoryBackfill, "on_replaced"),
-        (ChangeMarkers, "mark"),
+        (HistoryBackfill, "_mark_changed"),
     ],
 )
 def test_the_property_catches_a_mutant_that_omits_one_step(monkeypatch, owner, method):
