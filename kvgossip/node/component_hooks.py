@@ -66,9 +66,9 @@ def build_registry(node: Components) -> ComponentRegistry:
             next_deadline_ms=collector.next_deadline_ms,
             handle_timer=collector.handle_timer,
             # A pass is due after a new horizon, or when garbage arrives that the horizon has passed.
-            has_work=lambda: collector.schedule.is_pass_due or collector.schedule.has_late_rows,
-            react=collector.schedule.react,
-            handle_committed=collector.schedule.handle_committed,
+            has_work=lambda: collector.is_pass_due or collector.has_late_rows,
+            react=collector.react,
+            handle_committed=collector.handle_committed,
             stage=collector.stage,
             is_writer=True,
         ),

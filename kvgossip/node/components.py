@@ -227,7 +227,7 @@ class Components:
             admission=self.admission,
             effects=self.effects,
             tuning=self._tuning,
-            request_exchange=self._request_any_exchange,
+            request_exchange=lambda now_ms: self.exchanges.scheduler.request_any(now_ms),
             backfill=self._history_backfill,
             sweep_cutoff_ms=sweep_cutoff_ms,
             now_ms=now.monotonic_ms,
@@ -398,9 +398,6 @@ class Components:
         )
 
     # -- callbacks between components
-
-    def _request_any_exchange(self, now_ms: int) -> None:
-        self.exchanges.scheduler.request_any(now_ms)
 
     def _handle_synced(self, peer: Address, at_ms: int) -> None:
         """Record that this node has everything that ``peer`` had at ``at_ms``."""

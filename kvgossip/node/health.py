@@ -46,12 +46,6 @@ class Vitals:
     """The problems that the runtime has detected: ``disk-full``, ``loop-stalled``, ``stopping``."""
 
 
-@dataclass(frozen=True, slots=True)
-class _WriteSample:
-    at_ms: int
-    write_count: int
-
-
 class HealthReporter:
     def __init__(
         self,
@@ -82,7 +76,8 @@ class HealthReporter:
         self._writes_per_s = 0
         self._started_ms: int | None = None
         """The time of the first measurement. Staleness counts from here until the node first syncs."""
-        self._last_sample: _WriteSample | None = None
+        self._last_sample_ms: int | None = None
+        self._last_write_count = 0
 
     def handle_vitals(self, vitals: Vitals, now: Now) -> None:
         """Update the member record. Health changes are gossiped at once, and load by periodic state sync."""
@@ -138,11 +133,11 @@ class HealthReporter:
         """Return the client writes per second since the last call, or 0 on the first call."""
         # Each write takes one dot. Dots for internal history rows are not client writes.
         count = self._group_commit.writer.issued_count - self._group_commit.writer.history_count
-        last = self._last_sample
-        self._last_sample = _WriteSample(now_ms, count)
-        if last is None or now_ms <= last.at_ms:
+        last_ms, new_count = self._last_sample_ms, count - self._last_write_count
+        self._last_sample_ms, self._last_write_count = now_ms, count
+        if last_ms is None or now_ms <= last_ms:
             return 0
-        return (count - last.write_count) * 1_000 // (now_ms - last.at_ms)
+        return new_count * 1_000 // (now_ms - last_ms)
 
     def _health_problems(self, vitals: Vitals) -> tuple[str, ...]:
         health_problems = {*vitals.health_problems, *self._bootstrap.health_problems}

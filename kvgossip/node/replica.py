@@ -259,8 +259,7 @@ class Replica(ReplicaQueries):
             self._announcer.announce_next_rows(now)
         else:
             self._inbound.receive_deferred(now)
-            if not self._inbound.has_deferred_messages:
-                self._write_lock.finish_draining()
+            self._write_lock.is_draining = self._inbound.has_deferred_messages
         self._registry.invalidate_all_deadlines()
 
     # -- inputs: operators

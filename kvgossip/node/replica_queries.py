@@ -22,10 +22,7 @@ from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken
 from kvgossip.node.components import Components
 from kvgossip.node.gc.coordinator import GcStatus
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import (
-    Rejected,
-    RejectReason,
-)
+from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.interface.status import Lag, MemberStatus, ReplicaStatus, Stall
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.membership.member_views import member_statuses, sample_member_status
@@ -144,7 +141,7 @@ class ReplicaQueries:
         if horizon_state.is_dropping_stale_rows:
             # The client may have seen a stale row vanish, but there is no dot of the delete to add. The
             # session instead requires the newer GC horizon: a node that has adopted it has no such rows.
-            return session.requiring_horizon(horizon_state.latest_id)
+            return session.requiring_horizon(horizon_state.latest.id)
         return session
 
     def observe_deletes(self, key: Key) -> DeleteObserver:
@@ -396,7 +393,7 @@ class ReplicaQueries:
             "suspicions_refuted": membership.table.refuted_count,
             "members_refused": membership.table.rejected_count,
             "recounts": components.scrubber.completed_count,
-            "recount_differences": components.scrubber.mismatch_count,
+            "recount_differences": components.scrubber.tree_check.mismatch_count,
             "stamps_ahead": self._group_commit.hlc.ahead_count,
             "stamps_given_up": self._group_commit.hlc.reset_count,
         }

@@ -9,7 +9,7 @@ metrics call a scrub a *recount*). ``TreeCheck`` verifies the Merkle tree agains
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -41,13 +41,11 @@ class Scrubber:
     ) -> None:
         self._group_commit = group_commit
         self._admission = admission
-        self._effects = effects
         self._tuning = tuning
         self._next_ms = now_ms + tuning.recount_interval_ms
-        self._tree_check = TreeCheck(store, group_commit)
-        self.census = EntryCensus(store)
+        self.tree_check = TreeCheck(store, group_commit, effects)
+        self.census = EntryCensus(store, effects)
         self.completed_count = 0
-        self.mismatch_count = 0
 
     def handle_timer(self, now: Now) -> None:
         """Run a step if one is due. Count and log the problems that it finds, and stage corrections."""
@@ -59,24 +57,19 @@ class Scrubber:
         # Wait for pending corrections to commit, or the same mismatch could be corrected twice.
         if self._group_commit.has_leaf_corrections:
             return
-        problems = [*self._tree_check.step(), *self.census.step()]
-        if self._tree_check.is_done and self.census.is_done:
+        self.tree_check.step()
+        self.census.step()
+        if self.tree_check.is_done and self.census.is_done:
             self.completed_count += 1
             self._next_ms = now_ms + self._tuning.recount_pause_ms
-            self._tree_check.restart()
+            self.tree_check.restart()
             self.census.restart()
-        for problem in problems:
-            if isinstance(problem, CorruptRowError):
-                self._effects.log_corrupt_row(problem)
-            else:
-                self.mismatch_count += 1
-                self._effects.log("tree-mended", range=problem.range, rows=problem.row_delta)
 
     def next_deadline_ms(self) -> int | None:
         return None if self._admission.is_closed else self._next_ms
 
     def check_invariants(self) -> None:
-        is_active = not (self._tree_check.is_done and self.census.is_done)
+        is_active = not (self.tree_check.is_done and self.census.is_done)
         assert is_active, "the next scrub was not started"
         self.census.check_invariants()
 
@@ -92,14 +85,6 @@ ROWS_MAX = 8_192
 This is rarely reached, because a leaf is split when it has too many rows. It exceeds 64 rows only while the
 tree is growing.
 """
-
-
-@dataclass(frozen=True, slots=True)
-class LeafMismatch:
-    """A leaf that did not match its rows, and was ``row_delta`` rows short. ``range`` is for the log."""
-
-    range: str
-    row_delta: int
 
 
 class _Leaf(NamedTuple):
@@ -122,9 +107,11 @@ class TreeCheck:
     writes between the step and its commit do no harm.
     """
 
-    def __init__(self, store: Store, group_commit: GroupCommit) -> None:
+    def __init__(self, store: Store, group_commit: GroupCommit, effects: EffectQueue) -> None:
         self._store = store
         self._group_commit = group_commit
+        self._effects = effects
+        self.mismatch_count = 0
         self._next_hash = 0
 
     @property
@@ -134,7 +121,7 @@ class TreeCheck:
     def restart(self) -> None:
         self._next_hash = 0
 
-    def step(self) -> list[LeafMismatch | CorruptRowError]:
+    def step(self) -> None:
         leaves: list[_Leaf] = []
         row_count = 0
         while not self.is_done and len(leaves) < STEP_LEAVES and row_count < STEP_ROWS:
@@ -142,7 +129,8 @@ class TreeCheck:
             leaves.append(leaf)
             row_count += leaf.row_count
             self._next_hash = leaf.last_hash + 1
-        return self._verify_leaves(leaves) if leaves else []
+        if leaves:
+            self._verify_leaves(leaves)
 
     def _leaf_at(self, key_hash: int) -> _Leaf:
         prefix, bits = self._store.tree.leaf_at(key_hash)
@@ -150,7 +138,7 @@ class TreeCheck:
         stored = self._store.fingerprint(prefix, bits)
         return _Leaf(first_hash, last_hash, stored.row_count, stored.sum)
 
-    def _verify_leaves(self, leaves: Sequence[_Leaf]) -> list[LeafMismatch | CorruptRowError]:
+    def _verify_leaves(self, leaves: Sequence[_Leaf]) -> None:
         """Compare adjacent leaves with their rows.
 
         A single scan reads all the rows, because each separate scan might have to skip many deleted rows. If
@@ -160,28 +148,30 @@ class TreeCheck:
             rows = self._store.scan_hashes(leaves[0].first_hash, leaves[-1].last_hash, rows_max=ROWS_MAX)
         except CorruptRowError as error:
             if len(leaves) == 1:
-                return [error]
-            return [problem for leaf in leaves for problem in self._verify_leaves([leaf])]
+                self._effects.log_corrupt_row(error)
+            else:
+                for leaf in leaves:
+                    self._verify_leaves([leaf])
+            return
         if len(rows) == ROWS_MAX:  # the scan was cut short, so keep only the leaves that it read in full
             leaves = [leaf for leaf in leaves if leaf.last_hash < rows[-1].hash]
-        problems: list[LeafMismatch | CorruptRowError] = []
         for leaf in leaves:
             start = bisect_left(rows, leaf.first_hash, key=attrgetter("hash"))
             end = bisect_left(rows, leaf.last_hash + 1, key=attrgetter("hash"))
-            mismatch = self._correct_if_wrong(leaf, [row.digest for row in rows[start:end]])
-            if mismatch is not None:
-                problems.append(mismatch)
-        return problems
+            self._correct_if_wrong(leaf, [row.digest for row in rows[start:end]])
 
-    def _correct_if_wrong(self, leaf: _Leaf, digests: list[int]) -> LeafMismatch | None:
+    def _correct_if_wrong(self, leaf: _Leaf, digests: list[int]) -> None:
         sum_delta = (sum(digests) - leaf.digest_sum) & DIGEST_MASK
         row_delta = len(digests) - leaf.row_count
         if sum_delta == 0 and row_delta == 0:
-            return None
+            return
         # The leaf is identified by its last hash. If it splits before the commit, the upper half inherits
         # that hash. It also inherits the error, being computed as the old leaf minus the lower half's rows.
         self._group_commit.stage_leaf_correction(LeafCorrection(leaf.last_hash, sum_delta, row_delta))
-        return LeafMismatch(f"{leaf.first_hash:016x}-{leaf.last_hash:016x}", row_delta)
+        self.mismatch_count += 1
+        self._effects.log(
+            "tree-mended", range=f"{leaf.first_hash:016x}-{leaf.last_hash:016x}", rows=row_delta
+        )
 
 
 # -- the census
@@ -199,8 +189,9 @@ class EntryCensus:
     The scan decodes every row, so it also finds corrupt ones before a client reads them.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, effects: EffectQueue) -> None:
         self._store = store
+        self._effects = effects
         self._next_key = Key(b"")
         self._partial_counts = EntryCounts()
         self.is_done = False
@@ -211,9 +202,9 @@ class EntryCensus:
         self._next_key = Key(b"")
         self.is_done = False
 
-    def step(self) -> list[CorruptRowError]:
+    def step(self) -> None:
         if self.is_done:
-            return []
+            return
         try:
             rows = self._store.scan(self._next_key, None, rows_max=CENSUS_STEP_ROWS, bytes_max=STEP_BYTES)
             for row in rows:
@@ -221,12 +212,14 @@ class EntryCensus:
                 self._partial_counts = _count_entry(self._partial_counts, row.key, entry)
         except (CorruptRowError, EncodingError) as error:
             self._finish(result=None)
-            return [error if isinstance(error, CorruptRowError) else CorruptRowError(str(error))]
+            self._effects.log_corrupt_row(
+                error if isinstance(error, CorruptRowError) else CorruptRowError(str(error))
+            )
+            return
         if rows:
             self._next_key = Key(rows[-1].key + b"\0")
         else:
             self._finish(self._partial_counts)
-        return []
 
     def estimate_key_count(self) -> int:
         """Return the number of keys and collection elements that the last scan counted.

@@ -8,6 +8,7 @@ Two checks can reject a change before it is staged:
 """
 
 from collections.abc import Sequence
+from functools import partial
 
 from kvgossip.config import HISTORY_SINCE
 from kvgossip.errors import CorruptRowError, EncodingError
@@ -123,15 +124,11 @@ def open_transaction(components: Components, now: Now) -> Transaction:
     The transaction uses ``now`` throughout, so no key expires in the middle of it. If the node is rejecting
     writes, the next commit may never come, so the transaction is read-only and sees only durable rows.
     """
-    assert not components.group_commit.is_locked, "another transaction is open"
-    rejection = components.admission.rejection()
-    if rejection is not None:
-        return _open_read_only(components, rejection, now)
-    return _open_writable(components, now)
-
-
-def _open_writable(components: Components, now: Now) -> Transaction:
     group_commit = components.group_commit
+    assert not group_commit.is_locked, "another transaction is open"
+    if (rejection := components.admission.rejection()) is not None:
+        reject = partial(components.admission.reject_each, rejection=rejection)
+        return Transaction(group_commit, components.rows, reject, now.wall_ms, write_rejection=rejection)
     staged_store = StagedStore(components.store, group_commit)
 
     def stage(writes: Sequence[Change]) -> list[WriteOutcome]:
@@ -144,33 +141,8 @@ def _open_writable(components: Components, now: Now) -> Transaction:
         prefetched = group_commit.prefetch(keys_read_by(writes)) if len(writes) > 1 else NO_PREFETCH
         return stage_changes(components, writes, prefetched, now)
 
-    return Transaction(
-        rows=StagedRowReader(staged_store, components.element_indexes),
-        stage=stage,
-        stage_meta=group_commit.stage_meta,
-        clock=lambda: group_commit.clock,
-        wall_ms=now.wall_ms,
-        savepoints=group_commit.savepoints,
-        collection_filter=group_commit.collection_filter,
-    )
-
-
-def _open_read_only(components: Components, rejection: Rejected, now: Now) -> Transaction:
-    group_commit = components.group_commit
-
-    def reject(writes: Sequence[Change]) -> list[WriteOutcome]:
-        return components.admission.reject_each(writes, rejection)
-
-    return Transaction(
-        rows=components.rows,
-        stage=reject,
-        stage_meta=group_commit.stage_meta,  # the rejection applies to keys, not to the node's own metadata
-        clock=lambda: group_commit.committed_clock,
-        wall_ms=now.wall_ms,
-        savepoints=group_commit.savepoints,
-        collection_filter=group_commit.collection_filter,
-        write_rejection=rejection,
-    )
+    rows = StagedRowReader(staged_store, components.element_indexes)
+    return Transaction(group_commit, rows, stage, now.wall_ms)
 
 
 class WriteLock:
@@ -206,7 +178,9 @@ class WriteLock:
         self.is_draining = False
         self._group_commit.lock()
         self._registry.pause_writers()
-        self._keep_admitting_writes()
+        # If the disk has space now, admit the rest of the transaction even if the disk fills up. Rejecting
+        # only the later writes would store half a transaction. This way, its commit fails as a whole.
+        self._admission.ignores_full_disk = self._group_commit.disk_full_reason is None
 
     def release(self) -> None:
         self._holder = None
@@ -215,9 +189,6 @@ class WriteLock:
         self._group_commit.mark_long_transaction()
         self._admission.ignores_full_disk = False
         self._registry.resume_writers()
-
-    def finish_draining(self) -> None:
-        self.is_draining = False
 
     def handle_committed(self) -> None:
         """Fail a suspended read-only transaction, because it is no longer isolated.
@@ -232,14 +203,6 @@ class WriteLock:
         """Fail the suspended transaction, if any. If it has staged writes, discard those first."""
         if self._holder is not None:
             self._holder.failure = rejection
-
-    def _keep_admitting_writes(self) -> None:
-        """If the disk has space now, admit the rest of the transaction even if the disk fills up.
-
-        Rejecting only the later writes would store half a transaction. This way, its commit fails as a whole.
-        """
-        has_disk_space = self._group_commit.disk_full_reason is None
-        self._admission.ignores_full_disk = has_disk_space
 
 
 # -- the prefix of the Redis databases

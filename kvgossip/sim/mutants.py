@@ -487,7 +487,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            unexpired = (now.wall_ms, SHARED_EXPIRY_BIT - 1)\n"
         "            for _, key in self._store.scan_gc_deadlines(*unexpired, rows_max=STEP_ROWS):\n"
         "                if summary := group_commit.find_summary(key, {}):\n"
-        "                    self._remove_row(key, summary)\n",
+        "                    group_commit.stage_removal(key, summary)\n",
         "LiveValuesStay",
     ),
     # A node that has lost rows keeps the node clock that covers them.

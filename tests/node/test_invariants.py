@@ -103,7 +103,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         c.tombstone_collector._scanner._index_scans.append(_IndexScan(1, TOMBSTONE_BIT))
     ),
     "anti-entropy is paused without a running GC scan": lambda c: set_fields(
-        c.tombstone_collector._pause, is_active=True
+        c.tombstone_collector, _is_pausing_exchanges=True
     ),
     "has the wrong GC deadline": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
     "is not covered by the node clock": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),
@@ -139,7 +139,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         set_fields(c.exchanges.scheduler._queue, requested={UNKNOWN_PEER: False}),
     ),
     "next scrub was not started": lambda c: (
-        set_fields(c.scrubber._tree_check, _next_hash=1 << 64),
+        set_fields(c.scrubber.tree_check, _next_hash=1 << 64),
         set_fields(c.scrubber.census, is_done=True),
     ),
     "partial counts were not reset": lambda c: set_fields(

@@ -10,6 +10,11 @@ A horizon has three times. For one that is agreed at 12:10, they might be::
     stable_stamp  12:10   All future writes will be later, so older tombstones may go.
     expired_ms    12:05   A grace period earlier. Counters, sets and maps that had expired by then may go.
     cleared_ms    12:00   All members have emptied the sets and maps expired by then, so their TTLs may go.
+
+There is no election. The member with the lowest replica ID leads, at most once per round interval. GC is
+*stalled* if a round is needed and all members are live, yet no round succeeds, perhaps because the leader has
+no link to one of them. The other members then take over in the order of their IDs: the second after two round
+intervals, the third after four, and so on.
 """
 
 from collections.abc import Callable
@@ -41,6 +46,13 @@ from kvgossip.wire import messages
 
 POLLS_PER_INTERVAL = 12
 """How many times per ``frontier_interval_ms`` a node checks whether it should start a round."""
+TAKEOVER_INTERVALS = 2
+"""How many round intervals a member waits for each lower replica ID before it leads a round itself."""
+LARGE_CLUSTER = 16
+LARGE_FACTOR = 5
+"""The round interval is this many times longer with more than ``LARGE_CLUSTER`` members."""
+NEW_DOT_INTERVALS_MAX = 32
+"""More new writers and restarts than this since the last GC horizon trigger a new round."""
 
 _DISK_PROBLEMS = {
     RejectReason.READ_ONLY.value,
@@ -104,7 +116,6 @@ class GcCoordinator:
         self._is_catching_up = is_catching_up
         self._read_cleared_ms = read_cleared_ms
         self._expiry_grace_ms = expiry_grace_ms(tuning)
-        self._backlog = GcBacklog(store, group_commit, horizon_state, expiry_grace_ms=self._expiry_grace_ms)
         self._interval_ms = tuning.frontier_interval_ms
         self.agreement = GcAgreement(
             outbox,
@@ -113,8 +124,9 @@ class GcCoordinator:
             lambda: group_commit.committed_clock_hash,
         )
         self._next_poll_ms = now_ms + self._interval_ms // POLLS_PER_INTERVAL
-        self._turn = LeaderTurn(table, self._interval_ms, first_round_ms=self._next_poll_ms, now_ms=now_ms)
-        self._horizon_number = horizon_state.number
+        self._next_round_ms = self._next_poll_ms
+        self._stalled_since_ms = now_ms
+        self._horizon_number = horizon_state.latest.number
         """The number of the latest known horizon at the previous poll."""
         self._peers_ahead: list[Address] = []
         """Peers that announced a GC horizon which includes writes that this node is missing."""
@@ -131,13 +143,13 @@ class GcCoordinator:
                 self.agreement.handle_clock_request(sender, message)
                 # Only then, or a leader that cannot reach all members would keep the others from taking over.
                 if was_leading and not self.agreement.leader.is_running:
-                    self._turn.record_other_leader(now.monotonic_ms)
+                    self._record_other_leader(now.monotonic_ms)
             case messages.ClockTold():
                 self.agreement.leader.handle_clock_response(sender, message, now.monotonic_ms)
             case messages.FrontierDraft():
                 is_catching_up = self._is_catching_up(now.monotonic_ms)
                 self.agreement.handle_draft(sender, message, is_catching_up=is_catching_up)
-                self._turn.record_other_leader(now.monotonic_ms)
+                self._record_other_leader(now.monotonic_ms)
             case messages.FrontierCovered():
                 self.agreement.leader.handle_covered(sender, message)
             case messages.FrontierShare():
@@ -151,11 +163,10 @@ class GcCoordinator:
         self._next_poll_ms = now.monotonic_ms + self._interval_ms // POLLS_PER_INTERVAL
         self._advance_hlc_past_tombstones(now)
         self._track_progress(now.monotonic_ms)
-        if self._turn.is_round_due(now.monotonic_ms) and self._should_start_round():
-            self._turn.record_round(now.monotonic_ms)
+        if now.monotonic_ms >= self._next_round_ms and self._should_start_round():
+            self._next_round_ms = now.monotonic_ms + self._round_interval_ms
             others = sorted(peer.member.peer for peer in self._table.expected_members())
-            number = self._next_number()
-            self.agreement.begin(number, others, now.monotonic_ms)
+            self.agreement.begin(self._next_number(), others, now.monotonic_ms)
 
     def handle_committed(self) -> None:
         """Resume the steps that were waiting for the committed node clock to advance."""
@@ -172,7 +183,8 @@ class GcCoordinator:
         if agreed is not None:
             gc_horizon = self._build_horizon(agreed)
             self._horizon_state.observe(gc_horizon)
-            self._broadcast(gc_horizon)
+            for live in self._table.live():
+                self._outbox.send(live.member.peer, messages.FrontierShare(gc_horizon.encode()))
         peers_ahead, self._peers_ahead = self._peers_ahead, []
         for peer in (*self.agreement.take_peers_to_sync(), *peers_ahead):
             self._scheduler.request(peer, now.monotonic_ms)
@@ -186,7 +198,7 @@ class GcCoordinator:
     def status(self) -> GcStatus:
         return GcStatus(
             tombstone_count=self._store.tombstone_count,
-            oldest_ms=self._backlog.oldest_tombstone_ms(),
+            oldest_ms=self._oldest_tombstone_ms(),
             gc_horizon=self._horizon_state.effective.number,
             is_behind=self._horizon_state.is_behind,
             blocked_by=tuple(peer for peer in self._table.expected_members() if self._blocks_gc(peer)),
@@ -195,7 +207,7 @@ class GcCoordinator:
     def check_invariants(self) -> None:
         self.agreement.check_invariants()
         assert not self.has_work, "the result of a GC round was not handled"
-        assert self._horizon_number <= self._horizon_state.number, "the GC horizon has moved backward"
+        assert self._horizon_number <= self._horizon_state.latest.number, "the GC horizon has moved backward"
 
     # -- details
 
@@ -206,9 +218,9 @@ class GcCoordinator:
         their union as a new horizon, which is sent back to the peer.
         """
         state = self._horizon_state
-        is_new = gc_horizon.id > state.latest_id
+        is_new = gc_horizon.id > state.latest.id
         state.observe(gc_horizon)
-        was_extended = is_new and state.latest_id != gc_horizon.id
+        was_extended = is_new and state.latest.id != gc_horizon.id
         if was_extended:
             self._outbox.send(sender, messages.FrontierShare(state.latest.encode()))
         if state.is_behind:
@@ -216,16 +228,16 @@ class GcCoordinator:
 
     def _track_progress(self, now_ms: int) -> None:
         """Check whether GC is stalled. Only then does this node's turn to take over as leader come closer."""
-        has_advanced = self._horizon_number != self._horizon_state.number
+        has_advanced = self._horizon_number != self._horizon_state.latest.number
         if has_advanced:
-            self._horizon_number = self._horizon_state.number
+            self._horizon_number = self._horizon_state.latest.number
             self.agreement.leader.handle_new_horizon()
         is_stalled = not has_advanced and self._is_round_needed_and_possible()
         if not is_stalled:
-            self._turn.restart_takeover_timer(now_ms)
+            self._stalled_since_ms = now_ms
 
     def _is_round_needed_and_possible(self) -> bool:
-        is_needed = self._backlog.needs_new_horizon(self._now.wall_ms)
+        is_needed = self._needs_new_horizon(self._now.wall_ms)
         return is_needed and all(peer.is_live for peer in self._table.expected_members())
 
     def _blocks_gc(self, peer: TrackedMember) -> bool:
@@ -246,7 +258,7 @@ class GcCoordinator:
         Numbers advance with wall time, so that a restarted member, which has forgotten the latest round, can
         still pick one that the others accept.
         """
-        return self.agreement.next_number(self._horizon_state.number, self._now.wall_ms)
+        return self.agreement.next_number(self._horizon_state.latest.number, self._now.wall_ms)
 
     def _should_start_round(self) -> bool:
         """Return True if it is this node's turn to lead and all required members are live.
@@ -259,7 +271,7 @@ class GcCoordinator:
             and not self.agreement.leader.is_running
             and self._has_found_cluster()
             and not self._is_too_new_to_lead()
-            and self._turn.may_lead(self._now.monotonic_ms)
+            and self._may_lead(self._now.monotonic_ms)
         )
 
     def _is_too_new_to_lead(self) -> bool:
@@ -269,7 +281,7 @@ class GcCoordinator:
         the cluster's, but lacks the cluster's writes. That would break session guarantees, which assume that
         a horizon includes all horizons with lower numbers (``model/tokens/session_token.py``).
         """
-        return self._is_bootstrapping() and self._horizon_state.number == INITIAL_HORIZON.number
+        return self._is_bootstrapping() and self._horizon_state.latest.number == INITIAL_HORIZON.number
 
     def _advance_hlc_past_tombstones(self, now: Now) -> None:
         """Guarantee that future local writes get later timestamps than all local tombstones.
@@ -284,12 +296,8 @@ class GcCoordinator:
         # Advancing the HLC costs a commit, so do it in only two cases. Either the committed timestamp came
         # from a fast clock and cannot be reported (see ``_build_report``), or a tombstone or a collectable
         # expiry lies between that timestamp and the present.
-        if hlc.is_ahead(last, now) or self._backlog.has_garbage_since(last, now.wall_ms):
+        if hlc.is_ahead(last, now) or self._has_garbage_since(last, now.wall_ms):
             self._group_commit.advance_hlc(current)
-
-    def _broadcast(self, gc_horizon: GcHorizon) -> None:
-        for peer in self._table.live():
-            self._outbox.send(peer.member.peer, messages.FrontierShare(gc_horizon.encode()))
 
     def _build_report(self) -> GcReport:
         """Return this node's contribution to an agreement round, based on committed state.
@@ -307,88 +315,33 @@ class GcCoordinator:
             self._read_cleared_ms(),
         )
 
+    # -- whose turn it is to lead
 
-# -- whose turn it is to lead
-
-
-TAKEOVER_INTERVALS = 2
-"""How many round intervals a member waits for each lower replica ID before it leads a round itself."""
-LARGE_CLUSTER = 16
-LARGE_FACTOR = 5
-"""The round interval is this many times longer with more than ``LARGE_CLUSTER`` members."""
-
-
-class LeaderTurn:
-    """Decides when it is this node's turn to lead a round.
-
-    There is no election. The member with the lowest replica ID leads, at most once per round interval. GC is
-    *stalled* if a round is needed and all members are live, yet no round succeeds, perhaps because the leader
-    has no link to one of them. The other members then take over in the order of their IDs: the second after
-    two round intervals, the third after four, and so on.
-    """
-
-    def __init__(self, table: MemberTable, interval_ms: int, *, first_round_ms: int, now_ms: int) -> None:
-        """``interval_ms`` is the round interval of a small cluster."""
-        self._table = table
-        self._interval_ms = interval_ms
-        self._next_round_ms = first_round_ms
-        self._stalled_since_ms = now_ms
-
-    def is_round_due(self, now_ms: int) -> bool:
-        return now_ms >= self._next_round_ms
-
-    def may_lead(self, now_ms: int) -> bool:
+    def _may_lead(self, now_ms: int) -> bool:
         """Return True if all members with a lower replica ID have had their turn."""
         own_id = self._table.local_member.replica
         lower_peers = [peer for peer in self._table.expected_members() if peer.member.replica < own_id]
         takeover_delay_ms = len(lower_peers) * TAKEOVER_INTERVALS * self._round_interval_ms
         return now_ms >= self._stalled_since_ms + takeover_delay_ms
 
-    def record_round(self, now_ms: int) -> None:
-        self._next_round_ms = now_ms + self._round_interval_ms
-
-    def record_other_leader(self, now_ms: int) -> None:
+    def _record_other_leader(self, now_ms: int) -> None:
         """Record that another member is leading a round, which a new round would abort."""
         self._next_round_ms = max(self._next_round_ms, now_ms + 5 * RETRY_MS)
-
-    def restart_takeover_timer(self, now_ms: int) -> None:
-        """Record that GC is not stalled at present."""
-        self._stalled_since_ms = now_ms
 
     @property
     def _round_interval_ms(self) -> int:
         return self._interval_ms * (LARGE_FACTOR if self._table.present_count > LARGE_CLUSTER else 1)
 
+    # -- whether a round is needed, so that an idle cluster can skip it. Each lookup reads one row at most.
 
-# -- whether a round is needed
-
-
-NEW_DOT_INTERVALS_MAX = 32
-"""More new writers and restarts than this since the last GC horizon trigger a new round."""
-
-
-class GcBacklog:
-    """Tells whether GC has work waiting, so that an idle cluster can skip its rounds.
-
-    A question such as "is there a tombstone from the last minute?" reads at most one row of the GC index.
-    """
-
-    def __init__(
-        self, store: Store, group_commit: GroupCommit, horizon_state: GcHorizonState, *, expiry_grace_ms: int
-    ) -> None:
-        self._store = store
-        self._group_commit = group_commit
-        self._horizon_state = horizon_state
-        self._expiry_grace_ms = expiry_grace_ms
-
-    def oldest_tombstone_ms(self) -> int | None:
+    def _oldest_tombstone_ms(self) -> int | None:
         rows = self._store.scan_gc_deadlines(TOMBSTONE_BIT, GC_DEADLINE_MAX, rows_max=1)
         if not rows:
             return None
         deadline, _ = rows[0]
         return tombstone_ms(deadline)
 
-    def needs_new_horizon(self, wall_ms: int) -> bool:
+    def _needs_new_horizon(self, wall_ms: int) -> bool:
         """True if tombstones or expired counters, sets or maps await removal, and in two more cases.
 
         * This node is behind. Usually anti-entropy delivers the missing writes before this node starts a
@@ -404,7 +357,7 @@ class GcBacklog:
             or self._new_dot_interval_count() > NEW_DOT_INTERVALS_MAX
         )
 
-    def has_garbage_since(self, stamp: Stamp, wall_ms: int) -> bool:
+    def _has_garbage_since(self, stamp: Stamp, wall_ms: int) -> bool:
         """True if a tombstone was written, or expired data became collectable, since ``stamp``."""
         current = stamp_at(wall_ms)
         if stamp >= current:

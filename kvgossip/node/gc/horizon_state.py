@@ -12,7 +12,6 @@ remembers each writer's highest dot among the rows that it has collected (``coll
 from collections.abc import Iterable
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
@@ -64,23 +63,9 @@ class GcHorizonState:
         return self.effective.id
 
     @property
-    def number(self) -> int:
-        """The sequence number of the latest known horizon, which may not be in effect yet."""
-        return self.latest.number
-
-    @property
-    def stable_stamp(self) -> Stamp:
-        return self.effective.stable_stamp
-
-    @property
     def is_behind(self) -> bool:
         """True if this node may hold values whose tombstones other nodes have collected."""
         return self.latest.id != self.effective.id
-
-    @property
-    def latest_id(self) -> int:
-        """The ID of the latest known horizon. IDs sort by ``number``, with a hash to break ties."""
-        return self.latest.id
 
     @property
     def is_dropping_stale_rows(self) -> bool:
@@ -151,8 +136,7 @@ class GcHorizonState:
     def handle_committed(self) -> None:
         """Adopt the latest horizon if the commit has brought the missing writes."""
         self._is_reset_pending = False
-        if self.is_behind:
-            self._adopt_if_covered()
+        self._adopt_if_covered()
 
     def _adopt_if_covered(self) -> None:
         """Make the latest horizon effective if the committed node clock covers it."""

@@ -41,11 +41,12 @@ from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.staging_area import PrefetchedRows, RowSummaries
 from kvgossip.store.interface import RowSummary, Store
 
 STEP_ROWS = 64
 STEP_BYTES = 256 << 10
+CHECKED_ROWS = 16
+"""How many rows ``check_index_sample`` reads. They are few because it is part of every invariant check."""
 _FIRST_VALUE_DEADLINE = NEVER + 1  # ``NEVER`` is 0
 """Where the first of the GC index's three ranges begins (``model/gc/deadline.py``)."""
 
@@ -110,7 +111,7 @@ class GcScanner:
 
     def has_due_tombstones(self) -> bool:
         """Return True if some stored tombstone is old enough for the horizon in effect."""
-        last = tombstone_deadline(self._horizon_state.stable_stamp)
+        last = tombstone_deadline(self._horizon_state.effective.stable_stamp)
         return bool(self._store.scan_gc_deadlines(TOMBSTONE_BIT, last, rows_max=1))
 
     def queue_expired_values(self, until_ms: int) -> None:
@@ -170,13 +171,11 @@ class GcScanner:
             start, end = element_bounds(key)
             self._element_scans.append(_ElementScan(key, cutoff, start, end))
             return
-        swept = _sweep_row(self._group_commit, entry, sweep_cutoff_ms)
+        swept = self._sweep_row(entry, sweep_cutoff_ms)
         if swept is not entry:
             self._backfill.on_replaced(key, entry, swept, now)
         if self._horizon_state.can_collect(swept):
-            self._record_collected(key, swept, now)
-            self._resets.record(key, swept)
-            self._remove_row(key, summary)
+            self._remove_row(key, swept, summary, now)
         elif swept is not entry:
             self._rewrite_row(key, swept, summary)
             self._effects.count("values_expired")
@@ -195,9 +194,7 @@ class GcScanner:
             assert isinstance(entry, MvRegister | CounterEntry)
             swept = entry.delete_before(scan.cutoff)
             if self._horizon_state.can_collect(swept):
-                self._record_collected(key, swept, now)
-                self._resets.record(key, swept)
-                self._remove_row(key, summary)
+                self._remove_row(key, swept, summary, now)
             elif swept is not entry:
                 self._rewrite_row(key, swept, summary)
         # A short page may be due to ``STEP_BYTES``, so only an empty one ends the scan.
@@ -218,8 +215,7 @@ class GcScanner:
             return
         entry = decode_entry(collection, data)
         if self._horizon_state.can_collect(entry):
-            self._record_collected(collection, entry, now)
-            self._remove_row(collection, summary)
+            self._remove_row(collection, entry, summary, now)
 
     def _rewrite_row(self, key: Key, swept: Entry, summary: RowSummary) -> None:
         """Store new tombstones. They are not gossiped, because every node derives the same ones."""
@@ -227,103 +223,75 @@ class GcScanner:
             key, swept, encode_entry(swept), replaced=summary, source=None, is_local_write=False
         )
 
-    def _remove_row(self, key: Key, summary: RowSummary) -> None:
+    def _remove_row(self, key: Key, entry: Entry, summary: RowSummary, now: Now) -> None:
+        self._horizon_state.record_collected(key, entry)
+        self._backfill.on_collected(key, entry, now)
+        self._resets.record(key, entry)
         self._group_commit.stage_removal(key, summary)
         self._effects.count("rows_forgotten")
 
-    def _record_collected(self, key: Key, entry: Entry, now: Now) -> None:
-        self._horizon_state.record_collected(key, entry)
-        self._backfill.on_collected(key, entry, now)
+    def _sweep_row(self, entry: Entry, expired_ms: int) -> Entry:
+        """Return the entry to store, or ``entry`` itself if no value in it had expired by ``expired_ms``.
 
+        ``sweep_entry`` turns an expired integer into an empty counter with a TTL history. While some member
+        may run release 0.4.0, which cannot read that, it becomes a plain tombstone, as on that member.
+        """
+        swept = sweep_entry(entry, expired_ms)
+        has_become_counter = type(swept) is not type(entry)
+        if has_become_counter:
+            if not self._group_commit.can_use_ttl_history():
+                return entry.after_expiry(expired_ms)
+            # Record on disk that the data directory now has a row that older releases cannot read.
+            self._group_commit.formats.mark_extended_types(swept)
+        return swept
 
-def _sweep_row(group_commit: GroupCommit, entry: Entry, expired_ms: int) -> Entry:
-    """Return the entry to store, or ``entry`` itself if none of its values had expired by ``expired_ms``.
+    # -- rebuilding and checking the GC index
 
-    ``sweep_entry`` turns an expired integer into an empty counter with a TTL history. While some member may
-    run release 0.4.0, which cannot read that, it becomes a plain tombstone instead, as on that member.
-    """
-    swept = sweep_entry(entry, expired_ms)
-    has_become_counter = type(swept) is not type(entry)
-    if has_become_counter:
-        if not group_commit.can_use_ttl_history():
-            return entry.after_expiry(expired_ms)
-        # Record on disk that the data directory now has a row that older releases cannot read.
-        group_commit.formats.mark_extended_types(swept)
-    return swept
+    def rebuild_index_step(self, sweep_cutoff_ms: int) -> None:
+        """Index the next rows. Values that expired by ``sweep_cutoff_ms`` become tombstones."""
+        group_commit = self._group_commit
+        start = group_commit.gc_index.next_key
+        if start is None:
+            return  # the scan position is not committed yet, so the store may lack rows staged with it
+        rows = self._store.scan(start, None, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
+        prefetched = dict(rows)
+        summaries = group_commit.prefetch_summaries([row.key for row in rows])
+        for key, committed_data in rows:
+            entry = decode_entry(key, committed_data)
+            group_commit.stage_dots(entry.known_dots())
+            if gc_deadline_of(entry) == NEVER:
+                continue
+            # Look the row up again, because an uncommitted change may have replaced what the scan read.
+            summary, data = group_commit.find_summary(key, summaries), group_commit.find(key, prefetched)
+            if summary is not None and data is not None and summary.gc_deadline == NEVER:
+                self._index_row(key, data, summary, sweep_cutoff_ms)
+        group_commit.gc_index.handle_step(rows[-1].key if rows else None)
 
-
-# -- rebuilding and checking the GC index
-
-
-CHECKED_ROWS = 16
-"""How many rows ``check_index_sample`` reads. They are few because it is part of every invariant check."""
-
-
-def rebuild_index_step(
-    store: Store, group_commit: GroupCommit, effects: EffectQueue, sweep_cutoff_ms: int
-) -> None:
-    """Index the next rows. Values that expired by ``sweep_cutoff_ms`` become tombstones."""
-    start = group_commit.gc_index.next_key
-    if start is None:
-        return  # the scan position is not committed yet, so the store may lack rows staged with it
-    rows = store.scan(start, None, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
-    prefetched = dict(rows)
-    summaries = group_commit.prefetch_summaries([row.key for row in rows])
-    for key, data in rows:
+    def _index_row(self, key: Key, data: bytes, summary: RowSummary, sweep_cutoff_ms: int) -> None:
+        """Add a row that is missing from the GC index, or sweep the row if it has expired."""
         entry = decode_entry(key, data)
-        group_commit.stage_dots(entry.known_dots())
-        if gc_deadline_of(entry) != NEVER:
-            _index_row(
-                group_commit,
-                effects,
-                key,
-                prefetched=prefetched,
-                summaries=summaries,
-                sweep_cutoff_ms=sweep_cutoff_ms,
+        swept = self._sweep_row(entry, sweep_cutoff_ms)
+        if swept is not entry:
+            self._rewrite_row(key, swept, summary)
+            self._effects.count("values_expired")
+        elif gc_deadline_of(entry) != NEVER:
+            # Staging the unchanged entry indexes it. ``is_deadline_only`` avoids rewriting the value.
+            self._group_commit.stage_entry(
+                key, entry, data, replaced=summary, source=None, is_local_write=False, is_deadline_only=True
             )
-    group_commit.gc_index.handle_step(rows[-1].key if rows else None)
 
-
-def _index_row(
-    group_commit: GroupCommit,
-    effects: EffectQueue,
-    key: Key,
-    *,
-    prefetched: PrefetchedRows,
-    summaries: RowSummaries,
-    sweep_cutoff_ms: int,
-) -> None:
-    """Add a row to the GC index if it is missing there, or sweep the row if it has expired.
-
-    The row is looked up again, because an uncommitted change may have replaced what the scan read.
-    """
-    summary, data = group_commit.find_summary(key, summaries), group_commit.find(key, prefetched)
-    if summary is None or data is None or summary.gc_deadline != NEVER:
-        return  # the row is gone, or already indexed
-    entry = decode_entry(key, data)
-    swept = _sweep_row(group_commit, entry, sweep_cutoff_ms)
-    if swept is not entry:
-        group_commit.stage_entry(
-            key, swept, encode_entry(swept), replaced=summary, source=None, is_local_write=False
+    def check_index_sample(self) -> None:
+        """Check the GC deadlines and dots of the first rows. A full scan would take too long."""
+        rows = self._store.scan(Key(b""), None, rows_max=CHECKED_ROWS, bytes_max=STEP_BYTES)
+        summaries = self._store.get_summaries(
+            [(self._group_commit.hash_of(row.key), row.key) for row in rows]
         )
-        effects.count("values_expired")
-    elif gc_deadline_of(entry) != NEVER:
-        # Staging the unchanged entry indexes it. ``is_deadline_only`` avoids rewriting the value.
-        group_commit.stage_entry(
-            key, entry, data, replaced=summary, source=None, is_local_write=False, is_deadline_only=True
-        )
-
-
-def check_index_sample(store: Store, group_commit: GroupCommit) -> None:
-    """Check the GC deadlines and dots of the first rows. A full scan would take too long."""
-    rows = store.scan(Key(b""), None, rows_max=CHECKED_ROWS, bytes_max=STEP_BYTES)
-    summaries = store.get_summaries([(group_commit.hash_of(row.key), row.key) for row in rows])
-    for (key, data), summary in zip(rows, summaries, strict=True):
-        entry = decode_entry(key, data)
-        assert summary is not None
-        assert summary.gc_deadline == gc_deadline_of(entry), f"{key!r} has the wrong GC deadline"
-        clock = group_commit.committed_clock
-        for dot in entry.known_dots():
-            # The skipped versions of a hot key leave gaps, and a clock with too many gaps omits dots.
-            is_full = len(clock.ranges.get(dot.writer, ())) >= CLOCK_RANGES_MAX
-            assert is_full or clock.covers(dot), f"{key!r} is not covered by the node clock"
+        for (key, data), summary in zip(rows, summaries, strict=True):
+            entry = decode_entry(key, data)
+            assert summary is not None
+            assert summary.gc_deadline == gc_deadline_of(entry), f"{key!r} has the wrong GC deadline"
+            clock = self._group_commit.committed_clock
+            for dot in entry.known_dots():
+                # The skipped versions of a hot key leave gaps, and a clock with too many gaps omits dots.
+                is_full = len(clock.ranges.get(dot.writer, ())) >= CLOCK_RANGES_MAX
+                assert is_full or clock.covers(dot), f"{key!r} is not covered by the node clock"

@@ -10,7 +10,8 @@ Each new horizon triggers a pass. So does a *late row*, one that is already garb
 3. Anti-entropy takes the tombstone to B. Shortly afterward, A repeats its pass to remove it.
 
 All nodes scan at about the same time. Anti-entropy pauses meanwhile, because it would report the rows that
-only one side has processed as differences.
+only one side has processed as differences. A scan that stalls must not block repair, so the pause has a
+timeout, which each step restarts.
 """
 
 from collections.abc import Callable
@@ -18,12 +19,12 @@ from collections.abc import Callable
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.gc.deadline import HORIZON_DEADLINE_MIN
-from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
+from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.expiry_sweeper import ExpirySweeper
 from kvgossip.node.gc.horizon_state import META_GC_HORIZON, GcHorizonState
-from kvgossip.node.gc.scanner import Backfill, GcScanner, check_index_sample, rebuild_index_step
+from kvgossip.node.gc.scanner import Backfill, GcScanner
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -34,8 +35,6 @@ STEP_MS = 10
 """The pause between two steps. A step takes about 2 ms, so it never delays other work for long."""
 CORRUPT_ROW_PAUSE_MS = 60_000
 """The pause after a step has failed on an unreadable row."""
-
-
 LATE_ROW_DELAY_MS = 2_000
 """How long a late row stays: long enough to reach B, but not much longer.
 
@@ -64,13 +63,11 @@ class TombstoneCollector:
         now_ms: int,
     ) -> None:
         """Values that expired up to ``sweep_cutoff_ms`` have already been swept."""
-        self._store = store
         self._group_commit = group_commit
         self._gc_index = group_commit.gc_index
         self._horizon_state = horizon_state
         self._admission = admission
         self._effects = effects
-        self.schedule = GcPassSchedule(horizon_state)
         self._scanner = GcScanner(
             store, group_commit, horizon_state, resets=resets, effects=effects, backfill=backfill
         )
@@ -85,18 +82,37 @@ class TombstoneCollector:
             cutoff_ms=sweep_cutoff_ms,
             now_ms=now_ms,
         )
-        self._pause = ExchangePause()
         self._commit_failed = False
         self._next_step_ms = now_ms
+        self._last_pass_horizon_id = INITIAL_HORIZON.id
+        self._is_repeat_requested = False
+        self.has_late_rows = False
+        """True from the commit of a late row until ``react`` has set the timer."""
+        self._late_row_timer_ms: int | None = None
+        self._is_pausing_exchanges = False
+        self._pause_ends_ms = 0
+        self._last_timer_horizon_id = INITIAL_HORIZON.id
+
+    @property
+    def is_pass_due(self) -> bool:
+        return self._horizon_state.effective_id != self._last_pass_horizon_id or self._is_repeat_requested
 
     @property
     def is_collecting(self) -> bool:
-        """True while anti-entropy should wait for GC."""
+        """True while anti-entropy should wait for GC.
+
+        An exchange can start after this node adopts a horizon, but before the collector's next timer. That is
+        harmful once the horizon lets peers remove the TTL of an expired set along with its elements. If this
+        node was away and still has the elements, it must delete them before any exchange. Without the TTL,
+        they would look live to the peers, which would store them again.
+        """
         if self._admission.is_closed:
             return False
-        if self._pause.is_active:
+        if self._is_pausing_exchanges:
             return True
-        is_about_to_collect = self._pause.must_start_early(self._horizon_state.effective)
+        horizon = self._horizon_state.effective
+        is_new = horizon.id != self._last_timer_horizon_id
+        is_about_to_collect = is_new and horizon.allows_removing_collection_ttls
         return is_about_to_collect and not self._commit_failed
 
     @property
@@ -117,106 +133,18 @@ class TombstoneCollector:
         if self._admission.is_closed or self._commit_failed:
             return
         now_ms = now.monotonic_ms
-        self.schedule.handle_timer(now_ms)
+        if self._late_row_timer_ms is not None and now_ms >= self._late_row_timer_ms:
+            self._late_row_timer_ms = None
+            self._request_repeat()
         self._start_pass_if_due()
         self.sweeper.handle_timer(now)
         if now_ms >= self._next_step_ms:
             self._step(now)
         is_scanning = self._has_work and self._gc_index.is_complete  # a rebuild does not pause anti-entropy
-        self._pause.update(self._horizon_state.effective_id, now_ms, is_scanning=is_scanning)
-
-    def handle_discarded(self) -> None:
-        """Stop GC because a commit has failed and its changes were discarded. ``stage`` resumes it.
-
-        That commit may have contained the horizon. No tombstone may go before the horizon is on disk, because
-        a restarted node must know under which one its tombstones were removed.
-        """
-        self._commit_failed = True
-        self._pause.is_active = False
-        self._scanner.clear()
-        self.schedule.request_repeat()
-
-    def stage(self) -> None:
-        """Resume GC after a failed commit, and stage the sweep's cutoff again."""
-        self._commit_failed = False
-        self.sweeper.stage_cutoff()
-
-    def next_deadline_ms(self) -> int | None:
-        if self._admission.is_closed or self._commit_failed:
-            return None
-        deadline_ms = self.sweeper.next_deadline_ms()
-        if self.schedule.late_row_timer_ms is not None:
-            deadline_ms = min(deadline_ms, self.schedule.late_row_timer_ms)
-        if self._has_work:
-            return min(deadline_ms, self._next_step_ms)
-        return deadline_ms
-
-    def check_invariants(self) -> None:
-        self._scanner.check_invariants()
-        record = self._group_commit.find_meta(META_GC_HORIZON)
-        is_written = self._commit_failed or record == self._horizon_state.effective.encode()
-        assert is_written, "the effective GC horizon is not persisted"
-        if self._pause.is_active:
-            assert self._scanner.has_scans or self.schedule.is_pass_due, (
-                "anti-entropy is paused without a running GC scan"
-            )
-        if self._gc_index.is_durably_complete:
-            check_index_sample(self._store, self._group_commit)
-
-    # -- details
-
-    @property
-    def _has_work(self) -> bool:
-        return self._scanner.has_scans or self.schedule.is_pass_due or not self._gc_index.is_complete
-
-    def _start_pass_if_due(self) -> None:
-        # Scans see only committed rows. Once the horizon is on disk, so are all rows written before it.
-        if self.schedule.is_pass_due and not self._group_commit.is_meta_staged(META_GC_HORIZON):
-            self.schedule.record_pass_started()
-            self._scanner.queue_gc_pass()
-
-    def _repeat_pass_if_tombstones_remain(self) -> None:
-        if self._scanner.has_due_tombstones():
-            self.schedule.request_repeat()
-
-    def _step(self, now: Now) -> None:
-        self._next_step_ms = now.monotonic_ms + STEP_MS
-        is_idle = self._gc_index.is_complete and not self._scanner.has_scans
-        if is_idle or not self._admission.can_merge():
-            return
-        try:
-            if self._gc_index.is_complete:
-                self._pause.restart_timeout(now.monotonic_ms)
-                self._scanner.step(self.sweeper.cutoff_ms, now)
-            else:
-                rebuild_index_step(self._store, self._group_commit, self._effects, self.sweeper.cutoff_ms)
-        except (CorruptRowError, EncodingError) as error:  # anti-entropy or a repair will fix the row
-            self._effects.log_corrupt_row(CorruptRowError(str(error)))
-            self._next_step_ms = now.monotonic_ms + CORRUPT_ROW_PAUSE_MS
-
-
-class GcPassSchedule:
-    def __init__(self, horizon_state: GcHorizonState) -> None:
-        self._horizon_state = horizon_state
-        self._last_pass_horizon_id = INITIAL_HORIZON.id
-        self._is_repeat_requested = False
-        self.has_late_rows = False
-        """True from the commit of a late row until ``react`` has set the timer."""
-        self.late_row_timer_ms: int | None = None
-
-    @property
-    def is_pass_due(self) -> bool:
-        has_new_horizon = self._horizon_state.effective_id != self._last_pass_horizon_id
-        return has_new_horizon or self._is_repeat_requested
-
-    def record_pass_started(self) -> None:
-        self._last_pass_horizon_id = self._horizon_state.effective_id
-        self._is_repeat_requested = False
-
-    def request_repeat(self) -> None:
-        """Make a pass due, except under the initial horizon, which allows nothing to be removed."""
-        if self._horizon_state.effective_id != INITIAL_HORIZON.id:
-            self._is_repeat_requested = True
+        self._is_pausing_exchanges = is_scanning and now_ms < self._pause_ends_ms
+        if not is_scanning:
+            self._pause_ends_ms = now_ms + EXCHANGE_PAUSE_MS_MAX  # the next scan gets the full time
+        self._last_timer_horizon_id = self._horizon_state.effective_id
 
     def handle_committed(self, committed: PendingBatch) -> None:
         """Note whether the commit has stored a late row."""
@@ -236,43 +164,79 @@ class GcPassSchedule:
         """
         if self.has_late_rows:
             self.has_late_rows = False
-            self.late_row_timer_ms = now.monotonic_ms + LATE_ROW_DELAY_MS
+            self._late_row_timer_ms = now.monotonic_ms + LATE_ROW_DELAY_MS
 
-    def handle_timer(self, now_ms: int) -> None:
-        if self.late_row_timer_ms is not None and now_ms >= self.late_row_timer_ms:
-            self.late_row_timer_ms = None
-            self.request_repeat()
+    def handle_discarded(self) -> None:
+        """Stop GC because a commit has failed and its changes were discarded. ``stage`` resumes it.
 
-
-class ExchangePause:
-    """Pauses anti-entropy during a scan.
-
-    A scan that stalls must not block repair, so the pause has a timeout, which each step of a scan restarts.
-    """
-
-    def __init__(self) -> None:
-        self.is_active = False
-        self._timeout_at_ms = 0
-        self._horizon_id = INITIAL_HORIZON.id
-        """The horizon that was in effect at the last ``update``."""
-
-    def restart_timeout(self, now_ms: int) -> None:
-        self._timeout_at_ms = now_ms + EXCHANGE_PAUSE_MS_MAX
-
-    def update(self, horizon_id: int, now_ms: int, *, is_scanning: bool) -> None:
-        self._horizon_id = horizon_id
-        self.is_active = is_scanning and now_ms < self._timeout_at_ms
-        if not is_scanning:
-            self.restart_timeout(now_ms)  # the next scan gets the full time
-
-    def must_start_early(self, horizon: GcHorizon) -> bool:
-        """Return True if ``horizon`` is new, and the pause cannot wait for the next ``update``.
-
-        An exchange can start after this node adopts a horizon, but before the collector's next timer.
-
-        That is harmful once the horizon lets peers remove the TTL of an expired set along with its elements.
-        If this node was away and still has the elements, it must delete them before any exchange. Without the
-        TTL, they would look live to the peers, which would store them again.
+        That commit may have contained the horizon. No tombstone may go before the horizon is on disk, because
+        a restarted node must know under which one its tombstones were removed.
         """
-        is_new = horizon.id != self._horizon_id
-        return is_new and horizon.allows_removing_collection_ttls
+        self._commit_failed = True
+        self._is_pausing_exchanges = False
+        self._scanner.clear()
+        self._request_repeat()
+
+    def stage(self) -> None:
+        """Resume GC after a failed commit, and stage the sweep's cutoff again."""
+        self._commit_failed = False
+        self.sweeper.stage_cutoff()
+
+    def next_deadline_ms(self) -> int | None:
+        if self._admission.is_closed or self._commit_failed:
+            return None
+        deadline_ms = self.sweeper.next_deadline_ms()
+        if self._late_row_timer_ms is not None:
+            deadline_ms = min(deadline_ms, self._late_row_timer_ms)
+        if self._has_work:
+            return min(deadline_ms, self._next_step_ms)
+        return deadline_ms
+
+    def check_invariants(self) -> None:
+        self._scanner.check_invariants()
+        record = self._group_commit.find_meta(META_GC_HORIZON)
+        is_written = self._commit_failed or record == self._horizon_state.effective.encode()
+        assert is_written, "the effective GC horizon is not persisted"
+        if self._is_pausing_exchanges:
+            assert self._scanner.has_scans or self.is_pass_due, (
+                "anti-entropy is paused without a running GC scan"
+            )
+        if self._gc_index.is_durably_complete:
+            self._scanner.check_index_sample()
+
+    # -- details
+
+    @property
+    def _has_work(self) -> bool:
+        return self._scanner.has_scans or self.is_pass_due or not self._gc_index.is_complete
+
+    def _start_pass_if_due(self) -> None:
+        # Scans see only committed rows. Once the horizon is on disk, so are all rows written before it.
+        if self.is_pass_due and not self._group_commit.is_meta_staged(META_GC_HORIZON):
+            self._last_pass_horizon_id = self._horizon_state.effective_id
+            self._is_repeat_requested = False
+            self._scanner.queue_gc_pass()
+
+    def _request_repeat(self) -> None:
+        """Make a pass due, except under the initial horizon, which allows nothing to be removed."""
+        if self._horizon_state.effective_id != INITIAL_HORIZON.id:
+            self._is_repeat_requested = True
+
+    def _repeat_pass_if_tombstones_remain(self) -> None:
+        if self._scanner.has_due_tombstones():
+            self._request_repeat()
+
+    def _step(self, now: Now) -> None:
+        self._next_step_ms = now.monotonic_ms + STEP_MS
+        is_idle = self._gc_index.is_complete and not self._scanner.has_scans
+        if is_idle or not self._admission.can_merge():
+            return
+        try:
+            if self._gc_index.is_complete:
+                self._pause_ends_ms = now.monotonic_ms + EXCHANGE_PAUSE_MS_MAX
+                self._scanner.step(self.sweeper.cutoff_ms, now)
+            else:
+                self._scanner.rebuild_index_step(self.sweeper.cutoff_ms)
+        except (CorruptRowError, EncodingError) as error:  # anti-entropy or a repair will fix the row
+            self._effects.log_corrupt_row(CorruptRowError(str(error)))
+            self._next_step_ms = now.monotonic_ms + CORRUPT_ROW_PAUSE_MS

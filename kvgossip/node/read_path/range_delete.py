@@ -31,8 +31,6 @@ KEYS_PER_COMMIT = 256
 """Smaller commits make the deletion slower, and larger ones delay other writes."""
 BYTES_PER_COMMIT = 4 << 20
 """A commit is cut short once its values reach this size, because each delete reads the old row."""
-
-
 ELEMENTS_PER_COMMIT = 500
 """Smaller commits make the deletion slower, and larger ones delay other writes."""
 
@@ -150,12 +148,15 @@ class CollectionDelete(RangeDelete):
 
     A map field that is a counter gets its own delete even if it is hidden. Its row still has each writer's
     running total, and one concurrent increment would otherwise bring that total back.
+
+    Normally the pages cover all rows, which is wasteful for a set with 3 members and 100,000 tombstones. If
+    the collection has a short and complete index, only the rows on it are read.
     """
 
     def __init__(self, scan: Scan, clock_at_start: NodeClock) -> None:
         super().__init__(scan, clock_at_start)
-        self._prefix = scan.prefix
-        self._pages = ElementPages(scan, rows_max=ELEMENTS_PER_COMMIT)
+        self._live_keys: list[Key] | None = None
+        """The live elements left to read, or None if they are unknown and all rows must be scanned."""
         self._is_first_batch = True
         self._expiry_before_drop: Expiry | None = None
 
@@ -175,20 +176,22 @@ class CollectionDelete(RangeDelete):
             self.deleted += sum(are_written)  # False for a hidden counter, so nothing counts twice
 
     def _plan_drop(self, rows: RowSource, wall_ms: int) -> list[Change]:
-        self._expiry_before_drop = read_collection_expiry(rows, self._prefix)
-        self._pages.start(rows, wall_ms)
-        if self._pages.is_known_empty and not _can_be_revived(self._expiry_before_drop, wall_ms):
+        self._expiry_before_drop = read_collection_expiry(rows, self._scan.prefix)
+        index = self._scan.use_index(rows, wall_ms)
+        if index is not None and index.lists_all_deletable and len(index.keys) <= ELEMENTS_PER_COMMIT:
+            self._live_keys = index.first_keys(self._scan.low, self._scan.high, ELEMENTS_PER_COMMIT)
+        if self._live_keys == [] and not _can_be_revived(self._expiry_before_drop, wall_ms):
             return []
-        return [DropCollection(collection_of(self._prefix))]
+        return [DropCollection(collection_of(self._scan.prefix))]
 
     def _plan_page(self, rows: RowSource, wall_ms: int) -> list[Change]:
-        expiry = read_collection_expiry(rows, self._prefix)
+        expiry = read_collection_expiry(rows, self._scan.prefix)
         if expiry is not None:
             self.seen_dots.append(expiry.dot)
         deletes: list[Change] = []
         dropped_count = 0
         already_gone: list[Key] = []
-        for key, data in self._pages.read_next(rows):
+        for key, data in self._read_page(rows):
             is_live, dots = peek_element(key, data, expiry, wall_ms)
             self.seen_dots += dots
             if is_live:
@@ -205,8 +208,25 @@ class CollectionDelete(RangeDelete):
             else:
                 already_gone.append(key)
         self.deleted += dropped_count
-        self._pages.report_wasted_reads(rows, already_gone, wall_ms)  # lets later scans skip these rows
+        if len(already_gone) >= INDEXED_ROWS_MIN:  # build an index, so that later scans skip these rows
+            rows.element_index(already_gone[-1], wall_ms, create=True)
         return deletes
+
+    def _read_page(self, rows: RowSource) -> Sequence[tuple[Key, bytes]]:
+        """Return the next keys with their encoded rows."""
+        if self._live_keys is None:
+            return self._scan.raw_step(rows, ELEMENTS_PER_COMMIT)
+        page: list[tuple[Key, bytes]] = []
+        page_bytes = 0
+        while self._live_keys and page_bytes < STEP_BYTES:
+            key = self._live_keys.pop(0)
+            just_past_key = Key(key + b"\0")
+            for _, data in rows.scan_bytes(key, just_past_key, rows_max=1, bytes_max=STEP_BYTES):
+                page.append((key, data))
+                page_bytes += len(data)
+        if not self._live_keys:
+            self._scan.seek(self._scan.high)  # ends the scan
+        return page
 
     def _was_live_before_drop(self, key: Key, data: bytes, wall_ms: int) -> bool:
         was_live, _ = peek_element(key, data, self._expiry_before_drop, wall_ms)
@@ -224,48 +244,3 @@ def _can_be_revived(expiry: Expiry | None, wall_ms: int) -> bool:
     hidden_before = expiry.read_cutoff(wall_ms)  # elements with earlier timestamps read as absent for now
     deleted_before = expiry.permanent_cutoff  # elements with earlier timestamps are gone for good
     return hidden_before > deleted_before
-
-
-class ElementPages:
-    """Reads the elements of a collection that is being deleted. Call ``start`` once, then ``read_next``.
-
-    Normally this scans all rows, which is wasteful for a set with 3 members and 100,000 tombstones. If the
-    collection has a short and complete index, only the rows on it are read.
-    """
-
-    def __init__(self, scan: Scan, *, rows_max: int) -> None:
-        self._scan = scan
-        self._rows_max = rows_max
-        self._live_keys: list[Key] | None = None
-        """The live elements left to read, or None if they are unknown and all rows must be scanned."""
-
-    @property
-    def is_known_empty(self) -> bool:
-        return self._live_keys == []
-
-    def start(self, rows: RowSource, wall_ms: int) -> None:
-        """Copy the live keys from the index, if there is a suitable one."""
-        index = self._scan.use_index(rows, wall_ms)
-        if index is not None and index.lists_all_deletable and len(index.keys) <= self._rows_max:
-            self._live_keys = index.first_keys(self._scan.low, self._scan.high, self._rows_max)
-
-    def read_next(self, rows: RowSource) -> Sequence[tuple[Key, bytes]]:
-        """Return the next keys with their encoded rows."""
-        if self._live_keys is None:
-            return self._scan.raw_step(rows, self._rows_max)
-        page: list[tuple[Key, bytes]] = []
-        page_bytes = 0
-        while self._live_keys and page_bytes < STEP_BYTES:
-            key = self._live_keys.pop(0)
-            just_past_key = Key(key + b"\0")
-            for _, data in rows.scan_bytes(key, just_past_key, rows_max=1, bytes_max=STEP_BYTES):
-                page.append((key, data))
-                page_bytes += len(data)
-        if not self._live_keys:
-            self._scan.seek(self._scan.high)  # ends the scan
-        return page
-
-    def report_wasted_reads(self, rows: RowSource, dead_keys: Sequence[Key], wall_ms: int) -> None:
-        """Build an index if a page had many deleted or expired rows, so that later scans skip them."""
-        if len(dead_keys) >= INDEXED_ROWS_MIN:
-            rows.element_index(dead_keys[-1], wall_ms, create=True)

@@ -88,7 +88,8 @@ class Scan:
 
         The result reflects these writes, so the client's session token needs them besides ``ScanStep.dots``.
         """
-        self._index_policy = IndexPolicy()
+        self._collection: Key | None = None
+        self._avoidable_rows = 0
         self._separator = separator
         self._only_conflicts = only_conflicts
 
@@ -156,7 +157,7 @@ class Scan:
             view = view_of(key, entry, version, wall_ms, expiry)
             step.dots.extend(view.dots())
             if view.value is None or (self._only_conflicts and len(view.siblings) < 2):
-                self._index_policy.record_avoidable_rows(key, 1)
+                self._count_avoidable_rows(key, 1)
                 self.seek(self._just_past(key))
             else:
                 step.views.append(view)
@@ -188,7 +189,7 @@ class Scan:
         # A short first page shows whether the collection is large enough for an index.
         found = self.raw_step(rows, COUNTED_ROWS if self.rows_read else INDEXED_ROWS_MIN)
         self.rows_read += len(found)
-        self._index_policy.record_avoidable_rows(self.prefix, len(found))
+        self._count_avoidable_rows(self.prefix, len(found))
         for key, data in found:
             is_live, dots = peek_element(key, data, expiry, wall_ms)
             if is_live:
@@ -204,7 +205,8 @@ class Scan:
         start, _ = self._unread_range()
         if self.reverse or self._only_conflicts or not is_element(start):
             return None
-        index = rows.element_index(start, wall_ms, create=self._index_policy.wants_index(start))
+        wants_index = self._avoidable_rows >= INDEXED_ROWS_MIN and collection_of(start) == self._collection
+        index = rows.element_index(start, wall_ms, create=wants_index)
         if index is not None:
             self.rows_read += index.rows_read
             for writer, (first, last) in index.dot_spans.items():
@@ -245,29 +247,18 @@ class Scan:
         start, end = self._unread_range()
         return start, min(end, index.end)
 
+    def _count_avoidable_rows(self, key: Key, row_count: int) -> None:
+        """Count rows that an index would have avoided. The count restarts with each set or map.
 
-class IndexPolicy:
-    """Decides when a scan should ask for an index of the set or map that it is reading.
-
-    An index costs memory, so it is built only once a scan has read enough rows that it would have avoided.
-    For a listing, these are the deleted and expired elements. For a count, they are all elements.
-    """
-
-    def __init__(self) -> None:
-        self._collection: Key | None = None
-        self._avoidable_rows = 0
-
-    def record_avoidable_rows(self, key: Key, row_count: int) -> None:
-        """Count avoidable rows toward an index. The count restarts with each set or map."""
+        An index costs memory, so it is built only once there are enough of them. For a listing, they are the
+        deleted and expired elements. For a count, they are all elements.
+        """
         if not is_element(key):
             return
         collection = collection_of(key)
         if collection != self._collection:
             self._collection, self._avoidable_rows = collection, 0
         self._avoidable_rows += row_count
-
-    def wants_index(self, element: Key) -> bool:
-        return self._avoidable_rows >= INDEXED_ROWS_MIN and collection_of(element) == self._collection
 
 
 def upper_bound(prefix: bytes) -> Key:

@@ -12,10 +12,9 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.interface.results import Rejected, WriteOutcome
-from kvgossip.node.write_path.collection_filter import CollectionFilter
 from kvgossip.node.write_path.committed_rows import RowReader
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change
-from kvgossip.node.write_path.staging_area import Savepoints
 
 
 class Transaction:
@@ -23,24 +22,19 @@ class Transaction:
 
     def __init__(
         self,
+        group_commit: GroupCommit,
         rows: RowReader,
         stage: Callable[[Sequence[Change]], list[WriteOutcome]],
-        stage_meta: Callable[[str, bytes], None],
-        clock: Callable[[], NodeClock],
         wall_ms: int,
-        savepoints: Savepoints,
-        collection_filter: CollectionFilter,
         write_rejection: Rejected | None = None,
     ) -> None:
         self.rows = rows
-        self.stage_meta = stage_meta
+        self.stage_meta = group_commit.stage_meta
         """Adds a node-local metadata record to the commit. Call it only after a successful ``write``."""
-        self.clock = clock
-        """Returns the node clock, including the staged dots."""
         self.wall_ms = wall_ms
         """The wall time at which the transaction began."""
-        self.savepoints = savepoints
-        self.collection_filter = collection_filter
+        self.savepoints = group_commit.savepoints
+        self.collection_filter = group_commit.collection_filter
         self.outcomes: list[WriteOutcome] = []
         """The outcome of each change passed to ``write``, in order."""
         self.write_rejection = write_rejection
@@ -55,6 +49,13 @@ class Transaction:
         The caller must check it before each further slice, and end the transaction if it is set.
         """
         self._stage = stage
+        self._group_commit = group_commit
+
+    def clock(self) -> NodeClock:
+        """Return the node clock of ``rows``, which includes the staged dots unless writes are rejected."""
+        return (
+            self._group_commit.clock if self.write_rejection is None else self._group_commit.committed_clock
+        )
 
     def write(self, changes: Sequence[Change]) -> list[WriteOutcome]:
         """Stage changes in order. Each succeeds or fails independently."""

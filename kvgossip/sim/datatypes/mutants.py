@@ -248,8 +248,8 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         name="a-collected-counter-leaves-no-reset",
         path="node/gc/scanner.py",
-        old="self._record_collected(key, swept, now)\n            self._resets.record(key, swept)\n",
-        new="self._record_collected(key, swept, now)\n",
+        old="        self._resets.record(key, entry)\n",
+        new="",
         invariant="ChangesAddUp",
         first_seed=87,
     ),

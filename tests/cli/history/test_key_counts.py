@@ -15,7 +15,7 @@ from tests.api.server import RunningServer, memory_node, serving
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     """A node with one key in five versions, whose first background scan has not finished."""
-    monkeypatch.setattr("kvgossip.node.scrubber.EntryCensus.step", lambda _: [])
+    monkeypatch.setattr("kvgossip.node.scrubber.EntryCensus.step", lambda _: None)
     with serving(memory_node(tuning=Tuning(vitals_interval_ms=100))) as server:
         monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{server.port}")
         server.put("/v1/history/kv?prefix=a&keep=1d", b"")
