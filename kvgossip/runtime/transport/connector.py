@@ -78,12 +78,6 @@ class Connector:
         )
         self._frame_scheduler = FrameScheduler()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._is_stopping = False
-
-    def begin_shutdown(self) -> None:
-        """Start no further dials, but leave the links open so that they can send what is queued."""
-        self._is_stopping = True
-        self.dial_scheduler.stop()
 
     async def close(self) -> None:
         links = self._peers.open_links()
@@ -109,9 +103,9 @@ class Connector:
 
     def _close_outdated_links(self) -> None:
         """Close the links opened under a previous address, which may belong to another node."""
-        for peer in self._peers.values():
-            if peer.link is not None and peer.link.local_address != self.address and not self._is_stopping:
-                self.close_in_background(peer.link)
+        for link in self._peers.open_links():
+            if link.local_address != self.address and not self.dial_scheduler.is_stopped:
+                self.close_in_background(link)
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
@@ -391,7 +385,8 @@ class DialScheduler:
         self._budget = DialBudget(self._loop.time(), self._loop_lag)
         self._last_redial_all_s = -RETRY_S
         self._last_overlap_s = -OVERLAP_SPACING_S
-        self._is_stopped = False
+        self.is_stopped = False
+        """Set at shutdown. No further dials start, but the links stay open to send what is queued."""
 
     @property
     def lag_s(self) -> float:
@@ -401,9 +396,6 @@ class DialScheduler:
         """Record that the transport's tick ran ``lag_s`` after its deadline."""
         self._loop_lag.record(lag_s)
         self._starvation.record(lag_s)
-
-    def stop(self) -> None:
-        self._is_stopped = True
 
     def dial_if_due(self, peer: PeerState, now_s: float) -> None:
         if peer.is_due(now_s):
@@ -446,7 +438,7 @@ class DialScheduler:
         return are_all_connecting and self._is_unreachable(peer)
 
     def _dial_within_limits(self, peer: PeerState, now_s: float) -> None:
-        if self._is_stopped or self._opener.is_opening(peer.address):
+        if self.is_stopped or self._opener.is_opening(peer.address):
             return
         if peer.dials_in_flight < CONCURRENT_DIALS_MAX and self._budget.take(now_s):
             self.dial_count += 1

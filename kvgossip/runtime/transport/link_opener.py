@@ -106,7 +106,12 @@ class LinkOpener:
         dial_done = asyncio.Event()
         try:
             async with asyncio.timeout(OPENING_TIMEOUT_S):
-                return await self._dial(address, dial_done)
+                await self._block_while_partitioned(address)
+                sock = await self._connect(address)
+                check = partial(self._check_outbound, sock, dial_done=dial_done)
+                handshake = self._new_handshake(sock, is_dialer=True)
+                remote = await run_handshake(sock, handshake, check)
+                return self._register_link(sock, remote, handshake.address)
         finally:
             self._proofs_sent = {
                 other: event for other, event in self._proofs_sent.items() if event is not dial_done
@@ -134,13 +139,6 @@ class LinkOpener:
         await self._dialer.close()
 
     # -- outbound
-
-    async def _dial(self, address: Address, dial_done: asyncio.Event) -> Link:
-        await self._block_while_partitioned(address)
-        sock = await self._connect(address)
-        check = partial(self._check_outbound, sock, dial_done=dial_done)
-        handshake = self._new_handshake(sock, is_dialer=True)
-        return self._register_link(sock, await run_handshake(sock, handshake, check), handshake.address)
 
     async def _connect(self, address: Address) -> PeerSocket:
         """Open a WebSocket. The timeout has no deadline: ``stop_connecting`` sets one to cancel the dial."""

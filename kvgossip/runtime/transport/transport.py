@@ -66,7 +66,6 @@ class Transport:
         self._tick_due_s = self._loop.time()
         self._tick_count = 0
         self._tick_handle: asyncio.TimerHandle | None = None
-        self._is_stopping = False
 
     async def start(self, sock: socket.socket) -> None:
         await self._listener.start(sock)
@@ -74,8 +73,7 @@ class Transport:
 
     async def stop(self) -> None:
         """Send what is queued, within ``FLUSH_TIMEOUT_S``, and close all links."""
-        self._is_stopping = True
-        self._connector.begin_shutdown()
+        self._dial_scheduler.is_stopped = True
         if self._tick_handle is not None:
             self._tick_handle.cancel()
         peers = self._peers.values()
@@ -224,5 +222,6 @@ class Transport:
     def _tick_soon(self) -> None:
         """Bring the next tick forward after a state change."""
         soon_s = self._loop.time() + _TICK_S
-        if not self._is_stopping and self._tick_handle is not None and soon_s < self._tick_due_s:
+        is_ticking = self._tick_handle is not None and not self._dial_scheduler.is_stopped
+        if is_ticking and soon_s < self._tick_due_s:
             self._schedule_tick(soon_s)
