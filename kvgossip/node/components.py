@@ -359,7 +359,7 @@ class Components:
             replica_at=replica_at,
         )
         self.convergence_checks = ConvergenceChecks(
-            self.peers.membership,
+            self._members,
             replica_at,
             self.outbox,
             self.effects,

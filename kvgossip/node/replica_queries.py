@@ -241,7 +241,7 @@ class ReplicaQueries:
     @property
     def has_joined_data(self) -> bool:
         """True if, since startup, this node has joined another cluster that already had data."""
-        return self._peers.local_cluster.joins.has_joined_since_startup
+        return self._peers.local_cluster.has_joined_since_startup
 
     # -- replication
 

@@ -20,8 +20,9 @@ from kvgossip.node.health import META_LAST_BACKUP
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
 from kvgossip.node.lifecycle.bootstrap import META_BOOTSTRAP, META_RESTORED
+from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE
 from kvgossip.node.membership.handshake import META_ACCOUNTS
-from kvgossip.node.membership.local_cluster import META_BOOTSTRAP_SOURCE, META_CLUSTER, META_FORMER_CLUSTER
+from kvgossip.node.membership.local_cluster import META_CLUSTER, META_FORMER_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY
 from kvgossip.node.membership.ttl_format import META_AWAITS_SEEDS

@@ -322,7 +322,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
         "node/membership/cluster_check.py",
-        "self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled)",
+        "self._may_merge(sender, hello, local_start, is_settled=local.is_settled)",
         "True",
         "ClustersStayApart",
         first_seed=4,
@@ -417,7 +417,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # Watchers are not notified when anti-entropy removes a row that the other nodes have deleted.
     Mutant(
         "watch-not-told-what-others-had-deleted",
-        "node/replication/anti_entropy.py",
+        "node/replication/exchange_merges.py",
         "            group_commit.stage_removal(key, summary, source=peer)\n",
         "            group_commit.stage_removal(key, summary)\n",
         "WatchersSeeAll",
@@ -539,7 +539,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-part-of-the-data-is-served",
         "node/lifecycle/copy_progress.py",
-        "self._keeps_serving or self.source_wait.has_timed_out",
+        "self._keeps_serving or self.has_timed_out",
         "self._keeps_serving or self._store.tree.root.row_count > 0",
         "WholeBeforeServing",
     ),
@@ -565,7 +565,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-restart-forgets-the-bootstrap-source",
         "node/lifecycle/copy_progress.py",
-        "self._introducer, self._keeps_serving = IntroducerRecord.decode(stored)",
+        "self._introducer, self._keeps_serving = _decode_source(stored)",
         "pass",
         "WholeBeforeServing",
         "restart",
@@ -575,7 +575,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a-node-without-a-source-reports-a-complete-copy",
         "node/lifecycle/bootstrap.py",
         "        return self.phase in _INCOMPLETE\n",
-        "        return self.phase in _INCOMPLETE and not self._copy.source_wait.has_timed_out\n",
+        "        return self.phase in _INCOMPLETE and not self._copy.has_timed_out\n",
         "WholeBeforeServing",
         "restart",
     ),

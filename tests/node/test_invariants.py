@@ -17,7 +17,7 @@ from kvgossip.node.gc.scanner import _IndexScan
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import EntryCounts
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
-from kvgossip.node.lifecycle.bootstrap_peers import _Stage
+from kvgossip.node.lifecycle.copy_progress import _Stage
 from kvgossip.node.lifecycle.graceful_leave import _LeaveState
 from kvgossip.node.membership.seed_discovery import DiscoveryRecord
 from kvgossip.node.replication.write_acks import AckGoal, WaitingRequest
@@ -168,8 +168,8 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "bootstrap phase is not announced": lambda c: set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
     "partial data is served although a source is reachable": lambda c: (
         set_fields(c.bootstrap, phase=BootstrapPhase.COPYING),
-        set_fields(c.bootstrap._copy.source_wait, _stage=_Stage.TIMED_OUT),
-        set_fields(c.bootstrap._sources, has_source=True),
+        set_fields(c.bootstrap._copy, _stage=_Stage.TIMED_OUT),
+        set_fields(c.bootstrap._peers, has_source=True),
         c.bootstrap.announce(),
     ),
     "node has confirmed its own writer ID": lambda c: set_fields(
@@ -178,10 +178,10 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     "without an agreed time": lambda c: set_fields(c.clock.offsets, correction_ms=5),
     # -- clients
     "no timer is set for a query deadline": lambda c: set_fields(c.write_acks, _wake_ms=None),
-    "durable write was not acknowledged": lambda c: c.write_acks.responder._waiting.update(
+    "durable write was not acknowledged": lambda c: c.write_acks._waiting.update(
         {
             (UNKNOWN_PEER, 1): WaitingRequest(
-                UNKNOWN_PEER, WriteAsk(1, c.group_commit.committed_clock.dots(99)[0], 1), 1 << 40
+                WriteAsk(1, c.group_commit.committed_clock.dots(99)[0], 1), 1 << 40
             )
         }
     ),

@@ -17,7 +17,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.lifecycle import bootstrap, bootstrap_peers
+from kvgossip.node.lifecycle import bootstrap, copy_progress
 from kvgossip.node.replica import Replica
 from kvgossip.service.keyspace import staging
 from tests.api.server import TIMEOUT_S
@@ -44,7 +44,7 @@ def interrupted(data_dir, **settings):
         assert redis("SET k 1") == "OK"
     with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
         silent.bind(("127.0.0.1", 0))
-        patch.setattr(bootstrap_peers, "SOURCE_TIMEOUT_MS", 50)
+        patch.setattr(copy_progress, "SOURCE_TIMEOUT_MS", 50)
         with redis_port(
             data_dir=data_dir, seeds=(f"127.0.0.1:{silent.getsockname()[1]}",), **settings
         ) as port:

@@ -10,8 +10,7 @@ these holds:
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -23,7 +22,7 @@ from kvgossip.model.member import Member
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import Lag, LagReason, Stall
-from kvgossip.node.lag.sources import FEW_ENTRIES, QUIET_MS, LagSources
+from kvgossip.node.lag.sources import FEW_ENTRIES, QUIET_MS, LagSource, LagSources
 from kvgossip.node.lag.stalls import StallDetector
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.lifecycle.bootstrap_peers import BOOTSTRAP_PROBLEMS
@@ -83,7 +82,10 @@ class LagMeter:
         self._sources = LagSources(store, group_commit, self._members)
         self._exchange_row_count = 0
         """The highest entry count that a peer reported when opening anti-entropy during the bootstrap."""
-        self._transfers = _SlowTransfers(slow_until_ms=now_ms)
+        self._transfers_seen_ms: dict[VersionId, int] = {}
+        """When ``sample`` first saw each unfinished transfer of a large value."""
+        self._slow_transfers_until_ms = now_ms
+        """Until this time every transfer counts as lag, or the lag would vanish between two large values."""
         self._deficit = RowDeficit()
         self._stalls = StallDetector(bandwidth_to)
         self._progress = CatchUpProgress(now_ms)
@@ -95,12 +97,12 @@ class LagMeter:
         self._is_active = True
         self._overdue_age_ms = OVERDUE_MS + self._largest_skew_ms()
         self._wall_offset_ms = self._clock.wall_ms(now) - now_ms
-        self._transfers.sample(self._chunk_fetcher.missing_bytes(), now_ms)
+        self._sample_transfers(now_ms)
         announced, local_count = self._announced_count(), self._store.tree.root.row_count
         self._deficit.sample(announced=announced, local_count=local_count, now_ms=now_ms)
         self._sources.remove_finished(now_ms)
         self._sample_stalls(now_ms)
-        is_receiving = not self._sources.is_empty or bool(self._transfers.started_ms)
+        is_receiving = not self._sources.is_empty or bool(self._transfers_seen_ms)
         if is_receiving or self.read(now_ms) is not None:
             self._progress.sample(now_ms)
         else:
@@ -166,34 +168,41 @@ class LagMeter:
 
     def read(self, now_ms: int) -> Lag | None:
         """Return the current estimate, or None if this node is not known to be behind."""
-        signals = self._read_signals(now_ms)
-        return signals.report(self._progress, now_ms) if signals.is_behind else None
+        reason = _INCOMPLETE_PHASES.get(self._read_bootstrap_phase(), LagReason.REPLICATION)
+        local_count = self._store.tree.root.row_count
+        deficit = self._deficit.count(announced=self._announced_count(), local_count=local_count)
+        transfer_bytes = list(self._chunk_fetcher.missing_bytes().values())
+        sources = list(self._sources.active(now_ms).values())
+        if reason is LagReason.REPLICATION:
+            # Ignore small or brief catch-ups, which occur even in a healthy cluster.
+            sources = [source for source in sources if source.is_worth_reporting(now_ms)]
+        backlogs = [self._sources.backlog_of(source) for source in sources]  # None if unknown
+        is_behind = (
+            reason is not LagReason.REPLICATION
+            or any(backlog is None or backlog > 0 for backlog in backlogs)
+            or (deficit > 0 and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms))
+            or (bool(transfer_bytes) and now_ms < self._slow_transfers_until_ms)
+        )
+        if not is_behind:
+            return None
+        lower_bound = max(deficit, len(transfer_bytes))
+        # Row counts cannot reveal outdated entries, but a node that started empty only lacks entries.
+        is_exact = reason is LagReason.BOOTSTRAP and deficit > 0
+        missing = lower_bound if is_exact else _estimate_missing(lower_bound, sources, backlogs)
+        return self._progress.report(reason, missing, transfer_bytes, now_ms)
 
     def read_stalls(self) -> list[Stall]:
         """Return the peers from which replication is stalled, sorted by name."""
         return sorted(self._stalls.stalls.values(), key=lambda stall: (stall.name, stall.replica))
 
-    def _read_signals(self, now_ms: int) -> "LagSignals":
-        reason = _INCOMPLETE_PHASES.get(self._read_bootstrap_phase(), LagReason.REPLICATION)
-        local_count = self._store.tree.root.row_count
-        deficit = self._deficit.count(announced=self._announced_count(), local_count=local_count)
-        transfers = self._chunk_fetcher.missing_bytes()  # the bytes still to fetch, for each large value
-        sources = list(self._sources.active(now_ms).values())
-        if reason is LagReason.REPLICATION:
-            # Ignore small or brief catch-ups, which occur even in a healthy cluster.
-            sources = [source for source in sources if source.is_worth_reporting(now_ms)]
-        is_deficit_overdue = deficit > 0 and self._deficit.is_overdue(local_count=local_count, now_ms=now_ms)
-        return LagSignals(
-            reason=reason,
-            row_deficit=deficit,
-            is_deficit_overdue=is_deficit_overdue,
-            peer_backlogs=[self._sources.backlog_of(source) for source in sources],
-            total_replay_backlog=sum(source.replay_backlog.estimate or 0 for source in sources),
-            transfer_bytes=list(transfers.values()),
-            has_slow_transfer=bool(transfers) and now_ms < self._transfers.slow_until_ms,
-        )
-
     # -- details
+
+    def _sample_transfers(self, now_ms: int) -> None:
+        running, seen_ms = self._chunk_fetcher.missing_bytes(), self._transfers_seen_ms
+        self._transfers_seen_ms = {version: seen_ms.get(version, now_ms) for version in running}
+        if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self._transfers_seen_ms.values()):
+            # The next transfer may start after a pause (QUIET_MS), and takes OVERDUE_MS to count as slow.
+            self._slow_transfers_until_ms = now_ms + OVERDUE_MS + QUIET_MS
 
     def _sample_stalls(self, now_ms: int) -> None:
         # Peers avoid a node with a problem of its own, such as a full disk, so they are not to blame then.
@@ -237,6 +246,20 @@ class LagMeter:
         return max((peer.member.entries for peer in self._table.live() if peer.member.is_fit), default=0)
 
 
+def _estimate_missing(lower_bound: int, sources: list[LagSource], backlogs: list[int | None]) -> int | None:
+    """Estimate how many entries a node that is behind lacks. Return None if there is no way to tell.
+
+    The estimates overlap, so the highest counts: a backlog of 1,000 includes the 300 new keys of a deficit.
+    """
+    # Each peer replays its own writes, so the entries left in their logs add up.
+    replay_backlog = sum(source.replay_backlog.estimate or 0 for source in sources)
+    highest = max(lower_bound, replay_backlog, *(backlog for backlog in backlogs if backlog is not None))
+    if highest > 0:
+        return highest
+    # This node is behind, so zero is credible only if peers are sending, and all are known to be done.
+    return 0 if backlogs and None not in backlogs else None
+
+
 def _fraction_older(rows: list[StagedRow], wall_ms: int) -> float:
     """Estimate the share of ``rows`` written before ``wall_ms`` from the first few, to keep it cheap."""
     examined = rows[:FEW_ENTRIES]
@@ -249,70 +272,6 @@ def _is_older(row: StagedRow | None, wall_ms: int) -> bool:
 
 
 # -- the report
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LagSignals:
-    """The signs that this node is behind.
-
-    Each gives its own estimate of the missing entries. They overlap, so the highest is reported: a backlog of
-    1,000 entries includes the 300 new keys of a deficit.
-    """
-
-    reason: LagReason
-    row_deficit: int
-    is_deficit_overdue: bool
-    """True if the deficit has lasted too long to be explained by writes in flight."""
-    peer_backlogs: list[int | None]
-    """The backlog of each source, or None if it is unknown."""
-    total_replay_backlog: int
-    """The entries left in all peers' replication logs. Each peer replays its own writes, so these add up."""
-    transfer_bytes: list[int]
-    """For each large value that is being fetched in chunks, the bytes still to come."""
-    has_slow_transfer: bool
-
-    @property
-    def is_behind(self) -> bool:
-        is_copy_incomplete = self.reason is not LagReason.REPLICATION
-        may_have_backlog = any(backlog is None or backlog > 0 for backlog in self.peer_backlogs)
-        return is_copy_incomplete or may_have_backlog or self.is_deficit_overdue or self.has_slow_transfer
-
-    def missing_entries(self) -> int | None:
-        """Estimate how many entries a node that is behind lacks. Return None if there is no way to tell."""
-        lower_bound = max(self.row_deficit, len(self.transfer_bytes))
-        if self.reason is LagReason.BOOTSTRAP and self.row_deficit > 0:
-            # Row counts cannot reveal outdated entries, but a node that started empty only lacks entries.
-            return lower_bound
-        known_backlogs = [backlog for backlog in self.peer_backlogs if backlog is not None]
-        highest = max(lower_bound, self.total_replay_backlog, *known_backlogs)
-        if highest > 0:
-            return highest
-        # This node is behind, so zero is credible only if peers are sending, and all are known to be done.
-        return 0 if self.peer_backlogs and None not in self.peer_backlogs else None
-
-    def report(self, progress: "CatchUpProgress", now_ms: int) -> Lag:
-        """Build the report. Missing entries of unknown size are assumed to have the mean size seen so far."""
-        missing = self.missing_entries()
-        transfer_count, pending_bytes = len(self.transfer_bytes), sum(self.transfer_bytes)
-        entry_rate, byte_rate = progress.rates(now_ms)
-        known_count = progress.entry_count + transfer_count
-        missing_bytes = remaining_ms = None
-        if missing is not None and known_count:
-            mean_bytes = (progress.byte_count + pending_bytes) / known_count
-            unknown_size_count = missing - transfer_count
-            missing_bytes = pending_bytes + round(unknown_size_count * mean_bytes)
-            remaining_ms = round(missing_bytes / byte_rate * 1_000) if byte_rate else None
-        return Lag(
-            reason=self.reason,
-            missing_entries=missing,
-            missing_bytes=missing_bytes,
-            received_entries=progress.entry_count,
-            received_bytes=progress.byte_count,
-            entries_per_s=entry_rate,
-            bytes_per_s=byte_rate,
-            remaining_ms=remaining_ms,
-            stalled_ms=now_ms - progress.advanced_ms if progress.is_stalled(now_ms) else 0,
-        )
 
 
 class _Sample(NamedTuple):
@@ -345,12 +304,34 @@ class CatchUpProgress:
         if starts_before_first_batch and self._has_advanced_twice():
             self._samples.popleft()
 
-    def is_stalled(self, now_ms: int) -> bool:
-        return now_ms - self.advanced_ms >= WINDOW_MS
+    def report(self, reason: LagReason, missing: int | None, transfer_bytes: list[int], now_ms: int) -> Lag:
+        """Build the report. ``transfer_bytes`` has the bytes still to fetch of each large value.
 
-    def rates(self, now_ms: int) -> tuple[float, float]:
-        if self.is_stalled(now_ms):
-            return 0.0, 0.0
+        The other ``missing`` entries are assumed to have the mean size seen so far.
+        """
+        is_stalled = now_ms - self.advanced_ms >= WINDOW_MS
+        entry_rate, byte_rate = (0.0, 0.0) if is_stalled else self._rates(now_ms)
+        transfer_count, pending_bytes = len(transfer_bytes), sum(transfer_bytes)
+        known_count = self.entry_count + transfer_count
+        missing_bytes = remaining_ms = None
+        if missing is not None and known_count:
+            mean_bytes = (self.byte_count + pending_bytes) / known_count
+            unknown_size_count = missing - transfer_count
+            missing_bytes = pending_bytes + round(unknown_size_count * mean_bytes)
+            remaining_ms = round(missing_bytes / byte_rate * 1_000) if byte_rate else None
+        return Lag(
+            reason=reason,
+            missing_entries=missing,
+            missing_bytes=missing_bytes,
+            received_entries=self.entry_count,
+            received_bytes=self.byte_count,
+            entries_per_s=entry_rate,
+            bytes_per_s=byte_rate,
+            remaining_ms=remaining_ms,
+            stalled_ms=now_ms - self.advanced_ms if is_stalled else 0,
+        )
+
+    def _rates(self, now_ms: int) -> tuple[float, float]:
         first = self._samples[0]
         span_s = max(now_ms - first.at_ms, SPAN_MS_MIN) / 1_000
         return (self.entry_count - first.entry_count) / span_s, (self.byte_count - first.byte_count) / span_s
@@ -394,25 +375,6 @@ class RowDeficit:
         """Return True if this node has not reached a count that was announced ``OVERDUE_MS`` ago."""
         earlier = (s.announced for s in reversed(self._samples) if s.at_ms <= now_ms - OVERDUE_MS)
         return self.count(announced=next(earlier, 0), local_count=local_count) > 0
-
-
-@dataclass(slots=True)
-class _SlowTransfers:
-    """Detects transfers of large values that have been running for ``OVERDUE_MS``."""
-
-    slow_until_ms: int
-    """After one slow transfer, every transfer counts as lag until this time.
-
-    Otherwise a series of large values would make the lag disappear at the start of each value.
-    """
-    started_ms: dict[VersionId, int] = field(default_factory=dict)
-    """When ``sample`` first saw each unfinished transfer."""
-
-    def sample(self, running: Iterable[VersionId], now_ms: int) -> None:
-        self.started_ms = {version: self.started_ms.get(version, now_ms) for version in running}
-        if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self.started_ms.values()):
-            # The next transfer may start after a pause (QUIET_MS), and takes OVERDUE_MS to count as slow.
-            self.slow_until_ms = now_ms + OVERDUE_MS + QUIET_MS
 
 
 # -- the route by which entries arrived

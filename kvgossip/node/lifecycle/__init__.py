@@ -10,7 +10,7 @@ it is complete.
 committed. This is the *handover*.
 
 In reading order: ``bootstrap`` is the state machine of the bootstrap, ``bootstrap_peers`` tracks which peers
-can be a source and how long to wait for one, and ``copy_progress`` decides when the copy is done.
+can be a source, and ``copy_progress`` decides how long to wait for one and when the copy is done.
 ``writer_id_check`` verifies that a restarted node can reuse its writer ID, and ``graceful_leave`` runs the
 handover.
 """

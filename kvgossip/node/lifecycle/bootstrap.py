@@ -17,7 +17,7 @@ joins the cluster of a seed that announces data, and is ``COMPLETE`` after one s
     COPYING       rarely   its syncs have brought all remaining data   COMPLETE     handle_synced
                            no other node is known or configured        COMPLETE     _advance_copying
     RESTORED      no       it has synced with a peer                   COMPLETE     handle_synced
-                           no other node has survived                  COMPLETE     _advance_restored
+                           no other node has survived                  COMPLETE     _is_sole_survivor
     COMPLETE      yes
 
 A join leads to ``COPYING`` from every phase but ``RESTORED`` (``_handle_join``). An empty node also goes
@@ -37,14 +37,13 @@ from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_peers import (
     BOOTSTRAP_PROBLEMS,
     DISCOVERY_MS,
+    SOURCE_TIMEOUT_MS,
     BootstrapPeers,
     SeedWait,
-    SourceTracker,
-    SurvivorWait,
 )
-from kvgossip.node.lifecycle.copy_progress import CopyProgress
+from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE, CopyProgress
 from kvgossip.node.membership.cluster_check import ClusterCheck
-from kvgossip.node.membership.local_cluster import META_BOOTSTRAP_SOURCE, Introducer, Join
+from kvgossip.node.membership.local_cluster import Introducer, Join
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -99,11 +98,11 @@ class Bootstrap:
         self._scheduler = scheduler
         self._send_hello = send_hello
         """Sends a Hello to which the peer always responds with its own."""
-        self._peers = BootstrapPeers(table, cluster_check, scheduler, has_rows=store.tree.root.row_count > 0)
-        self._sources = SourceTracker(
+        self._peers = BootstrapPeers(
             table,
-            self._peers,
+            cluster_check,
             scheduler,
+            has_rows=store.tree.root.row_count > 0,
             is_local_incomplete=lambda: self.is_incomplete,
             is_local_serving=lambda: self.phase in _NO_DATA_FOUND,
         )
@@ -115,7 +114,7 @@ class Bootstrap:
             send_hello=send_hello,
             wait_for_seeds_ms=wait_for_seeds_ms,
         )
-        self._survivor_wait = SurvivorWait(self._peers)
+        self._rejected_ms: int | None = None
         self._now_ms = now_ms
         """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
@@ -134,7 +133,7 @@ class Bootstrap:
         )
         if self.phase in _INCOMPLETE:
             # Member records are stored without their health problems, so every peer looks complete at first.
-            self._sources.await_fresh_records(self._peers.member_addresses(), now_ms)
+            self._peers.await_fresh_records(self._peers.member_addresses(), now_ms)
         if self.phase is BootstrapPhase.RESTORED:
             effects.log(
                 "catching-up", reason="the data is from a backup, so another node may have newer data"
@@ -175,7 +174,7 @@ class Bootstrap:
     @property
     def has_source(self) -> bool:
         """True if this node is incomplete and a live peer has a complete copy."""
-        return self.is_incomplete and self._sources.has_source
+        return self.is_incomplete and self._peers.has_source
 
     @property
     def incomplete_reason(self) -> str | None:
@@ -212,12 +211,12 @@ class Bootstrap:
         match self.phase:
             case BootstrapPhase.DISCOVERING:
                 return self._seed_wait.next_check_ms(started_ms=self._phase_started_ms)
-            case BootstrapPhase.CONFIRMING if not self._sources.has_bootstrapping_peer:
+            case BootstrapPhase.CONFIRMING if not self._peers.has_bootstrapping_peer:
                 return self._phase_started_ms + DISCOVERY_MS
-            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._sources.awaited_records:
-                return self._sources.records_due_ms
-            case BootstrapPhase.COPYING if not self._sources.has_source:
-                return self._copy.source_wait.next_step_ms()
+            case BootstrapPhase.COPYING | BootstrapPhase.RESTORED if self._peers.awaited_records:
+                return self._peers.records_due_ms
+            case BootstrapPhase.COPYING if not self._peers.has_source:
+                return self._copy.next_step_ms()
         return None
 
     # -- inputs
@@ -244,7 +243,7 @@ class Bootstrap:
         if not self._peers.hellos:
             # Clients may have written since startup, so check again on meeting the first peer.
             self._peers.had_rows_before_peers = self._store.tree.root.row_count > 0
-        self._sources.handle_hello(sender, hello, now_ms)
+        self._peers.handle_hello(sender, hello, now_ms)
         if is_first and hello.has_data and self._must_copy():
             self._start_copying(sender, Introducer(sender, hello.sender.replica), now_ms)
 
@@ -256,11 +255,11 @@ class Bootstrap:
         """Recompute which peers can be a source, after a membership change."""
         if self.phase is BootstrapPhase.COMPLETE:
             return
-        self._sources.refresh(now_ms)
+        self._peers.refresh(now_ms)
 
     def handle_rejected(self, now_ms: int) -> None:
         """Record that a peer rejected this node, for example over its secret, and so is still running."""
-        self._survivor_wait.handle_rejected(now_ms)
+        self._rejected_ms = now_ms
 
     def declare_complete(self, now_ms: int) -> None:
         """Accept the local copy as complete at the request of an operator."""
@@ -276,10 +275,10 @@ class Bootstrap:
         is_same_cluster = not self._cluster.is_changing and self._peers.has_same_cluster_id(peer)
         if self.is_incomplete and not is_same_cluster:
             # Ignore syncs with this peer for now. Another is requested once both nodes are in one cluster.
-            self._sources.doubt(peer)
+            self._peers.doubt(peer)
             return
-        self._sources.handle_synced(peer)
-        peer_was_complete = self._sources.was_complete_at(peer, at_ms)
+        self._peers.handle_synced(peer)
+        peer_was_complete = self._peers.was_complete_at(peer, at_ms)
 
         match self.phase:
             case BootstrapPhase.DISCOVERING:
@@ -295,20 +294,18 @@ class Bootstrap:
                     self._finish(_SYNCED_REASON)
             case BootstrapPhase.RESTORED:
                 # Without a source, as when all nodes were restored, an incomplete peer has to suffice.
-                if peer_was_complete or (
-                    self._sources.has_fresh_record(peer) and not self._sources.has_source
-                ):
+                if peer_was_complete or (self._peers.has_fresh_record(peer) and not self._peers.has_source):
                     self._finish(_SYNCED_REASON)
 
     def advance(self, now_ms: int) -> None:
         """Apply the timeouts and phase transitions that are due. Call this after every input."""
         self._now_ms = now_ms
-        if self._cluster.joins.unhandled is not None:
-            self._handle_join(self._cluster.joins.take_unhandled(), now_ms)
+        if (join := self._cluster.take_join()) is not None:
+            self._handle_join(join, now_ms)
         if self.is_incomplete:
             if now_ms >= self._hellos_requested_ms + DISCOVERY_MS:
                 self._request_missing_hellos(now_ms)
-            self._sources.stop_awaiting_records_if_due(now_ms)
+            self._peers.stop_awaiting_records_if_due(now_ms)
         elif self.phase is BootstrapPhase.DISCOVERING:
             self._advance_discovery(now_ms)  # if this ends the phase, the next one advances below
         match self.phase:
@@ -320,8 +317,8 @@ class Bootstrap:
                 self._advance_confirming(now_ms)
             case BootstrapPhase.COPYING:
                 self._advance_copying(now_ms)
-            case BootstrapPhase.RESTORED:
-                self._advance_restored(now_ms)
+            case BootstrapPhase.RESTORED if self._is_sole_survivor(now_ms):
+                self._finish("there is no other node to catch up with")
 
     # -- outputs
 
@@ -350,9 +347,7 @@ class Bootstrap:
         is_announced = {*self._table.local_member.troubles} & BOOTSTRAP_PROBLEMS == {*self.health_problems}
         assert is_announced, "the bootstrap phase is not announced"
         serves_partial_data = (
-            self.phase is BootstrapPhase.COPYING
-            and self._copy.source_wait.has_timed_out
-            and self._sources.has_source
+            self.phase is BootstrapPhase.COPYING and self._copy.has_timed_out and self._peers.has_source
         )
         assert not serves_partial_data, "partial data is served although a source is reachable"
 
@@ -379,7 +374,7 @@ class Bootstrap:
     def _advance_confirming(self, now_ms: int) -> None:
         """Finish once peers have been live for a while, and none has given this node a reason to copy."""
         # A peer that is bootstrapping may know of data elsewhere.
-        if now_ms >= self._phase_started_ms + DISCOVERY_MS and not self._sources.has_bootstrapping_peer:
+        if now_ms >= self._phase_started_ms + DISCOVERY_MS and not self._peers.has_bootstrapping_peer:
             self._finish(reason=None)
 
     def _must_copy(self) -> bool:
@@ -411,7 +406,6 @@ class Bootstrap:
         """
         self._hellos_requested_ms = now_ms
         self._peers.handle_cluster_changed()
-        self._sources.handle_cluster_changed()
         if self.phase is not BootstrapPhase.RESTORED:
             keeps_serving = join.was_established and self._is_serving_normally()
             data_holder = "the cluster that this node has joined"
@@ -432,7 +426,7 @@ class Bootstrap:
         # The peers that a newcomer has met may have just joined too, and begun copies that their member
         # records do not show yet.
         fellow_newcomers = tuple(self._peers.hellos) if self._cluster.is_newcomer else ()
-        self._sources.await_fresh_records(fellow_newcomers, now_ms)
+        self._peers.await_fresh_records(fellow_newcomers, now_ms)
         self.stage_metadata()
         self.handle_members(now_ms)
         # A node that serves while it copies cannot yet tell an absent key from one that it has not copied.
@@ -443,16 +437,25 @@ class Bootstrap:
     # -- waiting for a source
 
     def _advance_copying(self, now_ms: int) -> None:
-        if self._sources.has_source:
-            self._copy.source_wait.restart(now_ms)  # the timeout counts only the time without a source
+        if self._peers.has_source:
+            self._copy.restart_wait(now_ms)  # the timeout counts only the time without a source
         elif self._copy.may_source_appear():
-            self._copy.source_wait.escalate_if_due(now_ms)
+            self._copy.escalate_if_due(now_ms)
         else:
             self._finish("there is no other node to catch up with")
 
-    def _advance_restored(self, now_ms: int) -> None:
-        if self._survivor_wait.is_sole_survivor(started_ms=self._phase_started_ms, now_ms=now_ms):
-            self._finish("there is no other node to catch up with")
+    def _is_sole_survivor(self, now_ms: int) -> bool:
+        """Return True if no node can have newer data than the backup from which this one was restored."""
+        if self._rejected_ms is not None and now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS:
+            return False  # a peer that rejects connections is still running
+        others = self._peers.other_members()
+        if any(peer.claim.is_present for peer in others):
+            return False  # SWIM considers a member alive or suspect
+        if not self._peers.has_seeds():
+            return True  # no member is up, and there is no other address to try
+        if not others:
+            return False  # a node that knows no members waits for its seeds without a time limit
+        return now_ms >= self._phase_started_ms + SOURCE_TIMEOUT_MS
 
     def _request_missing_hellos(self, now_ms: int) -> None:
         """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""

@@ -1,15 +1,27 @@
-"""What a bootstrapping node knows about its peers, and how long it waits for them.
+"""What a bootstrapping node knows about its peers, and how long an empty node waits for its seeds.
 
-``BootstrapPeers`` records which peers exist and have data, and ``SourceTracker`` which of them are complete.
+If a sync with a peer that is still copying ended the bootstrap, this node would mistake part of the data
+for all of it. So a sync *counts* only if ``was_complete_at`` agrees. Looking at the peer's member record
+when the sync ends is not enough. Suppose that B copies from time 1000 to 5000:
 
-A bootstrapping node serves no clients, so it must not wait forever for nodes that are lost. ``SeedWait``
-limits the wait of an empty node, ``SourceWait`` that of a copying node, and ``SurvivorWait`` that of a
-restored one.
+1. The record may be too new. A sync that covers what B had at 4000 must not count, even if it ends at
+   6000::
+
+       time   B's record shows   B is                  syncs that count
+       0      no bootstrap       assumed complete      all
+       1000   a bootstrap        in doubt              none
+       5000   no bootstrap       complete since 5000   those from 5000 on
+
+2. The record may be too old, because gossip takes time. If B's Hello reveals the bootstrap first, that
+   also puts B in doubt.
+3. Just after a restart or a join, this node has to expect old records. While B is in ``awaited_records``,
+   no sync with it counts in any state.
+
+When a doubt or that wait ends, new syncs are requested in place of those that did not count.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from enum import Enum, auto
-from typing import NamedTuple
+from math import inf
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING
@@ -27,7 +39,7 @@ DISCOVERY_MS = 1_000
 CONNECT_MS_MAX = 20_000
 """How long an empty node waits while it is connecting to a seed. Covers the DNS and connect timeouts."""
 SOURCE_TIMEOUT_MS = 30_000
-"""How long a copying or restored node waits without a source before it serves the data that it has."""
+"""How long a copying or restored node waits for a source, which may be lost, before it serves its data."""
 
 
 def reports_complete(peer: TrackedMember) -> bool:
@@ -36,18 +48,29 @@ def reports_complete(peer: TrackedMember) -> bool:
 
 
 class BootstrapPeers:
-    """The peers that this node has met during its bootstrap, and which of them have data.
+    """The peers that this node has met during its bootstrap, and which of them have data or are complete.
 
     A peer can gain data without a new Hello. If B's Hello announces none, but its member record then shows a
     copy in progress and later its end, B has data.
     """
 
     def __init__(
-        self, table: MemberTable, cluster_check: ClusterCheck, scheduler: ExchangeScheduler, *, has_rows: bool
+        self,
+        table: MemberTable,
+        cluster_check: ClusterCheck,
+        scheduler: ExchangeScheduler,
+        *,
+        has_rows: bool,
+        is_local_incomplete: Callable[[], bool],
+        is_local_serving: Callable[[], bool],
     ) -> None:
         self._table = table
         self._cluster_check = cluster_check
         self._scheduler = scheduler
+        self._is_local_incomplete = is_local_incomplete
+        """Returns True while this node is copying, or catching up after a restore."""
+        self._is_local_serving = is_local_serving
+        """Returns True while this node serves provisionally, having found nothing to copy so far."""
         self.had_rows_before_peers = has_rows
         """True if this node already had rows of its own before it met any peer."""
         self.hellos: dict[Address, Hello] = {}
@@ -58,6 +81,14 @@ class BootstrapPeers:
         """The peers that were copying when they were last checked."""
         self._synced_without_rows: set[Address] = set()
         """The peers that announced data, but with which a full sync left this node empty."""
+        self._complete_since_ms: dict[Address, float] = {}
+        """When each peer became complete, or infinity while it is in doubt. Others are assumed complete."""
+        self.has_source = False
+        self.has_bootstrapping_peer = False
+        """True while the member record of a live peer shows a bootstrap."""
+        self.awaited_records: frozenset[Address] = frozenset()
+        """The peers whose member records may be out of date until ``records_due_ms``."""
+        self.records_due_ms = 0
 
     # -- which peers exist
 
@@ -108,19 +139,8 @@ class BootstrapPeers:
         """Return True if a peer has announced data in its Hello, and its member record has not arrived."""
         return bool(self._with_data - self.member_addresses())
 
-    def record_hello(self, sender: Address, hello: Hello) -> None:
-        self.hellos[sender] = hello
-        if hello.has_data:
-            self._with_data.add(sender)
-
     def assume_live_peers_have_data(self) -> None:
         self._with_data.update(self.live_addresses())
-
-    def record_complete(self, address: Address) -> None:
-        """Record that a peer is complete. If it was copying before, it has data, whatever its Hello said."""
-        if address in self._copying:
-            self._copying.remove(address)
-            self._with_data.add(address)
 
     def handle_bootstrap_finished(self) -> None:
         self.hellos.clear()
@@ -142,7 +162,7 @@ class BootstrapPeers:
     def record_sync_without_rows(self, address: Address) -> None:
         self._synced_without_rows.add(address)
 
-    def record_copying(self, address: Address, now_ms: int) -> None:
+    def _record_copying(self, address: Address, now_ms: int) -> None:
         if address in self._copying:
             return
         self._copying.add(address)
@@ -151,106 +171,35 @@ class BootstrapPeers:
         for synced in sorted(self._synced_without_rows):
             self._scheduler.request(synced, now_ms)
 
-    def handle_cluster_changed(self) -> None:
-        """Discount the syncs so far, because they took place in this node's former cluster."""
-        self._synced_without_rows.clear()
-
-
-# -- which peers are complete
-
-
-class _State(Enum):
-    ASSUMED_COMPLETE = auto()
-    IN_DOUBT = auto()
-    BECAME_COMPLETE = auto()
-
-
-class _PeerStatus(NamedTuple):
-    state: _State
-    became_complete_ms: int = 0
-
-
-_INITIAL_STATUS = _PeerStatus(_State.ASSUMED_COMPLETE)
-
-
-class SourceTracker:
-    """Tracks which peers are complete, and since when.
-
-    If a sync with a peer that is still copying ended the bootstrap, this node would mistake part of the data
-    for all of it. So a sync *counts* only if ``was_complete_at`` agrees. Looking at the peer's member record
-    when the sync ends is not enough. Suppose that B copies from time 1000 to 5000:
-
-    1. The record may be too new. A sync that covers what B had at 4000 must not count, even if it ends at
-       6000::
-
-           time   B's record shows   B's state                        syncs that count
-           0      no bootstrap       ASSUMED_COMPLETE (the default)   all
-           1000   a bootstrap        IN_DOUBT                         none
-           5000   no bootstrap       BECAME_COMPLETE                  those from 5000 on
-
-    2. The record may be too old, because gossip takes time. If B's Hello reveals the bootstrap first, that
-       also puts B in doubt.
-    3. Just after a restart or a join, this node has to expect old records. While B is in ``awaited_records``,
-       no sync with it counts in any state.
-
-    When a doubt or that wait ends, new syncs are requested in place of those that did not count.
-    """
-
-    def __init__(
-        self,
-        table: MemberTable,
-        peers: BootstrapPeers,
-        scheduler: ExchangeScheduler,
-        *,
-        is_local_incomplete: Callable[[], bool],
-        is_local_serving: Callable[[], bool],
-    ) -> None:
-        self._table = table
-        self._peers = peers
-        self._scheduler = scheduler
-        self._is_local_incomplete = is_local_incomplete
-        """Returns True while this node is copying, or catching up after a restore."""
-        self._is_local_serving = is_local_serving
-        """Returns True while this node serves provisionally, having found nothing to copy so far."""
-        self._statuses: dict[Address, _PeerStatus] = {}
-        self.has_source = False
-        self.has_bootstrapping_peer = False
-        """True while the member record of a live peer shows a bootstrap."""
-        self.awaited_records: frozenset[Address] = frozenset()
-        """The peers whose member records may be out of date until ``records_due_ms``."""
-        self.records_due_ms = 0
+    # -- which peers are complete
 
     def has_fresh_record(self, address: Address) -> bool:
         return address not in self.awaited_records
 
     def was_complete_at(self, address: Address, at_ms: int) -> bool:
-        if not self.has_fresh_record(address):
-            return False
-        status = self._statuses.get(address, _INITIAL_STATUS)
-        if status.state is _State.BECAME_COMPLETE:
-            return at_ms >= status.became_complete_ms
-        return status.state is _State.ASSUMED_COMPLETE
-
-    # -- inputs
+        return self.has_fresh_record(address) and at_ms >= self._complete_since_ms.get(address, -inf)
 
     def handle_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
         """Record a Hello, and check the peers again if it says anything new."""
-        is_new_replica = self._peers.replica_at(sender) != hello.sender.replica
-        has_new_data = hello.has_data and not self._peers.has_data(sender)
+        is_new_replica = self.replica_at(sender) != hello.sender.replica
+        has_new_data = hello.has_data and not self.has_data(sender)
         was_contradicted = self._hello_contradicts_record(sender)
-        self._peers.record_hello(sender, hello)
+        self.hellos[sender] = hello
+        if hello.has_data:
+            self._with_data.add(sender)
         if is_new_replica or has_new_data or was_contradicted != self._hello_contradicts_record(sender):
             self.refresh(now_ms)
 
     def handle_synced(self, address: Address) -> None:
         """Doubt the partner of an exchange if it is bootstrapping, down or not yet a member."""
-        replica = self._peers.replica_at(address)
+        replica = self.replica_at(address)
         if not any(peer.member.replica == replica and reports_complete(peer) for peer in self._table.live()):
             self.doubt(address)
 
     def handle_cluster_changed(self) -> None:
-        """Doubt all live peers. Having been complete in this node's former cluster proves nothing."""
-        self._statuses.clear()
+        """Discount the syncs and doubt all live peers: what held in the former cluster proves nothing."""
+        self._synced_without_rows.clear()
+        self._complete_since_ms.clear()
         for peer in self._table.live():
             self.doubt(peer.member.peer)
 
@@ -264,14 +213,16 @@ class SourceTracker:
                 self.has_bootstrapping_peer = True
                 self.doubt(address)
                 if DATA_INCOMPLETE in peer.member.troubles:  # it is copying, not just looking for data
-                    self._peers.record_copying(address, now_ms)
-            elif not self._peers.has_hello_from(peer):
+                    self._record_copying(address, now_ms)
+            elif not self.has_hello_from(peer):
                 continue  # no Hello yet, or another replica has taken over its address
             elif self._hello_contradicts_record(address):
                 self.doubt(address)
             else:
-                self._peers.record_complete(address)  # if it was seen copying, it now has data
-                self.has_source |= self._peers.has_data(address)
+                if address in self._copying:  # it now has data, whatever its Hello said
+                    self._copying.remove(address)
+                    self._with_data.add(address)
+                self.has_source |= self.has_data(address)
                 self._end_doubt(address, now_ms)
 
     # -- waiting for fresh member records
@@ -286,19 +237,19 @@ class SourceTracker:
             self.awaited_records = frozenset()
             self._scheduler.request_each(now_ms)  # repeat the exchanges that did not count
 
-    # -- transitions
+    # -- doubt
 
     def doubt(self, address: Address) -> None:
         """Discount the exchanges with a peer until ``refresh`` finds it complete."""
-        self._statuses[address] = _PeerStatus(_State.IN_DOUBT)
+        self._complete_since_ms[address] = inf
 
     def _end_doubt(self, address: Address, now_ms: int) -> None:
-        if self._statuses.get(address, _INITIAL_STATUS).state is not _State.IN_DOUBT:
+        if self._complete_since_ms.get(address) != inf:
             return
-        self._statuses[address] = _PeerStatus(_State.BECAME_COMPLETE, now_ms)
+        self._complete_since_ms[address] = now_ms
         # Skip the exchange if neither side knows of any data. Otherwise, empty nodes that start together
         # would each sync with all the others.
-        is_nothing_to_copy = not self._peers.has_data(address) and self._is_local_serving()
+        is_nothing_to_copy = not self.has_data(address) and self._is_local_serving()
         if not is_nothing_to_copy:
             self._scheduler.request(address, now_ms)
 
@@ -309,9 +260,9 @@ class SourceTracker:
         """
         if not self._is_local_incomplete():
             return False  # this node has no copy in progress that a wrong record could end too early
-        if not self._peers.has_same_cluster_id(address):
+        if not self.has_same_cluster_id(address):
             return True  # the peer is complete only with respect to another cluster
-        hello = self._peers.hellos[address]
+        hello = self.hellos[address]
         if hello.incomplete_version == 0:
             return False
         # If the Hello says "copying as of version 7", a record of version 6 predates the copy, and only 8 or
@@ -319,16 +270,6 @@ class SourceTracker:
         incomplete_as_of = (hello.sender.generation, hello.incomplete_version)
         member = self._table.find(hello.sender.replica)
         return member is None or (member.generation, member.version) <= incomplete_as_of
-
-
-# -- how long to wait
-
-
-class _Phase(Enum):
-    FIRST_ATTEMPT = auto()
-    """The first ``DISCOVERY_MS``, in which a delay is normal."""
-    RETRYING = auto()
-    """The wait has been logged, and Hellos are being repeated."""
 
 
 class SeedWait:
@@ -369,8 +310,8 @@ class SeedWait:
         self._send_hello = send_hello
         self._wait_for_seeds_ms = 0 if discovery.has_ever_had_data else wait_for_seeds_ms
         """The duration given by ``--wait-for-seeds``, or 0 if it is unset or does not apply."""
-        self._phase = _Phase.FIRST_ATTEMPT
-        self._next_retry_ms = 0
+        self._next_retry_ms: int | None = None
+        """None during the first ``DISCOVERY_MS``, in which a delay is normal."""
         self.connecting_seeds: Sequence[Address] = ()
         """The seeds that may still respond: their DNS lookup is running, or a connection may yet succeed."""
 
@@ -393,14 +334,13 @@ class SeedWait:
         return now_ms >= started_ms + self._timeout_ms()
 
     def next_check_ms(self, *, started_ms: int) -> int:
-        if self._phase is _Phase.FIRST_ATTEMPT:
+        if self._next_retry_ms is None:
             return started_ms + DISCOVERY_MS
         return min(self._next_retry_ms, started_ms + self._timeout_ms())
 
     def retry_if_due(self, now_ms: int) -> None:
         """Send a Hello to the unresponsive seeds every ``DISCOVERY_MS``. The first call logs the wait."""
-        if self._phase is _Phase.FIRST_ATTEMPT:
-            self._phase = _Phase.RETRYING
+        if self._next_retry_ms is None:
             self._log_waiting()
         elif now_ms < self._next_retry_ms:
             return
@@ -459,81 +399,3 @@ class SeedWait:
             "--wait-for-seeds" if timeout_ms == self._wait_for_seeds_ms else "--wait-for-seeds raises it"
         )
         return f"{timeout_ms / 1_000:g} s ({setting})"
-
-
-class _Stage(Enum):
-    WAITING = auto()
-    SYNCING_WITH_OTHERS = auto()
-    TIMED_OUT = auto()
-
-
-class SourceWait:
-    """Escalates step by step while a copying node has no source.
-
-    After ``DISCOVERY_MS``, the node syncs with its other peers. After ``SOURCE_TIMEOUT_MS``, it serves the
-    keys that it has. When a source returns, it becomes unready again and copies the rest.
-    """
-
-    def __init__(self, scheduler: ExchangeScheduler, effects: EffectQueue, now_ms: int) -> None:
-        self._scheduler = scheduler
-        self._effects = effects
-        self._stage = _Stage.WAITING
-        self._started_ms = now_ms
-
-    @property
-    def has_timed_out(self) -> bool:
-        """True if the node should serve its partial data."""
-        return self._stage is _Stage.TIMED_OUT
-
-    def restart(self, now_ms: int) -> None:
-        """Start over, because a copy begins or a source is reachable."""
-        self._stage = _Stage.WAITING
-        self._started_ms = now_ms
-
-    def escalate_if_due(self, now_ms: int) -> None:
-        """Take the next step if it is due. Call this only while there is no source."""
-        waited_ms = now_ms - self._started_ms
-        if self._stage is _Stage.WAITING and waited_ms >= DISCOVERY_MS:
-            # All nodes may be copying. The bootstrap detects that, but only after an anti-entropy exchange.
-            self._stage = _Stage.SYNCING_WITH_OTHERS
-            self._scheduler.request_each(now_ms)  # with every peer, or a random one in a large cluster
-        elif not self.has_timed_out and waited_ms >= SOURCE_TIMEOUT_MS:
-            self._stage = _Stage.TIMED_OUT
-            self._effects.log(
-                "copy-incomplete",
-                reason="no node with a complete copy is reachable, so this node serves only the keys that it"
-                " has; restore the connection or, if those nodes are permanently lost, run"
-                " `kvgossip declare-complete`",
-            )
-
-    def next_step_ms(self) -> int | None:
-        match self._stage:
-            case _Stage.WAITING:
-                return self._started_ms + DISCOVERY_MS
-            case _Stage.SYNCING_WITH_OTHERS:
-                return self._started_ms + SOURCE_TIMEOUT_MS
-        return None
-
-
-class SurvivorWait:
-    """Decides when a restored node may conclude that no other node has survived."""
-
-    def __init__(self, peers: BootstrapPeers) -> None:
-        self._peers = peers
-        self._rejected_ms: int | None = None
-
-    def handle_rejected(self, now_ms: int) -> None:
-        self._rejected_ms = now_ms
-
-    def is_sole_survivor(self, *, started_ms: int, now_ms: int) -> bool:
-        """Return True if no node can have newer data than the backup. The wait began at ``started_ms``."""
-        if self._rejected_ms is not None and now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS:
-            return False  # a peer that rejects connections is still running
-        others = self._peers.other_members()
-        if any(peer.claim.is_present for peer in others):
-            return False  # SWIM considers a member alive or suspect
-        if not self._peers.has_seeds():
-            return True  # no member is up, and there is no other address to try
-        if not others:
-            return False  # a node that knows no members waits for its seeds without a time limit
-        return now_ms >= started_ms + SOURCE_TIMEOUT_MS

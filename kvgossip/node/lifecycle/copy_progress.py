@@ -16,16 +16,43 @@ they would tell clients that key 7 does not exist. So a node keeps waiting for a
 Only the syncs since the last of these reasons ended are counted.
 """
 
+import struct
+from enum import Enum, auto
+
+from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.interface.effects import EffectQueue
-from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, BootstrapPeers, SourceWait, reports_complete
-from kvgossip.node.membership.local_cluster import META_BOOTSTRAP_SOURCE, Introducer, IntroducerRecord
+from kvgossip.node.lifecycle.bootstrap_peers import (
+    DISCOVERY_MS,
+    SOURCE_TIMEOUT_MS,
+    BootstrapPeers,
+    reports_complete,
+)
+from kvgossip.node.membership.local_cluster import Introducer
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
+
+META_BOOTSTRAP_SOURCE = "bootstrap-source"
+"""The metadata key under which a copying node stores its introducer, and whether it keeps serving.
+
+The introducer may fall silent before it becomes a member. Without this record, a restarted node that knows
+only other bootstrapping nodes would conclude that no complete copy exists, and would accept its partial copy.
+"""
+_SOURCE_HEADER = struct.Struct(">Q??")
+
+
+class _Stage(Enum):
+    """How far the wait for a source has escalated. It starts over whenever a source is reachable."""
+
+    WAITING = auto()
+    SYNCING_WITH_OTHERS = auto()
+    """After ``DISCOVERY_MS``, the node syncs with its other peers."""
+    TIMED_OUT = auto()
+    """After ``SOURCE_TIMEOUT_MS``, it serves the keys that it has, until a source returns."""
 
 
 class CopyProgress:
@@ -45,12 +72,14 @@ class CopyProgress:
     ) -> None:
         """``is_resumed`` is True if a restart interrupted the copy. Otherwise it begins with ``begin``."""
         self._store = store
+        self._effects = effects
         self._table = table
         self._discovery = discovery
         self._peers = peers
         self._scheduler = scheduler
         self._started_ms = now_ms
-        self.source_wait = SourceWait(scheduler, effects, now_ms)
+        self._stage = _Stage.WAITING
+        self._waiting_since_ms = now_ms
         self._is_resumed = is_resumed
         self._synced: set[ReplicaId] = set()
         """The peers that this node has synced with since it became clear that no complete copy exists."""
@@ -58,11 +87,11 @@ class CopyProgress:
         self._keeps_serving = False
         """True if two clusters merged, and this node stays ready for the clients that it already had."""
         if is_resumed and (stored := store.get_meta(META_BOOTSTRAP_SOURCE)) is not None:
-            self._introducer, self._keeps_serving = IntroducerRecord.decode(stored)
+            self._introducer, self._keeps_serving = _decode_source(stored)
 
     @property
     def may_serve_partial_data(self) -> bool:
-        return self._keeps_serving or self.source_wait.has_timed_out
+        return self._keeps_serving or self.has_timed_out
 
     def may_source_appear(self) -> bool:
         return self._introducer is not None or self._peers.may_another_node_exist()
@@ -71,7 +100,8 @@ class CopyProgress:
         """Return the value to store under ``META_BOOTSTRAP_SOURCE``, if there is any."""
         if self._introducer is None:
             return None
-        return IntroducerRecord(self._introducer, self._keeps_serving).encode()
+        address, replica, joined_first = self._introducer
+        return _SOURCE_HEADER.pack(replica, joined_first, self._keeps_serving) + address.encode()
 
     def begin(self, introducer: Introducer | None, now_ms: int, *, keeps_serving: bool) -> None:
         """Begin a copy, in place of any that is in progress."""
@@ -79,7 +109,7 @@ class CopyProgress:
         self._keeps_serving = keeps_serving
         self._started_ms = now_ms
         self._synced.clear()
-        self.source_wait.restart(now_ms)
+        self.restart_wait(now_ms)
 
     def record_sync(self, peer: Address, *, peer_was_complete: bool, at_ms: int, now_ms: int) -> bool:
         """Record that this node has all that ``peer`` had at ``at_ms``. Return True if the copy is done."""
@@ -97,6 +127,40 @@ class CopyProgress:
     def handle_bootstrap_finished(self) -> None:
         self._is_resumed = False
         self._synced.clear()
+
+    # -- waiting for a source
+
+    @property
+    def has_timed_out(self) -> bool:
+        return self._stage is _Stage.TIMED_OUT
+
+    def restart_wait(self, now_ms: int) -> None:
+        self._stage = _Stage.WAITING
+        self._waiting_since_ms = now_ms
+
+    def escalate_if_due(self, now_ms: int) -> None:
+        """Take the next step if it is due. Call this only while there is no source."""
+        waited_ms = now_ms - self._waiting_since_ms
+        if self._stage is _Stage.WAITING and waited_ms >= DISCOVERY_MS:
+            # All nodes may be copying. The bootstrap detects that, but only after an anti-entropy exchange.
+            self._stage = _Stage.SYNCING_WITH_OTHERS
+            self._scheduler.request_each(now_ms)  # with every peer, or a random one in a large cluster
+        elif not self.has_timed_out and waited_ms >= SOURCE_TIMEOUT_MS:
+            self._stage = _Stage.TIMED_OUT
+            self._effects.log(
+                "copy-incomplete",
+                reason="no node with a complete copy is reachable, so this node serves only the keys that it"
+                " has; restore the connection or, if those nodes are permanently lost, run"
+                " `kvgossip declare-complete`",
+            )
+
+    def next_step_ms(self) -> int | None:
+        match self._stage:
+            case _Stage.WAITING:
+                return self._waiting_since_ms + DISCOVERY_MS
+            case _Stage.SYNCING_WITH_OTHERS:
+                return self._waiting_since_ms + SOURCE_TIMEOUT_MS
+        return None
 
     # -- merging the partial copies
 
@@ -164,7 +228,7 @@ class CopyProgress:
             return True  # it may have been a seed that has not responded and is not a member
         # It may have been a member that is still copying. Allow 30 seconds for such a member to finish.
         # Without a limit, nodes that restarted together would wait for each other forever.
-        return not self.source_wait.has_timed_out
+        return not self.has_timed_out
 
     def _may_have_all_data(self, peer: TrackedMember, live_addresses: set[Address]) -> bool:
         if peer.is_forgotten or not reports_complete(peer):
@@ -173,3 +237,13 @@ class CopyProgress:
             return not self._peers.is_known_empty(peer)
         # An unreachable member may return with its data, unless a live member has taken its address.
         return peer.member.peer not in live_addresses
+
+
+def _decode_source(raw: bytes) -> tuple[Introducer, bool]:
+    """Invert ``CopyProgress.encode``. Raises ``EncodingError``."""
+    try:
+        replica, joined_first, keeps_serving = _SOURCE_HEADER.unpack_from(raw)
+        address = Address(raw[_SOURCE_HEADER.size :].decode())
+    except (struct.error, UnicodeDecodeError):
+        raise EncodingError("the bootstrap record in the data directory is corrupt") from None
+    return Introducer(address, ReplicaId(replica), joined_first), keeps_serving

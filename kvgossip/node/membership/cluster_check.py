@@ -3,7 +3,7 @@
 If a peer's Hello carries another cluster ID, the first matching rule applies:
 
 1. If this node took its identity from that peer and knows no members yet, it follows the peer.
-2. If neither node has a reason to merge, the peer is rejected (``MergeRules``).
+2. If neither node has a reason to merge, the peer is rejected (``_may_merge``).
 3. If the peer is a non-member with data, and this cluster is older and much larger, its identity is kept.
 4. A node with data beats an empty one, a settled node beats an unsettled one, and in a tie the older ID wins
    (``Contender``).
@@ -38,6 +38,15 @@ matched the two, it does not recognize the seed, and rejects its Hello.
 """
 
 
+class Verdict(Enum):
+    REJECT = auto()
+    """The two clusters stay apart."""
+    KEEP = auto()
+    """The peer has this node's identity, or is expected to adopt it."""
+    ADOPT = auto()
+    """This node must adopt the peer's identity."""
+
+
 class ClusterCheck:
     """Describes this node's cluster in outgoing Hellos, and admits or rejects the senders of others."""
 
@@ -53,19 +62,23 @@ class ClusterCheck:
         self.seed_discovery = seed_discovery
         self._table = table
         self._store = store
-        self._rules = MergeRules(table, seed_discovery)
+        self._effects = effects
         self.foreign_nodes = ForeignNodes(effects, seed_discovery, cluster_name=local_cluster.name)
-        self._arbiter = IdentityArbiter(local_cluster, seed_discovery, self._rules, table, store, effects)
+        self._join_targets: list[Address] = []
+        self._merging_process: StartNumber | None = None
+        """The run of the peer with which a merge may continue, although this node settled during it."""
+        self._last_merged_id = b""
+        """The ID of the last cluster that merged with this one, so that each merge is logged once."""
 
     @property
     def contact_addresses(self) -> Sequence[Address]:
         """The seeds and the targets of ``kvgossip join``."""
-        return (*self.seed_discovery.seeds, *self._rules.join_targets)
+        return (*self.seed_discovery.seeds, *self._join_targets)
 
     def add_join_target(self, address: Address) -> None:
         """Record an operator's request to merge with the cluster of the node at ``address``."""
-        if address not in self._rules.join_targets:
-            self._rules.join_targets.append(address)
+        if address not in self._join_targets:
+            self._join_targets.append(address)
 
     def check_invariants(self) -> None:
         self.local_cluster.check_invariants()
@@ -85,7 +98,7 @@ class ClusterCheck:
         """
         identity, member = self.local_cluster.identity, self._table.local_member
         peer_process = hello.receiver_start  # identifies the last known run of the peer's process
-        is_unconditional = self._rules.is_unconditional(to, admitted_replica, peer_process)
+        is_unconditional = self._is_unconditional(to, admitted_replica, peer_process)
         has_partial_copy = DATA_INCOMPLETE in member.troubles
         return replace(
             hello,
@@ -118,7 +131,7 @@ class ClusterCheck:
         ``local_start`` identifies this run of the process, so that a merge proposed to an earlier run at this
         address is ignored.
         """
-        verdict = self._arbiter.decide(sender, hello, local_start)
+        verdict = self._decide(sender, hello, local_start)
         if verdict is Verdict.REJECT:
             self.foreign_nodes.record(sender, hello.cluster, now_ms)
             return False
@@ -141,50 +154,18 @@ class ClusterCheck:
         # Merkle trees are comparable only under the same hash key, so one side may have to rehash first.
         return hello.digest_seed == self._store.digest_seed
 
+    # -- the verdict on a Hello
 
-# -- the verdict on a Hello
-
-
-class Verdict(Enum):
-    REJECT = auto()
-    """The two clusters stay apart."""
-    KEEP = auto()
-    """The peer has this node's identity, or is expected to adopt it."""
-    ADOPT = auto()
-    """This node must adopt the peer's identity."""
-
-
-class IdentityArbiter:
-    """Applies the four rules of this module to each Hello."""
-
-    def __init__(
-        self,
-        cluster: LocalCluster,
-        discovery: SeedDiscovery,
-        rules: "MergeRules",
-        table: MemberTable,
-        store: Store,
-        effects: EffectQueue,
-    ) -> None:
-        self._cluster = cluster
-        self._discovery = discovery
-        self._rules = rules
-        self._table = table
-        self._store = store
-        self._effects = effects
-        self._last_merged_id = b""
-        """The ID of the last cluster that merged with this one, so that each merge is logged once."""
-
-    def decide(self, sender: Address, hello: Hello, local_start: StartNumber) -> Verdict:
+    def _decide(self, sender: Address, hello: Hello, local_start: StartNumber) -> Verdict:
         """Return the verdict on a Hello. Rule 3 may settle this node."""
-        local = self._cluster.as_contender()
+        local = self.local_cluster.as_contender()
         remote = Contender(ClusterIdentity(hello.cluster, hello.digest_seed), hello.discovery, hello.has_data)
         if remote.identity.id == local.identity.id:
             # The hash keys may still differ, as after a restore.
             return Verdict.ADOPT if remote.beats(local) else Verdict.KEEP
         if self._is_only_link_to_cluster(hello.sender.replica):
             return Verdict.ADOPT  # rule 1
-        if not self._rules.allows(sender, hello, local_start=local_start, is_settled=local.is_settled):
+        if not self._may_merge(sender, hello, local_start, is_settled=local.is_settled):
             return Verdict.REJECT  # rule 2
         return self._resolve_merge(sender, hello, local=local, remote=remote)
 
@@ -208,7 +189,7 @@ class IdentityArbiter:
         If that peer's cluster then changes its identity, this node follows it. Being settled, it would
         otherwise refuse, and be left alone with an identity that the others have given up.
         """
-        return self._cluster.was_introduced_by(replica) and not self._table.peers
+        return self.local_cluster.was_introduced_by(replica) and not self._table.peers
 
     def _is_older_and_much_larger(self, local: Contender, remote: Contender, remote_row_count: int) -> bool:
         is_size_known = remote_row_count > 0
@@ -222,8 +203,9 @@ class IdentityArbiter:
         identity to any settled cluster, even a new and tiny one. This node's next Hello says that it is
         settled, so the peer sees a tie under rule 4, and adopts the older ID.
         """
-        self._rules.continue_merge_with(peer_process)  # two settled nodes would normally stay apart
-        self._discovery.settle()
+        # A merge takes several Hellos, each is checked anew, and two settled nodes would normally stay apart.
+        self._merging_process = peer_process
+        self.seed_discovery.settle()
 
     def _log_cluster_merge(self, sender: Address, remote: ClusterIdentity) -> None:
         """Log that two separate clusters with data are merging, which may surprise their operators."""
@@ -236,45 +218,27 @@ class IdentityArbiter:
                 " which is now being merged",
             )
 
+    # -- reasons to merge (rule 2)
 
-class MergeRules:
-    """Decides whether this node may merge with a peer that has a different cluster ID.
+    def _may_merge(self, sender: Address, hello: Hello, local_start: StartNumber, is_settled: bool) -> bool:
+        """Return True if either node has a valid reason to merge. ``is_settled`` describes this node.
 
-    Two nodes merge if either has a reason to. There are two kinds of reason:
+        * The peer is one of its seeds. This never merges two settled nodes.
+        * An *unconditional* reason, such as an operator's ``kvgossip join``, merges even those.
 
-    * The peer is one of its seeds. This never merges two settled nodes.
-    * An *unconditional* reason, such as an operator's ``kvgossip join``, merges even those.
-
-    Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
-    proposes the merge in its Hello, and says whether its reason is unconditional.
-    """
-
-    def __init__(self, table: MemberTable, discovery: SeedDiscovery) -> None:
-        self._table = table
-        self._discovery = discovery
-        self.join_targets: list[Address] = []
-        """The addresses that an operator has passed to ``kvgossip join``."""
-        self._merging_process: StartNumber | None = None
-
-    def continue_merge_with(self, process: StartNumber) -> None:
-        """Keep allowing a merge that has begun, although this node is about to settle.
-
-        A merge takes several Hellos, and each is checked anew. ``process`` identifies the peer's current run.
+        Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
+        proposes the merge in its Hello, and says whether its reason is unconditional.
         """
-        self._merging_process = process
-
-    def allows(self, sender: Address, hello: Hello, *, local_start: StartNumber, is_settled: bool) -> bool:
-        """Return True if either node has a valid reason to merge. ``is_settled`` describes this node."""
         return (
-            self.is_unconditional(sender, hello.sender.replica, hello.sender.start_number)
+            self._is_unconditional(sender, hello.sender.replica, hello.sender.start_number)
             or self._is_eligible_seed(sender, hello, is_settled=is_settled)
             or _is_valid_proposal(hello, local_start, is_settled=is_settled)
         )
 
-    def is_unconditional(self, address: Address, replica: ReplicaId | None, process: StartNumber) -> bool:
+    def _is_unconditional(self, address: Address, replica: ReplicaId | None, process: StartNumber) -> bool:
         """Return True if this node and the given peer must merge even if both have settled."""
         is_member = replica in self._table.peers  # the two shared a cluster before their IDs diverged
-        is_join_target = self._discovery.is_among(address, self.join_targets)
+        is_join_target = self.seed_discovery.is_among(address, self._join_targets)
         return is_member or is_join_target or process == self._merging_process
 
     def _is_eligible_seed(self, sender: Address, hello: Hello, *, is_settled: bool) -> bool:
@@ -287,9 +251,9 @@ class MergeRules:
             ALONE, with data              only if a member has its address and name
             SETTLED (always with data)    no
         """
-        if not self._discovery.is_seed(sender):
+        if not self.seed_discovery.is_seed(sender):
             return False
-        if self._discovery.is_restored:
+        if self.seed_discovery.is_restored:
             return False  # an operator who tests a backup must not join the live cluster by accident
         if not is_settled:
             return True

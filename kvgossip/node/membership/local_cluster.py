@@ -10,12 +10,11 @@ An adoption has three steps:
    of them then decides whether to adopt the identity too.
 """
 
-import struct
 from collections.abc import Iterable
 from random import Random
 from typing import NamedTuple
 
-from kvgossip.errors import EncodingError, StoreError
+from kvgossip.errors import StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
@@ -27,10 +26,6 @@ from kvgossip.wire.messages import DiscoveryState
 META_CLUSTER = "cluster"
 META_FORMER_CLUSTER = "former-cluster"
 """The metadata record with the cluster ID that this node gave up when it settled."""
-
-
-META_BOOTSTRAP_SOURCE = "bootstrap-source"
-"""The metadata key of the ``IntroducerRecord``. It exists while the node copies its cluster's data."""
 
 
 class _Adoption(NamedTuple):
@@ -64,7 +59,10 @@ class LocalCluster:
         """The adoption that is between steps 1 and 2."""
         self._peers_to_notify: set[Address] = set()
         self._introducer: Introducer | None = None
-        self.joins = JoinHistory(discovery, former_id=store.get_meta(META_FORMER_CLUSTER))
+        self._former_id = store.get_meta(META_FORMER_CLUSTER)
+        """The ID that this node gave up in the join that settled it (see ``_record_join``)."""
+        self._unhandled_join: Join | None = None
+        self.has_joined_since_startup = False
         self.is_newcomer = False
         """True if this node has adopted the ID or hash key of a cluster with data since startup.
 
@@ -146,8 +144,7 @@ class LocalCluster:
             self._group_commit.handle_reseeded()
         if has_data:
             if adopted.id != self.identity.id:  # otherwise only the hash key changes
-                assert self._introducer is not None
-                self.joins.record(self._introducer, old=self.identity, new=adopted)
+                self._record_join(adopted)
             self.is_newcomer = True
             self._discovery.settle()
         self.identity = adopted
@@ -158,11 +155,16 @@ class LocalCluster:
         peers, self._peers_to_notify = self._peers_to_notify, set()
         return peers
 
+    def take_join(self) -> "Join | None":
+        """Return the last join, unless the bootstrap has already taken it."""
+        join, self._unhandled_join = self._unhandled_join, None
+        return join
+
     def stage(self) -> None:
         """Add the cluster's metadata records to the next commit."""
         self._group_commit.stage_meta(META_CLUSTER, ClusterRecord(self.name, self.identity).encode())
-        if self.joins.former_id is not None:
-            self._group_commit.stage_meta(META_FORMER_CLUSTER, self.joins.former_id)
+        if self._former_id is not None:
+            self._group_commit.stage_meta(META_FORMER_CLUSTER, self._former_id)
         self._discovery.stage()
 
     def check_invariants(self) -> None:
@@ -173,6 +175,32 @@ class LocalCluster:
     @property
     def _planned_cluster_has_data(self) -> bool:
         return self._planned is not None and self._planned.has_data
+
+    def _record_join(self, new: ClusterIdentity) -> None:
+        """Record a join for the bootstrap. Call this before the join settles the node.
+
+        The introducer was in the cluster first, unless this node is returning to an ID that it had before.
+        Suppose that X is older than Y:
+
+        1. A has data under the ID X, but is unsettled because one of its seeds is silent.
+        2. B joins X, which settles it, and starts to copy. It waits for its introducer A.
+        3. A's seed responds, and is settled on Y. So A joins Y, settles, and notes X as its former ID.
+        4. A and B meet again. Both are settled now, so X wins. A joins X, with B as its introducer.
+
+        Both are now copying, and if A waited for B, they would deadlock. But A recognizes its former ID. One
+        such ID is enough: every later join leads to an older ID, so A can never return to Y.
+        """
+        assert self._introducer is not None
+        introducer = self._introducer._replace(joined_first=new.id != self._former_id)
+        # Data alone does not show that a node was in use, because a new node may accept a few writes before
+        # it finds its cluster. Such a node is unsettled, and has the younger ID. A long-running single node
+        # is unsettled too, for lack of peers, so an older ID also counts.
+        is_settled_or_older = self._discovery.is_settled or is_older(self.identity, than=new)
+        was_established = self._discovery.has_ever_had_data and is_settled_or_older
+        self._unhandled_join = Join(introducer, was_established)
+        self.has_joined_since_startup = True
+        if not self._discovery.is_settled:
+            self._former_id = self.identity.id
 
 
 # -- whose identity survives a merge
@@ -229,87 +257,7 @@ class Introducer(NamedTuple):
     """
 
 
-_HEADER = struct.Struct(">Q??")
-
-
-class IntroducerRecord(NamedTuple):
-    """What a node needs to resume its copy after a restart.
-
-    The introducer may fall silent before it becomes a member. Without this record, a restarted node that
-    knows only other bootstrapping nodes would conclude that no complete copy exists, and would accept its
-    partial copy (``node/lifecycle/copy_progress.py``).
-    """
-
-    introducer: Introducer
-    serves_while_copying: bool
-    """True if two clusters merged, and this node stays ready for the clients that it was already serving."""
-
-    def encode(self) -> bytes:
-        address, replica, joined_first = self.introducer
-        return _HEADER.pack(replica, joined_first, self.serves_while_copying) + address.encode()
-
-    @staticmethod
-    def decode(raw: bytes) -> "IntroducerRecord":
-        """Raises ``EncodingError``."""
-        try:
-            replica, joined_first, serves_while_copying = _HEADER.unpack_from(raw)
-            address = Address(raw[_HEADER.size :].decode())
-        except (struct.error, UnicodeDecodeError):
-            raise EncodingError("the bootstrap record in the data directory is corrupt") from None
-        return IntroducerRecord(Introducer(address, ReplicaId(replica), joined_first), serves_while_copying)
-
-
 class Join(NamedTuple):
     introducer: Introducer
     was_established: bool
     """True if clients probably rely on this node already, so that it should keep serving while it copies."""
-
-
-class JoinHistory:
-    """Tells the bootstrap that this node has joined a cluster, and whether it may wait for its introducer.
-
-    The introducer was in the cluster first, unless this node is returning to an ID that it had before.
-    Suppose that X is older than Y:
-
-    1. A has data under the ID X, but is unsettled because one of its seeds is silent.
-    2. B joins X, which settles it, and starts to copy. It waits for its introducer A.
-    3. A's seed responds, and is settled on Y. So A joins Y, settles, and notes ``former_id = X``.
-    4. A and B meet again. Both are settled now, so X wins. A joins X, with B as its introducer.
-
-    Both are now copying, and if A waited for B, they would deadlock. But A recognizes its ``former_id``, and
-    records ``joined_first=False``.
-    """
-
-    def __init__(self, discovery: SeedDiscovery, former_id: bytes | None) -> None:
-        self._discovery = discovery
-        self.former_id = former_id
-        """The ID that this node gave up in the join that settled it (X in the example).
-
-        One ID is enough. Every later join leads to an older ID, so A can never return to Y.
-        """
-        self.unhandled: Join | None = None
-        """The last join, until the bootstrap takes it."""
-        self.has_joined_since_startup = False
-
-    def record(self, introducer: Introducer, *, old: ClusterIdentity, new: ClusterIdentity) -> None:
-        """Record a join. Call this before the join settles the node."""
-        is_returning = new.id == self.former_id
-        introducer = introducer._replace(joined_first=not is_returning)
-        self.unhandled = Join(introducer, self._is_established(old=old, new=new))
-        self.has_joined_since_startup = True
-        if not self._discovery.is_settled:
-            self.former_id = old.id
-
-    def take_unhandled(self) -> Join:
-        join, self.unhandled = self.unhandled, None
-        assert join is not None
-        return join
-
-    def _is_established(self, *, old: ClusterIdentity, new: ClusterIdentity) -> bool:
-        """Return True if this node was probably in use before the join, and not just started for it."""
-        if not self._discovery.has_ever_had_data:
-            return False
-        # Data alone proves little, because a new node may accept a few writes before it finds its cluster.
-        # Such a node is unsettled, and has the younger ID. A long-running single node is unsettled too, for
-        # lack of peers, so an older ID also counts.
-        return self._discovery.is_settled or is_older(old, than=new)

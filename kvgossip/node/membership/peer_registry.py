@@ -82,7 +82,7 @@ class PeerRegistry:
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         """Replace the seeds after their names have been resolved again."""
-        self.cluster_check.seed_discovery.set_seeds(seeds)
+        self.cluster_check.seed_discovery.seeds = tuple(seeds)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
 
     def join(self, address: Address) -> None:

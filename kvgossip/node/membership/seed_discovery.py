@@ -40,7 +40,7 @@ class SeedDiscovery:
     def __init__(self, store: Store, group_commit: GroupCommit, table: MemberTable) -> None:
         self._group_commit = group_commit
         self._table = table
-        self._seeds: Sequence[Address] = ()
+        self.seeds: Sequence[Address] = ()
         self._advertised_by_dialed: dict[Address, Address] = {}
         self._responded: set[Address] = set()
         """The addresses at which members have responded since startup."""
@@ -52,10 +52,6 @@ class SeedDiscovery:
             self.stage()
 
     # -- queries
-
-    @property
-    def seeds(self) -> Sequence[Address]:
-        return self._seeds
 
     @property
     def has_ever_had_data(self) -> bool:
@@ -78,7 +74,7 @@ class SeedDiscovery:
 
     def is_seed(self, address: Address) -> bool:
         """True if a seed leads to the node that advertises ``address``."""
-        return self.is_among(address, self._seeds)
+        return self.is_among(address, self.seeds)
 
     def is_among(self, address: Address, dialed: Sequence[Address]) -> bool:
         """Return True if dialing one of ``dialed`` reaches the node that advertises ``address``."""
@@ -88,7 +84,7 @@ class SeedDiscovery:
 
     def seeds_other_than(self, advertised: Collection[Address]) -> list[Address]:
         """The seeds that are not known to lead to a node that advertises one of these addresses."""
-        return self.other_than(self._seeds, advertised)
+        return self.other_than(self.seeds, advertised)
 
     def other_than(self, dialed: Sequence[Address], advertised: Collection[Address]) -> list[Address]:
         """Return the addresses in ``dialed`` that are not known to lead to one in ``advertised``."""
@@ -97,9 +93,6 @@ class SeedDiscovery:
         ]
 
     # -- inputs
-
-    def set_seeds(self, seeds: Sequence[Address]) -> None:
-        self._seeds = tuple(seeds)
 
     def record_advertised(self, dialed: Address, advertised: Address) -> None:
         self._advertised_by_dialed[dialed] = advertised

@@ -14,7 +14,7 @@ A *write acknowledgment* is a member's confirmation that it has a given write on
 write, which travels by ordinary replication.
 
 In reading order: ``disseminator`` sends committed updates, ``merger`` receives them, and ``stale_filter``
-removes stale data from them. ``anti_entropy`` runs both sides of an exchange, which ``exchange_gate`` admits
-and ``repair_limits`` paces. ``write_acks`` lets a client wait until enough replicas have its write, and
-``convergence_check`` compares the Merkle roots of all members for an operator.
+removes stale data from them. ``anti_entropy`` runs both sides of an exchange, which ``repair_limits`` paces,
+and ``exchange_merges`` stores what it delivers. ``write_acks`` lets a client wait until enough replicas have
+its write, and ``convergence_check`` compares the Merkle roots of all members for an operator.
 """

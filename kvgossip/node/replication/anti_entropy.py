@@ -1,7 +1,18 @@
-"""Runs Merkle tree anti-entropy on a node: connects its parts, and routes messages and events to them.
+"""Runs Merkle tree anti-entropy on a node: opens exchanges, and routes messages and events to them.
 
 A node initiates one exchange at a time, and responds to several. One that can no longer write still responds
-from its committed state, but initiates nothing.
+from its committed state, but initiates nothing. An initiator whose exchange is declined retries later.
+
+If the GC horizons of two nodes differ, the one with the older horizon may still store deleted values. It must
+therefore be the initiator and declare that it ``is_behind``, so that the responder checks each entry for
+stale data. After a partition, both nodes can be behind, each lacking the other's deletes.
+
+Declining also saves bandwidth after an outage. A returning node C could get the same entries twice:
+
+* From two exchanges. While C is receiving from A, its repair with B therefore waits. The exception is that B
+  may start a full-speed exchange while the one that C opened with A is slowed by a bandwidth limit.
+* From an exchange and from A's replication log. While that log is delivering what C lacks, A postpones
+  exchanges with C.
 """
 
 from collections.abc import Callable
@@ -15,12 +26,11 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.gc.tombstone_collector import TombstoneCollector
 from kvgossip.node.interface.effects import EffectQueue, Now
-from kvgossip.node.replication.exchange_gate import ExchangeGate
+from kvgossip.node.replication.exchange_merges import ExchangeMerges
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.pending_batch import FetchOrigin, GiveOrigin, MergeJob
 from kvgossip.protocol.anti_entropy.full_disk_filter import IsDiskFull
 from kvgossip.protocol.anti_entropy.initiator import Exchange, ExchangeSnapshot
 from kvgossip.protocol.anti_entropy.repair_queue import ReadRows
@@ -31,7 +41,6 @@ from kvgossip.protocol.cross_zone.zone_map import ZoneMember
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
-from kvgossip.wire.messages import InlineEntry, Offer
 
 JOIN_EXCHANGES_MAX = 16
 """About this many peers sync with a node that has just become live, and it syncs with as many.
@@ -66,16 +75,18 @@ class ExchangeManager:
     ) -> None:
         """``handle_synced(peer, at_ms)`` is called when this node has all that the peer had at that time.
 
-        ``is_replaying_log`` and ``is_delivering`` tell whether a replication log is already sending missed
-        writes, so that an exchange should wait.
+        ``is_replaying_log(now_ms)`` and ``is_delivering(peer, missing_count, now_ms)`` tell whether a
+        replication log is already sending missed writes, so that an exchange should wait.
         """
         self._store = store
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._tombstone_collector = tombstone_collector
         self._is_replaying_log = is_replaying_log
+        self._is_delivering = is_delivering
         self._has_full_disk = has_full_disk
         self._admission = admission
+        self._limits = limits
         self._effects = effects
         self._local_address = local_address
         self._load = load
@@ -97,20 +108,6 @@ class ExchangeManager:
         )
         self.scheduler = ExchangeScheduler(
             tuning, rng, self._start_exchange, self._is_busy, handle_synced, now_ms, self.zone_router
-        )
-        self._gate = ExchangeGate(
-            self.scheduler,
-            self._responder,
-            self.zone_router,
-            store=store,
-            group_commit=group_commit,
-            horizon_state=horizon_state,
-            admission=admission,
-            limits=limits,
-            outbox=outbox,
-            read_local_address=lambda: self._local_address,
-            is_delivering=is_delivering,
-            is_tree_changing=self._is_tree_changing,
         )
         self.merges = ExchangeMerges(
             self.scheduler,
@@ -161,11 +158,11 @@ class ExchangeManager:
         self._abort_if_horizon_changed()
         match message:
             case messages.ExchangeOpen():
-                self._gate.handle_open(sender, message, now.monotonic_ms)
+                self._handle_open(sender, message, now.monotonic_ms)
             case messages.Compare() | messages.Fetch() | messages.Give() | messages.ClockShare():
                 self.merges.handle_request(sender, message, self._horizon_id, now)
             case messages.ExchangeOpened():
-                self._gate.handle_opened(sender, message, now.monotonic_ms)
+                self._handle_opened(sender, message, now.monotonic_ms)
             case messages.ExchangeOver():
                 exchange = self.scheduler.find_session(sender, message.session)
                 if exchange is not None:
@@ -234,7 +231,7 @@ class ExchangeManager:
     def check_invariants(self) -> None:
         self._responder.sessions.check_invariants()
 
-    # -- private
+    # -- starting and ending exchanges
 
     def _abort_if_horizon_changed(self) -> None:
         """End all exchanges if a new GC horizon has taken effect since they started.
@@ -289,164 +286,134 @@ class ExchangeManager:
     def _read_clock(self) -> tuple[NodeClock, int]:
         return self._group_commit.committed_clock, self._group_commit.committed_clock_hash
 
+    # -- the opening round trip
 
-class ExchangeMerges:
-    """Stores what an exchange delivers, and resumes the exchange once that is durable::
+    def _handle_open(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
+        """As responder, accept an exchange, or tell the initiator to retry later."""
+        root, horizon = self._store.tree.root, self._horizon_state.effective
+        roots_match = (root.sum, root.row_count) == (request.root, request.row_count)
+        # With equal roots no data flows, so there is no transfer to approve.
+        if not roots_match and not self._approve_transfer(sender, request.row_count, now_ms):
+            self._decline(sender, request)
+        elif request.gc_horizon_id > horizon.id:
+            self._request_horizon(sender, now_ms)
+            self._decline(sender, request)
+        elif request.gc_horizon_id < horizon.id and not request.is_behind:  # the sender is unaware of it
+            self._outbox.send(sender, messages.FrontierShare(horizon.encode()))
+            self._decline(sender, request)
+        elif self._is_tree_changing(now_ms):
+            self._decline(sender, request)
+        else:
+            self._record_peer_state(sender, request, now_ms, roots_match=roots_match)
+            if self._should_swap_roles(sender, request):
+                self._decline(sender, request)
+                self._initiate_instead(sender, now_ms)
+            else:
+                self._accept(sender, request, now_ms)
 
-        initiator:  handle_response -> merge and commit -> finish_fetch  (sends the next requests)
-        responder:  handle_request  -> merge and commit -> finish_give   (acknowledges with ``Given``)
-
-    When all differences are repaired, the exchange delivers the peer's node clock, which is committed too. If
-    ``admission`` refuses a merge, the exchange ends, and a later one repairs the rest.
-    """
-
-    def __init__(
-        self,
-        scheduler: ExchangeScheduler,
-        responder: ExchangeResponder,
-        zone_router: ZoneRouter,
-        *,
-        merger: Merger,
-        group_commit: GroupCommit,
-        horizon_state: GcHorizonState,
-        admission: Admission,
-        outbox: Outbox,
-        gossiped_entries_max: int,
-    ) -> None:
-        self._scheduler = scheduler
-        self._responder = responder
-        self._zone_router = zone_router
-        self._merger = merger
-        self._group_commit = group_commit
-        self._horizon_state = horizon_state
-        self._admission = admission
-        self._outbox = outbox
-        self._gossiped_entries_max = gossiped_entries_max
-
-    # -- as initiator
-
-    def handle_response(
-        self, sender: Address, response: messages.ExchangeResponse, horizon_id: int, now: Now
-    ) -> None:
-        """Stage what a response delivers: the peer's node clock, or entries and offers."""
-        exchange = self._scheduler.find_session(sender, response.session)
+    def _handle_opened(self, sender: Address, response: messages.ExchangeOpened, now_ms: int) -> None:
+        """As initiator, start or postpone the repair now that the peer has accepted the exchange."""
+        exchange = self.scheduler.find_session(sender, response.session)
         if exchange is None:
+            # This node has abandoned the exchange. Free the responder for other peers.
+            peer_expects_repair = bool(response.fingerprints)  # sent only if the roots differ
+            if peer_expects_repair:
+                self._outbox.send(sender, messages.ExchangeOver(response.session, is_busy=False))
             return
-        if not self._admission.can_merge():
-            exchange.abort()
-            return
-        peer_found_stale_rows = isinstance(response, messages.Given) and any(response.stale_decisions)
-        if peer_found_stale_rows:  # the exchange is about to remove them (``drop_stale_row``)
-            self._horizon_state.start_dropping_stale_rows()
-        received = exchange.handle_response(response, now.monotonic_ms)
-        if isinstance(received, NodeClock):
-            self._adopt_clock(sender, received, now.monotonic_ms)
-        elif received is not None:
-            entries, offers = received
-            is_behind = exchange.is_peer_behind
-            origin = FetchOrigin(response.session, response.sequence, horizon_id, is_behind)
-            self._merger.begin(sender, origin, entries, offers, now)
+        self._store.tree.expect(response.row_count)
+        may_start = self._may_start_repair(sender, response.row_count, now_ms)
+        # Another transfer with the peer's zone may have begun since this exchange opened.
+        may_receive = may_start and self.zone_router.may_continue(sender, now_ms)
+        exchange.handle_opened(response, now_ms, may_receive=may_receive, link=self._limits.link_to(sender))
+        if exchange.is_peer_behind:
+            # Only an initiator that is itself behind sets this flag, so both nodes are. The peer needs the
+            # latest horizon, which covers this node's deletes, or it would accept the deleted values again
+            # from the nodes that were on its side of the partition.
+            self._outbox.send(sender, messages.FrontierShare(self._horizon_state.latest.encode()))
+        if exchange.is_receiving:
+            self.zone_router.handle_difference(sender, now_ms)
 
-    def finish_fetch(self, job: MergeJob, origin: FetchOrigin, now_ms: int) -> bool:
-        """Resume the initiator after its fetched entries are durable. Return True to gossip them.
+    def _approve_transfer(self, sender: Address, sender_row_count: int, now_ms: int) -> bool:
+        """Approve a transfer with ``sender``, unless the same entries will travel another way.
 
-        The initiator then pushes back the keys whose merged entry differs from the peer's.
+        Data should cross between two zones only once, normally through their gateways.
+        If the router refuses a sender from another zone, it may ask this zone's gateway to sync instead.
         """
-        exchange = self._scheduler.find_session(job.sender, origin.session)
-        if exchange is None:  # it has ended in the meantime
-            repaired_count = job.update_count
-        else:
-            exchange.handle_merged(
-                origin.sequence,
-                changed_count=job.update_count,
-                rejected_count=job.rejected_count,
-                outdated_at_sender=job.outdated_at_sender,
-                now_ms=now_ms,
-            )
-            repaired_count = exchange.repaired_count
-        is_bulk = self._is_bulk(repaired_count)
-        self._notify_zone_router(job, origin.session, now_ms, is_bulk=is_bulk)
-        return not is_bulk
+        if self._is_log_delivering_to(sender, sender_row_count, now_ms):
+            return False
+        return self.zone_router.approve_incoming(sender, now_ms)
 
-    def drop_stale_row(self, peer: Address, item: InlineEntry | Offer) -> None:
-        """Remove an entry that ``peer`` identified as deleted, unless it has changed since it was sent."""
-        key, group_commit = item.key, self._group_commit
-        digest = item.digest if isinstance(item, Offer) else group_commit.digest_of(key, item.data)
-        summary = group_commit.find_summary(key, prefetched={})
-        if summary is not None and summary.digest == digest:
-            group_commit.stage_removal(key, summary, source=peer)
+    def _accept(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> None:
+        self._responder.handle_open(
+            sender,
+            request,
+            now_ms,
+            may_receive=self._may_receive_as_responder(sender),
+            is_limited=self._limits.is_limited(sender),  # either node has a bandwidth limit
+            uses_own_limit=self._limits.uses_own_limit(sender),  # this node has one
+        )
 
-    # -- as responder
+    def _decline(self, sender: Address, request: messages.ExchangeOpen) -> None:
+        self._outbox.send(sender, messages.ExchangeOver(request.session, is_busy=True))
 
-    def handle_request(
-        self, sender: Address, request: messages.ExchangeRequest, horizon_id: int, now: Now
+    def _record_peer_state(
+        self, sender: Address, request: messages.ExchangeOpen, now_ms: int, *, roots_match: bool
     ) -> None:
-        """Serve a request, and stage what it delivers: a node clock, or a ``Give``."""
-        try:
-            received = self._responder.handle_request(sender, request, now.monotonic_ms)
-        except CorruptRowError:
-            self._outbox.send(sender, messages.ExchangeOver(request.session, is_busy=False))
-            raise
-        if received is None:
-            return
-        if not self._admission.can_merge():
-            self.reject_give(sender, request.session)
-        elif isinstance(received, NodeClock):
-            self._adopt_clock(sender, received, now.monotonic_ms)
-            # The peer sends its clock only after a full repair. Planned exchanges with it are thus
-            # unnecessary, and this node has everything that the peer had when the session opened.
-            self._scheduler.handle_synced_by_peer(sender)
-            self._scheduler.record_synced(sender, self._responder.sessions.opened_ms(sender, request.session))
+        """Record what the request reveals about the sender's data."""
+        self._store.tree.expect(request.row_count)  # sizes the Merkle tree for the rows that may arrive
+        if roots_match:
+            self.scheduler.record_synced(sender, now_ms)
         else:
-            is_behind = self._responder.sessions.is_behind(sender, received.session)
-            newer_keys = tuple(received.newer_keys)
-            origin = GiveOrigin(received.session, received.sequence, newer_keys, horizon_id, is_behind)
-            self._merger.begin(sender, origin, received.entries, received.offers, now)
+            self.zone_router.handle_difference(sender, now_ms)
+        # If the hash matches, the local node clock is also the sender's.
+        if request.clock_hash == self._group_commit.committed_clock_hash:
+            self.scheduler.peer_clocks.record(sender, self._group_commit.committed_clock, now_ms)
 
-    def finish_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
-        """Acknowledge the entries of a ``Give`` after they are durable. Return True to gossip them.
+    def _may_start_repair(self, peer: Address, peer_row_count: int, now_ms: int) -> bool:
+        """Return True if an exchange that this node opened, and ``peer`` accepted, may transfer entries."""
+        if self._responder.sessions.is_receiving(now_ms):
+            return False  # an exchange that a peer opened is already delivering entries here
+        return not self._is_log_delivering_to(peer, peer_row_count, now_ms)
 
-        Raises ``CorruptRowError``, which ends that exchange.
+    def _may_receive_as_responder(self, sender: Address) -> bool:
+        """Return True if an exchange initiated by ``sender`` may deliver entries to this node."""
+        exchange = self.scheduler.current  # the one that this node has opened
+        if exchange is None or exchange.is_finished:
+            return True
+        if exchange.has_started:  # its peer has accepted it
+            # A slow, bandwidth-limited exchange must not block repair from a peer without a limit.
+            may_run_alongside = self._limits.is_limited(exchange.peer) and not self._limits.is_limited(sender)
+            return not exchange.is_receiving or may_run_alongside
+        # If two nodes open exchanges with each other at once, the one from the lower address wins.
+        is_simultaneous_open = exchange.peer == sender
+        return not is_simultaneous_open or sender < self._local_address
+
+    def _is_log_delivering_to(self, peer: Address, peer_row_count: int, now_ms: int) -> bool:
+        # A lower bound on the rows that the peer lacks. If the log has fewer to send, an exchange is needed.
+        missing_count = self._store.tree.root.row_count - peer_row_count
+        return self._is_delivering(peer, missing_count, now_ms)
+
+    def _request_horizon(self, sender: Address, now_ms: int) -> None:
+        """Initiate an exchange, which the peer will decline by sending its newer horizon."""
+        self.zone_router.handle_newer_horizon(sender)
+        if self.scheduler.has_synced:
+            self.scheduler.request_soon(sender, now_ms)
+        else:  # a new node must not write for long without knowing the GC horizon
+            self.scheduler.request(sender, now_ms)
+
+    def _should_swap_roles(self, sender: Address, request: messages.ExchangeOpen) -> bool:
+        """Return True if this node should initiate instead, to enforce the bandwidth limit.
+
+        The initiator paces an exchange, and older releases do not know the limit.
         """
-        newer_positions = [(self._group_commit.hash_of(key), key) for key in origin.newer_keys]
-        try:
-            repaired_count = self._responder.handle_merged(
-                job.sender,
-                origin.session,
-                origin.sequence,
-                changed_count=job.update_count,
-                rejected_count=job.rejected_count,
-                newer_positions=newer_positions,
-                stale_decisions=job.stale_decisions,  # which of its rows the initiator must drop
-            )
-        except CorruptRowError:
-            self.reject_give(job.sender, origin.session)
-            raise
-        is_bulk = self._is_bulk(repaired_count)
-        self._notify_zone_router(job, origin.session, now_ms, is_bulk=is_bulk)
-        return not is_bulk
+        if request.is_behind:  # such a sender must remain the initiator
+            return False
+        if self._admission.is_closed:  # after a fatal disk error, this node initiates nothing
+            return False
+        return request.root != self._store.tree.root.sum and self._limits.would_ignore_limit(sender)
 
-    def reject_give(self, sender: Address, session: int) -> None:
-        """End a session whose ``Give`` or node clock cannot be committed, and tell the waiting initiator."""
-        self._responder.sessions.handle_closed(sender, session)
-        self._outbox.send(sender, messages.ExchangeOver(session, is_busy=False))
-
-    # -- in both roles
-
-    def _adopt_clock(self, sender: Address, clock: NodeClock, now_ms: int) -> None:
-        """Merge the peer's node clock into the local one, now that this node has all of its writes."""
-        self._group_commit.stage_clock(clock)
-        self._scheduler.peer_clocks.record(sender, clock, now_ms)
-
-    def _is_bulk(self, repaired_count: int) -> bool:
-        """Return True if an exchange has repaired too many entries so far to gossip them.
-
-        A few entries are probably rumors that died out early. Many entries suggest that this node was away,
-        and that its peers have them already.
-        """
-        return repaired_count > self._gossiped_entries_max
-
-    def _notify_zone_router(self, job: MergeJob, session: int, now_ms: int, *, is_bulk: bool) -> None:
-        """Let the router schedule further exchanges, which spread the entries that are too many to gossip."""
-        if job.updates:
-            self._zone_router.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
+    def _initiate_instead(self, peer: Address, now_ms: int) -> None:
+        if self.scheduler.exchange_with(peer) is None:
+            # The router approved the peer's exchange, so it must also allow the one that replaces it.
+            self.zone_router.handle_swap(peer)
+            self.scheduler.request(peer, now_ms)

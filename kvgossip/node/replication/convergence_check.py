@@ -11,26 +11,24 @@ from collections.abc import Callable
 
 from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import ConvergenceReport, MemberRoot, Stall, state_of
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.root_check import RootCheck, RootChecks
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.member_rows import TrackedMember, addresses
-from kvgossip.protocol.swim.membership import Membership
+from kvgossip.protocol.swim.member_rows import addresses
+from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import STALLED_PEERS_MAX, RootAnswer, RootAsk
-
-ReplicaAt = Callable[[Address], ReplicaId | None]
-"""Returns the ID of the replica that identified itself at an address, or None if none has."""
 
 
 class ConvergenceChecks:
     def __init__(
         self,
-        membership: Membership,
-        replica_at: ReplicaAt,
+        table: MemberTable,
+        replica_at: Callable[[Address], ReplicaId | None],
         outbox: Outbox,
         effects: EffectQueue,
         *,
@@ -38,7 +36,7 @@ class ConvergenceChecks:
         group_commit: GroupCommit,
         read_stalls: Callable[[], list[Stall]],
     ) -> None:
-        self._membership = membership
+        self._table = table
         self._replica_at = replica_at
         self._outbox = outbox
         self._effects = effects
@@ -53,20 +51,17 @@ class ConvergenceChecks:
 
     def begin(self, ticket: Ticket, now_ms: int) -> None:
         """Request the root of every member that has not left."""
-        check = self._checks.begin(addresses(self._members_to_check()), now_ms)
+        check = self._checks.begin(addresses(self._table.expected_members()), now_ms)
         self.tickets[check.sequence] = ticket
 
     def handle_request(self, sender: Address, request: RootAsk) -> None:
-        root = self._store.tree.root
-        clock_hash = self._group_commit.committed_clock_hash
-        response = RootAnswer(request.sequence, root.sum, root.row_count, clock_hash, self._stalled_peers())
-        self._outbox.send(sender, response)
+        self._outbox.send(sender, self._local_response(request.sequence))
 
     def handle_response(self, sender: Address, response: RootAnswer) -> None:
         self._checks.handle_response(sender, response)
 
     def record_synced(self, peer: Address, at_ms: int) -> None:
-        replica, table = self._replica_at(peer), self._membership.table
+        replica, table = self._replica_at(peer), self._table
         if replica is not None:
             self._synced_ms[replica] = at_ms
         if len(self._synced_ms) > len(table.peers):  # drop former members
@@ -81,8 +76,7 @@ class ConvergenceChecks:
     def finish_due(self, now_ms: int) -> None:
         """Report the checks that are complete or have timed out. The local root is read at this point."""
         for check in self._checks.take_finished(now_ms):
-            report = ConvergenceReport((self._local_root(), *self._peer_roots(check)))
-            self._effects.add(Done(self.tickets.pop(check.sequence), report))
+            self._effects.add(Done(self.tickets.pop(check.sequence), self._report(check)))
 
     def next_deadline_ms(self) -> int | None:
         return self._checks.next_deadline_ms()
@@ -91,41 +85,27 @@ class ConvergenceChecks:
         is_active = self._checks.next_deadline_ms() is not None
         assert is_active == bool(self.tickets), "the tickets do not match the running checks"
 
-    def _stalled_peers(self) -> tuple[ReplicaId, ...]:
-        return tuple(stall.replica for stall in self._read_stalls()[:STALLED_PEERS_MAX])
+    def _local_response(self, sequence: int) -> RootAnswer:
+        root, clock_hash = self._store.tree.root, self._group_commit.committed_clock_hash
+        stalled_peers = tuple(stall.replica for stall in self._read_stalls()[:STALLED_PEERS_MAX])
+        return RootAnswer(sequence, root.sum, root.row_count, clock_hash, stalled_peers)
 
-    def _local_root(self) -> MemberRoot:
-        local, root = self._membership.table.local_member, self._store.tree.root
-        clock_hash = format_digest(self._group_commit.committed_clock_hash)
-        return MemberRoot(
-            local.replica,
-            local.name,
-            "alive",
-            format_digest(root.sum),
-            root.row_count,
-            clock_hash,
-            self._stalled_peers(),
-        )
+    def _report(self, check: RootCheck) -> ConvergenceReport:
+        local = _member_root(self._table.local_member, "alive", self._local_response(check.sequence))
+        others = []
+        for peer in self._table.expected_members():
+            member = peer.member
+            # A response from a different replica, which has taken over the address, does not count.
+            owns_address = self._replica_at(member.peer) == member.replica
+            response = check.responses.get(member.peer) if owns_address else None
+            others.append(_member_root(member, state_of(peer), response))
+        return ConvergenceReport((local, *sorted(others, key=lambda root: (root.name, root.replica))))
 
-    def _peer_roots(self, check: RootCheck) -> list[MemberRoot]:
-        others = [
-            self._member_root(peer, check.responses.get(peer.member.peer))
-            for peer in self._members_to_check()
-        ]
-        return sorted(others, key=lambda root: (root.name, root.replica))
 
-    def _members_to_check(self) -> list[TrackedMember]:
-        return self._membership.table.expected_members()
-
-    def _member_root(self, peer: TrackedMember, response: RootAnswer | None) -> MemberRoot:
-        """Return the report line for ``peer``. The root is None if that replica did not respond.
-
-        A response from a different replica, which has taken over the address, does not count.
-        """
-        member, state = peer.member, state_of(peer)
-        if response is None or self._replica_at(member.peer) != member.replica:
-            return MemberRoot(member.replica, member.name, state, None, 0, "")
-        root, clock_hash = format_digest(response.root), format_digest(response.clock_hash)
-        return MemberRoot(
-            member.replica, member.name, state, root, response.row_count, clock_hash, response.stalled_peers
-        )
+def _member_root(member: Member, state: str, response: RootAnswer | None) -> MemberRoot:
+    if response is None:
+        return MemberRoot(member.replica, member.name, state, None, 0, "")
+    root, clock_hash = format_digest(response.root), format_digest(response.clock_hash)
+    return MemberRoot(
+        member.replica, member.name, state, root, response.row_count, clock_hash, response.stalled_peers
+    )

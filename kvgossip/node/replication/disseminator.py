@@ -408,39 +408,20 @@ class Forwarder:
                 return
             sender_reaches_all_peers = self.deferred.matches_membership(header)
             if sender_reaches_all_peers:
-                self._defer(job, _peer_updates(job, rows), header, log_end=origin.sequence, now_ms=now_ms)
+                updates, is_sender_the_only_peer = _peer_updates(job, rows), self._live_count <= 1
+                if updates and not is_sender_the_only_peer:
+                    # The push ends at this position of the log. ``was_new`` has a flag for every entry.
+                    start, end = origin.sequence - len(job.was_new), origin.sequence
+                    self.deferred.defer(job.sender, updates, header, start=start, end=end, now_ms=now_ms)
                 return
-        self._forward(job, rows, now_ms)
-
-    def _forward(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
-        """Gossip the updates now, and relay them if the sender has asked for that."""
-        origin = job.origin
         updates = _peer_updates(job, rows)
         if self._zones.other_zones:
             self._gossip_with_zones(job.sender, updates, now_ms)
             if isinstance(origin, RumorOrigin) and origin.relay_to:
                 self._relay(job.sender, origin, updates, now_ms)
-            return
-        for key, digest, row in updates:
-            self._rumors.make_hot(key, digest, job.sender, now_ms, _lineage_of(row, digest))
-
-    def _defer(
-        self,
-        job: MergeJob,
-        updates: list[_Update],
-        confirmation: DeliveryConfirmation,
-        *,
-        log_end: int,
-        now_ms: int,
-    ) -> None:
-        """Hold back the updates of a push from the sender's log, which ended at the position ``log_end``."""
-        is_sender_the_only_peer = self._live_count <= 1
-        if not updates or is_sender_the_only_peer:
-            return
-        pushed_count = len(job.was_new)  # one flag per entry, whether or not it was new
-        self.deferred.defer(
-            job.sender, updates, confirmation, start=log_end - pushed_count, end=log_end, now_ms=now_ms
-        )
+        else:
+            for key, digest, row in updates:
+                self._rumors.make_hot(key, digest, job.sender, now_ms, _lineage_of(row, digest))
 
     def _relay(self, sender: Address, push: RumorOrigin, updates: Sequence[_Update], now_ms: int) -> None:
         """Forward every key of a push to the zones that it names, even keys that were not new here."""

@@ -39,9 +39,6 @@ STATUS_TIMEOUT_MS = 2_000
 WAITING_MAX = 4_096
 """How many peer requests may wait for a write. Further ones get an immediate response and are retried."""
 
-ReplicaAt = Callable[[Address], ReplicaId | None]
-"""Returns the ID of the replica that identified itself at an address, or None if none has."""
-
 
 class Quorum(Enum):
     """A replica count that is relative to the size of the cluster or zone."""
@@ -113,11 +110,18 @@ class _AckQuery:
         return self.local_count + sum(self.responses.get(replica, False) for replica in self.eligible)
 
 
+class WaitingRequest(NamedTuple):
+    request: WriteAsk | RangeAsk
+    deadline_ms: int
+
+
 class WriteAckTracker:
+    """Both sides of the protocol: this node's queries, and the requests of its peers."""
+
     def __init__(
         self,
         table: MemberTable,
-        replica_at: ReplicaAt,
+        replica_at: Callable[[Address], ReplicaId | None],
         group_commit: GroupCommit,
         *,
         has_found_cluster: Callable[[], bool],
@@ -140,8 +144,8 @@ class WriteAckTracker:
 
         Halving the 64-bit ``start_number`` leaves room to count up.
         """
-        self.responder = WriteAckResponder(group_commit, outbox)
-        """Answers the queries of peers. It shares this object's timer."""
+        self._waiting: dict[tuple[Address, int], WaitingRequest] = {}
+        """The held requests, by sender and request number, so that a retransmission replaces the original."""
         self._wake_ms: int | None = None
         """When to run ``handle_timer``: no later than the earliest retry or deadline."""
 
@@ -170,11 +174,6 @@ class WriteAckTracker:
             self._send_requests(query_id, query, now_ms)
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
 
-    def handle_request(self, sender: Address, request: WriteAsk | RangeAsk, now_ms: int) -> None:
-        deadline_ms = self.responder.handle_request(sender, request, now_ms)
-        if deadline_ms is not None:
-            self._wake_by(deadline_ms)
-
     def handle_response(self, sender: Address, response: WriteTold) -> None:
         """Record a peer's response, whose ``number`` is the query ID.
 
@@ -192,8 +191,37 @@ class WriteAckTracker:
             if query.is_complete:
                 self._finish(response.number, query, is_reached=query.is_reached)
 
+    # -- responding to peers
+
+    def handle_request(self, sender: Address, request: WriteAsk | RangeAsk, now_ms: int) -> None:
+        """Respond at once, or hold the request until the write commits or its deadline passes."""
+        has_write = self._has_writes(request)
+        if has_write or not request.wait_ms or len(self._waiting) >= WAITING_MAX:
+            self._outbox.send(sender, WriteTold(request.number, has_write))
+        else:
+            deadline_ms = now_ms + request.wait_ms
+            self._waiting[sender, request.number] = WaitingRequest(request, deadline_ms)
+            self._wake_by(deadline_ms)
+
     def handle_committed(self) -> None:
-        self.responder.handle_committed()
+        """Acknowledge the held requests whose writes are now durable."""
+        if not self._waiting:
+            return
+        for (sender, _), waiting in list(self._waiting.items()):
+            if self._has_writes(waiting.request):
+                self._respond(sender, waiting.request)
+
+    def _respond(self, sender: Address, request: WriteAsk | RangeAsk) -> None:
+        del self._waiting[sender, request.number]
+        self._outbox.send(sender, WriteTold(request.number, self._has_writes(request)))
+
+    def _has_writes(self, request: WriteAsk | RangeAsk) -> bool:
+        writer, last = request.dot
+        # If a faulty peer sends a ``first`` above ``last``, only ``last`` is checked.
+        first = min(request.first, last) if isinstance(request, RangeAsk) else last
+        requested_ranges = ((first, last),)
+        committed_ranges = self._group_commit.committed_clock.ranges.get(writer, ())
+        return contains_all(committed_ranges, requested_ranges)
 
     # -- time
 
@@ -205,7 +233,9 @@ class WriteAckTracker:
                 self._finish(query_id, query, is_reached=query.is_reached)
             elif query.retry_at_ms <= now_ms:
                 self._retry(query_id, query, now_ms)
-        self.responder.respond_to_timed_out(now_ms)
+        for (sender, _), waiting in list(self._waiting.items()):
+            if waiting.deadline_ms <= now_ms:
+                self._respond(sender, waiting.request)
         self._wake_ms = min(self._deadlines_ms(), default=None)
 
     def next_deadline_ms(self) -> int | None:
@@ -215,7 +245,9 @@ class WriteAckTracker:
         deadlines_ms = self._deadlines_ms()
         is_scheduled = not deadlines_ms or (self._wake_ms is not None and self._wake_ms <= min(deadlines_ms))
         assert is_scheduled, "no timer is set for a query deadline"
-        self.responder.check_invariants()
+        assert len(self._waiting) <= WAITING_MAX
+        for waiting in self._waiting.values():
+            assert not self._has_writes(waiting.request), "a durable write was not acknowledged"
         for query in self._queries.values():
             assert not query.is_reached, "a query has reached its goal but is not finished"
             assert query.pending or query.has_goal, "a query has all responses but is not finished"
@@ -259,7 +291,7 @@ class WriteAckTracker:
 
     def _deadlines_ms(self) -> list[int]:
         of_queries = [min(query.retry_at_ms, query.deadline_ms) for query in self._queries.values()]
-        return of_queries + self.responder.deadlines_ms()
+        return of_queries + [waiting.deadline_ms for waiting in self._waiting.values()]
 
     def _retry(self, query_id: int, query: _AckQuery, now_ms: int) -> None:
         """Ask every live member that has not acknowledged the write, including any that have come back."""
@@ -311,64 +343,3 @@ class WriteAckTracker:
 
     def _wake_by(self, at_ms: int) -> None:
         self._wake_ms = at_ms if self._wake_ms is None else min(self._wake_ms, at_ms)
-
-
-# -- responding to peers
-
-
-class WaitingRequest(NamedTuple):
-    sender: Address
-    request: WriteAsk | RangeAsk
-    deadline_ms: int
-
-
-class WriteAckResponder:
-    def __init__(self, group_commit: GroupCommit, outbox: Outbox) -> None:
-        self._group_commit = group_commit
-        self._outbox = outbox
-        self._waiting: dict[tuple[Address, int], WaitingRequest] = {}
-        """By sender and request number, so that a retransmission replaces the original."""
-
-    def handle_request(self, sender: Address, request: WriteAsk | RangeAsk, now_ms: int) -> int | None:
-        """Respond at once, or hold the request and return its deadline."""
-        has_write = self._has_writes(request)
-        if has_write or not request.wait_ms or len(self._waiting) >= WAITING_MAX:
-            self._outbox.send(sender, WriteTold(request.number, has_write))
-            return None
-        deadline_ms = now_ms + request.wait_ms
-        self._waiting[sender, request.number] = WaitingRequest(sender, request, deadline_ms)
-        return deadline_ms
-
-    def handle_committed(self) -> None:
-        """Acknowledge the waiting requests whose writes are now durable."""
-        if not self._waiting:
-            return
-        for waiting in list(self._waiting.values()):
-            if self._has_writes(waiting.request):
-                self._respond(waiting)
-
-    def respond_to_timed_out(self, now_ms: int) -> None:
-        for waiting in list(self._waiting.values()):
-            if waiting.deadline_ms <= now_ms:
-                self._respond(waiting)
-
-    def deadlines_ms(self) -> list[int]:
-        return [waiting.deadline_ms for waiting in self._waiting.values()]
-
-    def check_invariants(self) -> None:
-        assert len(self._waiting) <= WAITING_MAX
-        for waiting in self._waiting.values():
-            assert not self._has_writes(waiting.request), "a durable write was not acknowledged"
-
-    def _respond(self, waiting: WaitingRequest) -> None:
-        sender, request = waiting.sender, waiting.request
-        del self._waiting[sender, request.number]
-        self._outbox.send(sender, WriteTold(request.number, self._has_writes(request)))
-
-    def _has_writes(self, request: WriteAsk | RangeAsk) -> bool:
-        writer, last = request.dot
-        # If a faulty peer sends a ``first`` above ``last``, only ``last`` is checked.
-        first = min(request.first, last) if isinstance(request, RangeAsk) else last
-        requested_ranges = ((first, last),)
-        committed_ranges = self._group_commit.committed_clock.ranges.get(writer, ())
-        return contains_all(committed_ranges, requested_ranges)

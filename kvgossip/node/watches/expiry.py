@@ -12,7 +12,6 @@ been fully built, it tracks the first in memory too.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from enum import Enum, auto
 
 from sortedcontainers import SortedSet
 
@@ -53,78 +52,14 @@ def expiries(entry: Entry | None) -> tuple[int, ...]:
     return tuple(sibling.value.expires_ms for sibling in entry.siblings if sibling.value is not None)
 
 
-class ExpirySearch(Enum):
-    EXACT = auto()
-    """Search only the given period. This suffices for keys with a single value."""
-    INCLUDE_EARLIER = auto()
-    """Also search all earlier times, which finds later siblings. The result has false positives."""
-
-
-class ExpiryIndex:
-    def __init__(self, store: Store, group_commit: GroupCommit) -> None:
-        self._store = store
-        self._group_commit = group_commit
-
-    @property
-    def is_complete(self) -> bool:
-        """False while the index is being built, so that a search may miss keys."""
-        return self._group_commit.gc_index.is_complete
-
-    def plain_values(
-        self, first_ms: int, last_ms: int, *, rows_max: int, after: Key | None
-    ) -> Sequence[tuple[int, Key]]:
-        """Return one page of expiry times and keys. At ``first_ms``, it skips the keys up to ``after``."""
-        return self._store.scan_gc_deadlines(first_ms, last_ms, rows_max=rows_max, after=after)
-
-    def counters_and_collections(self, first_ms: int, last_ms: int, *, page_rows: int) -> Iterator[Key]:
-        """Yield all counters, sets and maps that expire from ``first_ms`` to ``last_ms``."""
-        if not self._group_commit.formats.has_extended_types:
-            return
-        first, last = shared_expiry_deadline(first_ms), shared_expiry_deadline(last_ms)
-        after = None
-        while True:
-            page = self._store.scan_gc_deadlines(first, last, rows_max=page_rows, after=after)
-            for _, key in page:
-                yield key
-            if len(page) < page_rows:
-                return
-            first, after = page[-1]
-
-    def is_removed_ttl(self, key: Key) -> bool:
-        """Return True for a set or map that was deleted or made persistent. It is indexed only for GC."""
-        if not is_collection_key(key):
-            return False
-        try:
-            entry = RowReader(self._store).get(key)
-        except (CorruptRowError, EncodingError):
-            return False  # each watch handles the error when it reads the row
-        return entry is not None and entry.is_tombstone
-
-    def find_expired(self, after_ms: int, until_ms: int, search: ExpirySearch) -> Sequence[Key]:
-        """Return keys that expired between two times. The result may be truncated.
-
-        Each of the two ranges yields at most ``PENDING_KEYS_MAX + 1`` keys. That is one more than a watch can
-        queue, which tells the watch to rescan all its keys instead.
-        """
-        # Stay below the index range of counters, sets and maps, which is searched separately.
-        until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
-        if until_ms <= after_ms:
-            return ()
-        rows_max = PENDING_KEYS_MAX + 1
-        first_ms = max(after_ms + 1, _EARLIEST_EXPIRY_MS)
-        plain_first_ms = _EARLIEST_EXPIRY_MS if search is ExpirySearch.INCLUDE_EARLIER else first_ms
-        rows = self._store.scan_gc_deadlines(plain_first_ms, until_ms, rows_max=rows_max)
-        if self._group_commit.formats.has_extended_types:
-            first, last = shared_expiry_deadline(first_ms), shared_expiry_deadline(until_ms)
-            rows += self._store.scan_gc_deadlines(first, last, rows_max=rows_max)
-        return [key for _, key in rows]
-
-
 class ExpiryPoller:
     """Calls ``notify`` for each key with a value that has expired since the previous poll."""
 
-    def __init__(self, index: ExpiryIndex, notify: Callable[[Key, ChangeReason], None]) -> None:
-        self._index = index
+    def __init__(
+        self, store: Store, group_commit: GroupCommit, notify: Callable[[Key, ChangeReason], None]
+    ) -> None:
+        self._store = store
+        self._group_commit = group_commit
         self._notify = notify
         self.next_poll_ms = 0
         """When the next poll is due, in monotonic time. Expiry times are wall times."""
@@ -134,6 +69,11 @@ class ExpiryPoller:
         """The last key read in that millisecond, or None if all of its keys are done."""
         self._unindexed_expiries: SortedSet[tuple[int, Key]] = SortedSet()
         """The expiry times that may be missing from the GC index."""
+
+    @property
+    def is_index_complete(self) -> bool:
+        """False while the index is being built, so that a search may miss keys."""
+        return self._group_commit.gc_index.is_complete
 
     @property
     def notified_until_ms(self) -> int:
@@ -147,7 +87,7 @@ class ExpiryPoller:
 
     def poll(self, *, wall_ms: int, monotonic_ms: int) -> None:
         if wall_ms < self._polled_ms:  # the clock was moved back, so these values are live again
-            for key in self._index.find_expired(wall_ms, self._polled_ms, ExpirySearch.INCLUDE_EARLIER):
+            for key in self.find_expired(wall_ms, self._polled_ms, include_earlier=True):
                 self._notify(key, ChangeReason.CHANGED)
             self._polled_ms, self._stopped_at = wall_ms, None
         self._poll_unindexed(wall_ms)
@@ -163,7 +103,7 @@ class ExpiryPoller:
         upcoming = [time_ms for time_ms in times if time_ms > self.notified_until_ms]
         if not upcoming:
             return
-        is_indexed = self._index.is_complete and upcoming[0] == times[0]
+        is_indexed = self.is_index_complete and upcoming[0] == times[0]
         if not is_indexed and len(self._unindexed_expiries) < UNINDEXED_EXPIRIES_MAX:
             self._unindexed_expiries.add((upcoming[0], key))
 
@@ -171,6 +111,27 @@ class ExpiryPoller:
         """Return True if all values of an entry expired by the last poll, so that no later poll finds it."""
         times = expiries(entry)
         return bool(times) and all(0 < time_ms <= self.notified_until_ms for time_ms in times)
+
+    def find_expired(self, after_ms: int, until_ms: int, *, include_earlier: bool) -> Sequence[Key]:
+        """Return keys that expired between two times. The result may be truncated.
+
+        Only ``include_earlier`` finds the later siblings of multi-value keys, at the cost of false positives.
+
+        Each of the two ranges yields at most ``PENDING_KEYS_MAX + 1`` keys. That is one more than a watch can
+        queue, which tells the watch to rescan all its keys instead.
+        """
+        # Stay below the index range of counters, sets and maps, which is searched separately.
+        until_ms = min(until_ms, SHARED_EXPIRY_BIT - 1)
+        if until_ms <= after_ms:
+            return ()
+        rows_max = PENDING_KEYS_MAX + 1
+        first_ms = max(after_ms + 1, _EARLIEST_EXPIRY_MS)
+        plain_first_ms = _EARLIEST_EXPIRY_MS if include_earlier else first_ms
+        rows = self._store.scan_gc_deadlines(plain_first_ms, until_ms, rows_max=rows_max)
+        if self._group_commit.formats.has_extended_types:
+            first, last = shared_expiry_deadline(first_ms), shared_expiry_deadline(until_ms)
+            rows += self._store.scan_gc_deadlines(first, last, rows_max=rows_max)
+        return [key for _, key in rows]
 
     def check_invariants(self) -> None:
         assert len(self._unindexed_expiries) <= UNINDEXED_EXPIRIES_MAX
@@ -188,7 +149,7 @@ class ExpiryPoller:
         first_ms = self.notified_until_ms + 1
         if first_ms > wall_ms:
             return True
-        rows = self._index.plain_values(first_ms, wall_ms, rows_max=POLL_ROWS, after=self._stopped_at)
+        rows = self._store.scan_gc_deadlines(first_ms, wall_ms, rows_max=POLL_ROWS, after=self._stopped_at)
         for _, key in rows:
             self._notify(key, ChangeReason.EXPIRED)
         is_done = len(rows) < POLL_ROWS
@@ -199,7 +160,31 @@ class ExpiryPoller:
         # Counters, sets and maps are indexed separately. Read them just as far, to keep a single position.
         last_ms = self.notified_until_ms
         if first_ms <= last_ms:
-            for key in self._index.counters_and_collections(first_ms, last_ms, page_rows=POLL_ROWS):
-                if not self._index.is_removed_ttl(key):
+            for key in self._counters_and_collections(first_ms, last_ms):
+                if not self._is_removed_ttl(key):
                     self._notify(key, ChangeReason.EXPIRED)
         return is_done
+
+    def _counters_and_collections(self, first_ms: int, last_ms: int) -> Iterator[Key]:
+        """Yield all counters, sets and maps that expire from ``first_ms`` to ``last_ms``."""
+        if not self._group_commit.formats.has_extended_types:
+            return
+        first, last = shared_expiry_deadline(first_ms), shared_expiry_deadline(last_ms)
+        after = None
+        while True:
+            page = self._store.scan_gc_deadlines(first, last, rows_max=POLL_ROWS, after=after)
+            for _, key in page:
+                yield key
+            if len(page) < POLL_ROWS:
+                return
+            first, after = page[-1]
+
+    def _is_removed_ttl(self, key: Key) -> bool:
+        """Return True for a set or map that was deleted or made persistent. It is indexed only for GC."""
+        if not is_collection_key(key):
+            return False
+        try:
+            entry = RowReader(self._store).get(key)
+        except (CorruptRowError, EncodingError):
+            return False  # each watch handles the error when it reads the row
+        return entry is not None and entry.is_tombstone

@@ -16,7 +16,7 @@ from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.changes import ChangeReason, RecentChanges, visibly_changed_keys
 from kvgossip.node.watches.cursor import Watch
-from kvgossip.node.watches.expiry import ExpiryIndex, ExpiryPoller
+from kvgossip.node.watches.expiry import ExpiryPoller
 from kvgossip.node.watches.source import BaseClocks, WatchSource
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.committed_rows import RowReader
@@ -105,8 +105,7 @@ class WatchRegistry:
         tuning: Tuning,
     ) -> None:
         """``WatchSource`` describes the two callbacks."""
-        expiry_index = ExpiryIndex(store, group_commit)
-        self._expiries = ExpiryPoller(expiry_index, self._notify)
+        self._expiries = ExpiryPoller(store, group_commit, self._notify)
         self._group_commit = group_commit
         self._wall_clock = clock
         self._node_clock = group_commit.committed_clock
@@ -119,7 +118,6 @@ class WatchRegistry:
             may_reset=may_reset,
             clock=clock,
             drift_ms_max=tuning.clock_drift_ms_max,
-            expiry_index=expiry_index,
             expiry_poller=self._expiries,
             horizon_state=horizon_state,
             swept_until_ms=swept_until_ms,

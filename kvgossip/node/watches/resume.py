@@ -8,14 +8,13 @@
 Suppose that the token is from 12:00 and covers node A's writes 1 to 7. The client may have missed:
 
 * A write, such as A's write 8. It is looked up in ``RecentChanges``.
-* An expiry, such as that of a value at 12:05. It is looked up in ``ExpiryIndex``.
+* An expiry, such as that of a value at 12:05. It is looked up by ``ExpiryPoller``.
 * A TTL change that revives a value. The client was told that the value expired at 11:59, but another node had
   extended its TTL at 11:58, and the extension arrived after 12:00.
 """
 
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
@@ -29,7 +28,7 @@ from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.read_path.view import read_collection_expiry
 from kvgossip.node.watches.changes import ChangeReason
-from kvgossip.node.watches.expiry import ExpirySearch, expiries
+from kvgossip.node.watches.expiry import expiries
 from kvgossip.node.watches.source import WatchSource
 from kvgossip.node.watches.target import WatchTarget
 
@@ -93,7 +92,7 @@ def _may_have_missed_collected_expiry(source: WatchSource, token: WatchToken, no
 class ResumePoint:
     """What the client already had when its watch resumed from ``token``."""
 
-    def __init__(self, source: WatchSource, token: WatchToken, *, spans_collections: bool = False) -> None:
+    def __init__(self, source: WatchSource, token: WatchToken, *, spans_collections: bool) -> None:
         self._spans_collections = spans_collections
         self._applied_writes = source.group_commit.committed_clock
         self._token_ms = token.wall_ms
@@ -174,7 +173,7 @@ def find_missed_keys(
     expired, expiry_reason = _find_expired_keys(source, target, resume_point)
     if written is None:
         return None  # the log does not reach back far enough
-    if resume_point.may_hold_live_ttl_value and not source.expiry_index.is_complete:
+    if resume_point.may_hold_live_ttl_value and not source.expiry_poller.is_index_complete:
         return None  # a value of the client may have expired, and the unfinished index may not list it
     if len(written) + len(expired) > keys_max:
         return None
@@ -198,11 +197,8 @@ def _find_expired_keys(
     local_ms = source.expiries_notified_until_ms
     after_ms, until_ms = resume_point.disputed_expiry_period(local_ms)
     has_multi_value_keys = any(kind_of(prefix) is Kind.MV for prefix in target.prefixes)
-    if not has_multi_value_keys:
-        expired = source.expiry_index.find_expired(after_ms, until_ms, ExpirySearch.EXACT)
-        return expired, ChangeReason.EXPIRED
-    candidates = source.expiry_index.find_expired(after_ms, until_ms, ExpirySearch.INCLUDE_EARLIER)
-    return candidates, ChangeReason.MAYBE_CHANGED
+    keys = source.expiry_poller.find_expired(after_ms, until_ms, include_earlier=has_multi_value_keys)
+    return keys, ChangeReason.MAYBE_CHANGED if has_multi_value_keys else ChangeReason.EXPIRED
 
 
 # -- late TTLs of sets and maps
@@ -224,37 +220,32 @@ class CutoffChange(Enum):
     """
 
 
-class CutoffComparison(NamedTuple):
-    change: CutoffChange
-    new_cutoff: Stamp
-    """The cutoff to put into the client's token."""
-
-
 def compare_cutoff(
     source: WatchSource, collection: Key, client_cutoff: Stamp, wall_ms: int
-) -> CutoffComparison:
+) -> tuple[CutoffChange, Stamp]:
     """Compare the stored cutoff of a set or map (``model/crdt/expiry.py``) with the client's.
 
     A TTL that arrives late can move the cutoff without changing any element's row, so no watch is notified.
+    Returns the change, and the cutoff to put into the client's token.
     """
     expiry = read_collection_expiry(source.rows, collection)
     if expiry is None:
-        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO)
+        return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
     is_legacy_format = not expiry.ttl_history
     if is_legacy_format:
         # The client may resume on a node of release 0.4.0, which cannot read a token that has a cutoff.
-        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO)
+        return CutoffChange.NOTHING_TO_REPORT, STAMP_ZERO
 
     cutoff = expiry.read_cutoff(wall_ms)
     if cutoff < client_cutoff and not _is_garbage_collected(source, client_cutoff):
-        return CutoffComparison(CutoffChange.EXPIRY_UNDONE, cutoff)
+        return CutoffChange.EXPIRY_UNDONE, cutoff
     if expiry.is_delete:  # the latest write deleted the collection, which is reported like any other write
-        return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, cutoff)
+        return CutoffChange.NOTHING_TO_REPORT, cutoff
     # Comparing ``cutoff`` would also match when the current TTL runs out (at 14:00 in the example), which the
     # expiry timer already reports. ``previously_emptied_at`` is the cutoff without the current TTL.
     if expiry.previously_emptied_at > client_cutoff:
-        return CutoffComparison(CutoffChange.EXPIRY_REVEALED, cutoff)
-    return CutoffComparison(CutoffChange.NOTHING_TO_REPORT, cutoff)
+        return CutoffChange.EXPIRY_REVEALED, cutoff
+    return CutoffChange.NOTHING_TO_REPORT, cutoff
 
 
 def _is_garbage_collected(source: WatchSource, cutoff: Stamp) -> bool:

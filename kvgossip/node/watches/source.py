@@ -8,7 +8,7 @@ from kvgossip.model.tokens.watch_token import Checkpoints
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.watches.changes import RecentChanges
-from kvgossip.node.watches.expiry import ExpiryIndex, ExpiryPoller
+from kvgossip.node.watches.expiry import ExpiryPoller
 from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 
@@ -66,7 +66,6 @@ class WatchSource:
     clock: WallClock
     drift_ms_max: int
     """The skew between the wall clocks of two nodes that the cluster tolerates."""
-    expiry_index: ExpiryIndex
     expiry_poller: ExpiryPoller
 
     # GC, which may remove a row before a disconnected client learns of its change.

@@ -1,0 +1,171 @@
+"""Stores what an anti-entropy exchange delivers, and resumes the exchange once that is durable::
+
+    initiator:  handle_response -> merge and commit -> finish_fetch  (sends the next requests)
+    responder:  handle_request  -> merge and commit -> finish_give   (acknowledges with ``Given``)
+
+When all differences are repaired, the exchange delivers the peer's node clock, which is committed too. If
+``admission`` refuses a merge, the exchange ends, and a later one repairs the rest.
+"""
+
+from kvgossip.errors import CorruptRowError
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.ids import Address
+from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.replication.merger import Merger
+from kvgossip.node.write_path.admission import Admission
+from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.pending_batch import FetchOrigin, GiveOrigin, MergeJob
+from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
+from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
+from kvgossip.protocol.cross_zone.router import ZoneRouter
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.wire import messages
+from kvgossip.wire.messages import InlineEntry, Offer
+
+
+class ExchangeMerges:
+    def __init__(
+        self,
+        scheduler: ExchangeScheduler,
+        responder: ExchangeResponder,
+        zone_router: ZoneRouter,
+        *,
+        merger: Merger,
+        group_commit: GroupCommit,
+        horizon_state: GcHorizonState,
+        admission: Admission,
+        outbox: Outbox,
+        gossiped_entries_max: int,
+    ) -> None:
+        self._scheduler = scheduler
+        self._responder = responder
+        self._zone_router = zone_router
+        self._merger = merger
+        self._group_commit = group_commit
+        self._horizon_state = horizon_state
+        self._admission = admission
+        self._outbox = outbox
+        self._gossiped_entries_max = gossiped_entries_max
+
+    # -- as initiator
+
+    def handle_response(
+        self, sender: Address, response: messages.ExchangeResponse, horizon_id: int, now: Now
+    ) -> None:
+        """Stage what a response delivers: the peer's node clock, or entries and offers."""
+        exchange = self._scheduler.find_session(sender, response.session)
+        if exchange is None:
+            return
+        if not self._admission.can_merge():
+            exchange.abort()
+            return
+        peer_found_stale_rows = isinstance(response, messages.Given) and any(response.stale_decisions)
+        if peer_found_stale_rows:  # the exchange is about to remove them (``drop_stale_row``)
+            self._horizon_state.start_dropping_stale_rows()
+        received = exchange.handle_response(response, now.monotonic_ms)
+        if isinstance(received, NodeClock):
+            self._adopt_clock(sender, received, now.monotonic_ms)
+        elif received is not None:
+            entries, offers = received
+            is_behind = exchange.is_peer_behind
+            origin = FetchOrigin(response.session, response.sequence, horizon_id, is_behind)
+            self._merger.begin(sender, origin, entries, offers, now)
+
+    def finish_fetch(self, job: MergeJob, origin: FetchOrigin, now_ms: int) -> bool:
+        """Resume the initiator after its fetched entries are durable. Return True to gossip them.
+
+        The initiator then pushes back the keys whose merged entry differs from the peer's.
+        """
+        exchange = self._scheduler.find_session(job.sender, origin.session)
+        if exchange is None:  # it has ended in the meantime
+            repaired_count = job.update_count
+        else:
+            exchange.handle_merged(
+                origin.sequence,
+                changed_count=job.update_count,
+                rejected_count=job.rejected_count,
+                outdated_at_sender=job.outdated_at_sender,
+                now_ms=now_ms,
+            )
+            repaired_count = exchange.repaired_count
+        return self._pass_on(job, origin.session, repaired_count, now_ms)
+
+    def drop_stale_row(self, peer: Address, item: InlineEntry | Offer) -> None:
+        """Remove an entry that ``peer`` identified as deleted, unless it has changed since it was sent."""
+        key, group_commit = item.key, self._group_commit
+        digest = item.digest if isinstance(item, Offer) else group_commit.digest_of(key, item.data)
+        summary = group_commit.find_summary(key, prefetched={})
+        if summary is not None and summary.digest == digest:
+            group_commit.stage_removal(key, summary, source=peer)
+
+    # -- as responder
+
+    def handle_request(
+        self, sender: Address, request: messages.ExchangeRequest, horizon_id: int, now: Now
+    ) -> None:
+        """Serve a request, and stage what it delivers: a node clock, or a ``Give``."""
+        try:
+            received = self._responder.handle_request(sender, request, now.monotonic_ms)
+        except CorruptRowError:
+            self._outbox.send(sender, messages.ExchangeOver(request.session, is_busy=False))
+            raise
+        if received is None:
+            return
+        if not self._admission.can_merge():
+            self.reject_give(sender, request.session)
+        elif isinstance(received, NodeClock):
+            self._adopt_clock(sender, received, now.monotonic_ms)
+            # The peer sends its clock only after a full repair. Planned exchanges with it are thus
+            # unnecessary, and this node has everything that the peer had when the session opened.
+            self._scheduler.handle_synced_by_peer(sender)
+            self._scheduler.record_synced(sender, self._responder.sessions.opened_ms(sender, request.session))
+        else:
+            is_behind = self._responder.sessions.is_behind(sender, received.session)
+            newer_keys = tuple(received.newer_keys)
+            origin = GiveOrigin(received.session, received.sequence, newer_keys, horizon_id, is_behind)
+            self._merger.begin(sender, origin, received.entries, received.offers, now)
+
+    def finish_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
+        """Acknowledge the entries of a ``Give`` after they are durable. Return True to gossip them.
+
+        Raises ``CorruptRowError``, which ends that exchange.
+        """
+        newer_positions = [(self._group_commit.hash_of(key), key) for key in origin.newer_keys]
+        try:
+            repaired_count = self._responder.handle_merged(
+                job.sender,
+                origin.session,
+                origin.sequence,
+                changed_count=job.update_count,
+                rejected_count=job.rejected_count,
+                newer_positions=newer_positions,
+                stale_decisions=job.stale_decisions,  # which of its rows the initiator must drop
+            )
+        except CorruptRowError:
+            self.reject_give(job.sender, origin.session)
+            raise
+        return self._pass_on(job, origin.session, repaired_count, now_ms)
+
+    def reject_give(self, sender: Address, session: int) -> None:
+        """End a session whose ``Give`` or node clock cannot be committed, and tell the waiting initiator."""
+        self._responder.sessions.handle_closed(sender, session)
+        self._outbox.send(sender, messages.ExchangeOver(session, is_busy=False))
+
+    # -- in both roles
+
+    def _adopt_clock(self, sender: Address, clock: NodeClock, now_ms: int) -> None:
+        """Merge the peer's node clock into the local one, now that this node has all of its writes."""
+        self._group_commit.stage_clock(clock)
+        self._scheduler.peer_clocks.record(sender, clock, now_ms)
+
+    def _pass_on(self, job: MergeJob, session: int, repaired_count: int, now_ms: int) -> bool:
+        """Return True to gossip the updates of ``job``, unless the exchange has repaired too many so far.
+
+        A few entries are probably rumors that died out early. Many entries suggest that this node was away,
+        and that its peers have them already. The router may schedule further exchanges to spread those.
+        """
+        is_bulk = repaired_count > self._gossiped_entries_max
+        if job.updates:
+            self._zone_router.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
+        return not is_bulk
