@@ -1,7 +1,7 @@
 """The gateway's part in anti-entropy between zones, and how its neighbors rely on it.
 
 ``LocalRole`` determines whether this node is the gateway, and delegates its exchanges if it is not. On the
-gateway, ``GatewaySyncs`` schedules the exchanges with other zones. ``Cascades`` passes on what they repair.
+gateway, ``GatewaySyncs`` schedules the exchanges with other zones.
 
 Suppose that A2 needs to sync with zone B. It delegates that to A1, with one of two outcomes:
 
@@ -17,13 +17,12 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
 
-from kvgossip.config import Mechanism, RumorTargets, Tuning
+from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.cross_zone.remote_zone import PROBE, PROBED_MAX
 from kvgossip.protocol.cross_zone.reservations import ZoneReservations
 from kvgossip.protocol.cross_zone.zone_map import Reachability, ZoneMap, ZoneMember
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire import messages
 from kvgossip.wire.messages import GATEWAY_WAIT_MS_MAX, GatewayAnswer, GatewayAsk, GatewayOutcome
 
 POLL_MS = 250
@@ -34,11 +33,6 @@ RECONNECT_TIMEOUTS = 2
 
 ScheduleExchange = Callable[[Address, int], None]
 """Schedules an exchange with a peer for a certain time, without starting it."""
-
-
-class Role(Enum):
-    GATEWAY = auto()
-    DELEGATING = auto()
 
 
 class LocalRole:
@@ -75,7 +69,7 @@ class LocalRole:
         self._syncs = syncs
         self._reachability = reachability
         self._gateway: Address | None = None
-        """The gateway to which this node delegates, as of the last ``refresh``."""
+        """The gateway to which this node delegates, as of the last ``refresh_gateway``."""
         self._requests: dict[str, _Request] = {}
         """The outstanding requests, at most one per zone."""
         self._retry_ms = 0
@@ -94,31 +88,26 @@ class LocalRole:
         }
         self._bypassed_zones.intersection_update(live)
 
-    def refresh(self, now_ms: int) -> Role:
-        """Recompute and return the role. If the gateway has changed, reschedule the requests made to it."""
-        gateway = self._usable_gateway()
+    def refresh_gateway(self, now_ms: int) -> Address | None:
+        """Return the gateway to delegate to, or None if this node has to act as the gateway itself.
+
+        A zone that has no better node may have a gateway whose release predates this role, or that is
+        unhealthy and so may be unable to store or request anything. Such a gateway is not used. If the
+        gateway has changed, the requests made to it are rescheduled.
+        """
+        best = self._map.own_gateway(self._read_local_member())
+        gateway = best.address if best is not None and best.supports_gateways and best.is_healthy else None
         if gateway != self._gateway:
             canceled = [zone for zone in self._requests if zone in self._map.other_zones]
             self._gateway, self._requests, self._retry_ms = gateway, {}, 0
             self._syncs.schedule(canceled, now_ms)
-        return Role.GATEWAY if gateway is None else Role.DELEGATING
+        return gateway
 
     def is_bypassing_for(self, zone: str) -> bool:
         return zone in self._bypassed_zones
 
     def accepts_exchanges_from(self, zone: str, now_ms: int) -> bool:
         return now_ms < self._accepts_until_ms.get(zone, 0)
-
-    def _usable_gateway(self) -> Address | None:
-        """Return the gateway to delegate to, or None if this node has to act as the gateway itself.
-
-        A zone that has no better node may have a gateway whose release predates this role, or that is
-        unhealthy and so may be unable to store or request anything. Such a gateway is not used.
-        """
-        gateway = self._map.own_gateway(self._read_local_member())
-        if gateway is not None and gateway.supports_gateways and gateway.is_healthy:
-            return gateway.address
-        return None
 
     # -- delegating
 
@@ -236,8 +225,7 @@ class LocalRole:
 
     def bypass_if_cut_off(self, failed_peer: Address, now_ms: int) -> None:
         """After a failed exchange, turn to another zone if this node cannot rely on its own."""
-        self.refresh(now_ms)
-        if failed_peer == self._usable_gateway() or self._has_lost_all_neighbors(now_ms):
+        if failed_peer == self.refresh_gateway(now_ms) or self._has_lost_all_neighbors(now_ms):
             self._bypass_any(now_ms)
 
     def _has_lost_all_neighbors(self, now_ms: int) -> bool:
@@ -372,9 +360,7 @@ class GatewaySyncs:
 
     # -- requests from neighbors
 
-    def answer(
-        self, request: messages.GatewayAsk, gateway: ZoneMember, now_ms: int
-    ) -> messages.GatewayOutcome:
+    def answer(self, request: GatewayAsk, gateway: ZoneMember, now_ms: int) -> GatewayOutcome:
         """Respond to a neighbor's request to sync with another zone, and schedule the exchange if needed.
 
         ``gateway`` is the gateway of that other zone.
@@ -387,98 +373,18 @@ class GatewaySyncs:
             # No node there has a complete copy, so there is nothing to wait for and the zone counts as
             # synced, unless one of its nodes is copying from this node right now.
             is_serving = self._reservations.is_reserved(request.zone, now_ms)
-            return messages.GatewayOutcome.PENDING if is_serving else messages.GatewayOutcome.SYNCED
+            return GatewayOutcome.PENDING if is_serving else GatewayOutcome.SYNCED
         if request.zone in self._synced_ms and self._synced_ms[request.zone] >= requested_ms:
-            return messages.GatewayOutcome.SYNCED
+            return GatewayOutcome.SYNCED
         if request.zone in self._failed_ms and self._failed_ms[request.zone] >= requested_ms:
-            return messages.GatewayOutcome.FAILED
+            return GatewayOutcome.FAILED
         self._schedule_exchange(gateway.address, now_ms)
-        return messages.GatewayOutcome.PENDING
+        return GatewayOutcome.PENDING
 
-    def answer_misdirected(self, request: messages.GatewayAsk) -> messages.GatewayOutcome:
+    def answer_misdirected(self, request: GatewayAsk) -> GatewayOutcome:
         """Respond although this node is not the gateway, or does not know the zone.
 
         The member tables of the two nodes differ, so the neighbor waits a while for them to agree.
         """
         is_early = request.waited_ms < UNKNOWN_ZONE_TIMEOUTS * self._timeout_ms
-        return messages.GatewayOutcome.PENDING if is_early else messages.GatewayOutcome.FAILED
-
-
-# -- cascades
-
-
-CASCADES_MAX = 4
-"""The budget after a membership change."""
-CASCADE_FANOUT = 2
-"""The number of neighbors to which a node other than the gateway passes on a bulk repair."""
-
-
-class Cascades:
-    """Schedules the exchanges that pass on repaired entries.
-
-    Suppose that A1 receives many entries from zone B. A1 then syncs with each neighbor, and with the
-    remaining zones. Each neighbor in turn syncs with a few of its own neighbors.
-
-    Under load every exchange finds a difference, so exchanges could trigger each other forever. Each cascade
-    therefore costs one unit of a *budget*. A membership change resets the budget to ``CASCADES_MAX``, and a
-    periodic round of anti-entropy raises an empty budget to 1. Only A1's syncs with its neighbors are free.
-    """
-
-    def __init__(
-        self, tuning: Tuning, role: LocalRole, syncs: GatewaySyncs, schedule_exchange: ScheduleExchange
-    ) -> None:
-        self._tuning = tuning
-        self._role = role
-        self._syncs = syncs
-        self._schedule_exchange = schedule_exchange
-        self._map = ZoneMap()
-        self._budget = 0
-        self._last_cascade: tuple[Address, int] | None = None
-        """The peer and session of the last exchange that was allowed to trigger others."""
-
-    def set_map(self, zone_map: ZoneMap) -> None:
-        self._map = zone_map
-        self._budget = CASCADES_MAX
-
-    def handle_periodic_round(self) -> None:
-        self._budget = max(self._budget, 1)
-
-    def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
-        """Schedule exchanges that pass on newly repaired entries. ``is_bulk`` means too many to gossip."""
-        if not self._map.has_other_zones:
-            return
-        remote_sender = self._map.find_in_other_zone(sender)
-        is_from_other_zone = remote_sender is not None
-        neighbors = [peer.address for peer in self._map.same_zone if peer.address != sender]
-        # Gossip will not spread these entries if they are too many, or with direct mail.
-        is_forwarded = self._tuning.rumor_targets is not RumorTargets.MAIL
-        will_gossip_spread = (
-            not is_bulk and is_forwarded and self._tuning.mechanism is not Mechanism.ANTI_ENTROPY
-        )
-        if is_from_other_zone and not will_gossip_spread:
-            for address in neighbors:
-                self._schedule_exchange(address, now_ms)
-        # The exchanges above are exempt from the budget. They stay within the zone, and only an exchange with
-        # another zone triggers them, so they cannot trigger each other.
-        if not self._charge_cascade(sender, session):
-            return
-        if self._role.refresh(now_ms) is Role.GATEWAY:
-            # Entries from a neighbor go to all other zones, and those from another zone to all but that one.
-            zones = list(self._map.other_zones)
-            if remote_sender is not None:
-                zones = [zone for zone in zones if zone != remote_sender.zone]
-            self._syncs.schedule(zones, now_ms)
-        elif is_bulk and neighbors:  # in a large zone, this is faster than waiting for the gateway
-            # Seeding with the session ID picks the same neighbors for every batch of the exchange.
-            for address in Random(session).sample(neighbors, min(CASCADE_FANOUT, len(neighbors))):
-                self._schedule_exchange(address, now_ms)
-
-    def _charge_cascade(self, sender: Address, session: int) -> bool:
-        """Charge an exchange to the cascade budget, once for all its batches. False if none is left."""
-        if self._last_cascade == (sender, session):
-            return True
-        if self._budget == 0:
-            return False
-        self._budget -= 1
-        self._last_cascade = sender, session
-        return True
+        return GatewayOutcome.PENDING if is_early else GatewayOutcome.FAILED

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
@@ -31,10 +31,6 @@ class RemoteZone:
     """The live peers that are looking for a relay, and wait to learn whether this node reaches the zone."""
     anti_entropy_due_ms: int | None = None
     """When to ask anti-entropy to deliver the writes that were made while the zone was unreachable."""
-
-    @property
-    def gateway(self) -> Address:
-        return self.receivers.members[0]
 
     @property
     def accepts_pushes(self) -> bool:
@@ -186,38 +182,35 @@ DIRECT_PROBE_MS = 10_000
 """How often the direct link is probed while a relay is in use."""
 
 
-class RouteState(Enum):
-    NORMAL = auto()
-    SEARCHING = auto()
-    RELAYED = auto()
-
-
 class ZoneRoute:
     """The state and the timer of the route to one other zone. ``sender.py`` sends the messages.
 
     Suppose that this node cannot reach zone B, but zone C can. The route to B then goes through three states:
 
-    1. ``NORMAL``: this node pushes its writes to B, and expects a response before the timer expires.
-    2. ``SEARCHING``: B has stayed silent. On each expiry, this node asks a few zones whether they can reach B
+    1. *Direct*: this node pushes its writes to B, and expects a response before the timer expires.
+    2. *Searching*: B has stayed silent. On each expiry, this node asks a few zones whether they can reach B
        (``RouteAsk``). C probes B, and says yes once B has acknowledged that (``RouteAnswer``).
-    3. ``RELAYED``: C forwards the writes. On each expiry, this node probes B.
+    3. *Relayed*: C forwards the writes. On each expiry, this node probes B.
 
     If C responds while B is still silent, the link is at fault rather than the receiver in B. If B is merely
     slow, it is just as slow to answer C, so no relay is chosen and B is not sent a second copy of the writes.
 
-    Any frame from B returns the route to ``NORMAL``. So does the loss of the relay.
+    Any frame from B makes the route direct again. So does the loss of the relay.
     """
 
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
-        self.state = RouteState.NORMAL
         self.relay: str | None = None
-        """The name of the zone that forwards the writes, or None unless the state is ``RELAYED``."""
+        """The name of the zone that forwards the writes, or None unless the route is relayed."""
         self.heard_ms: int | None = None
         """When the last frame from the zone arrived, or None if the link is not known to work."""
         self.deadline_ms: int | None = None
         self._round_trip_ms = 0
         self._attempt_count = 0
+
+    @property
+    def is_searching(self) -> bool:
+        return self._attempt_count > 0
 
     def is_timer_due(self, now_ms: int) -> bool:
         return self.deadline_ms is not None and self.deadline_ms <= now_ms
@@ -247,13 +240,11 @@ class ZoneRoute:
         The ``candidates`` are nodes in third zones that could become the relay.
         """
         first = self._attempt_count * CANDIDATES_PER_ATTEMPT % max(len(candidates), 1)
-        self.state = RouteState.SEARCHING
         self._attempt_count += 1
         self.deadline_ms = now_ms + self._tuning.rumor_timeout_ms
         return [*candidates[first:], *candidates[:first]][:CANDIDATES_PER_ATTEMPT]
 
     def use_relay(self, relay: str, now_ms: int) -> None:
-        self.state = RouteState.RELAYED
         self.relay = relay
         self._attempt_count = 0
         self.schedule_direct_probe(now_ms)
@@ -262,7 +253,6 @@ class ZoneRoute:
         self.deadline_ms = now_ms + DIRECT_PROBE_MS
 
     def use_direct_link(self) -> None:
-        self.state = RouteState.NORMAL
         self.relay = None
         self.deadline_ms = None
         self._attempt_count = 0

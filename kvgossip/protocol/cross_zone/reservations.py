@@ -2,12 +2,14 @@
 
 An anti-entropy exchange with another zone reserves that zone for its peer. For example, while this node
 repairs B1, and for a short time afterward, an exchange with B2 has to wait. B2 then gets the data from B1.
-Exchanges also wait while a zone is pushing a backlog of writes (``IncomingBacklogs``).
-
 Each zone has at most one reservation, which expires when its peer falls silent.
+
+Exchanges also wait while a zone is pushing a backlog of writes. Suppose that B1 has megabytes of writes to
+push to this node over a slow link. Anti-entropy would find them missing, and fetch them a second time. B1
+therefore sends a ``BACKLOG_NOTICE`` ahead of each large push, and anti-entropy with zone B waits until
+shortly after that push has arrived.
 """
 
-from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Enum, auto
 
@@ -23,17 +25,22 @@ IDLE_TIMEOUTS = 8
 """In the same unit, how long a reservation lasts after each further message of its exchange."""
 ENDED_TIMEOUTS = 2
 """In the same unit, how long a reservation outlasts an exchange that transferred entries."""
+ANNOUNCED_TIMEOUTS = 8
+"""How long to wait for an announced push, in multiples of ``exchange_timeout_ms``."""
+BACKLOG_MS_MAX = 60_000
+"""The longest that an unbroken series of pushes can delay anti-entropy."""
 
 
 class ZoneReservations:
     def __init__(self, tuning: Tuning) -> None:
         self._timeout_ms = tuning.exchange_timeout_ms
         self._reservations: dict[str, _Reservation] = {}
-        self._backlogs = IncomingBacklogs(tuning)
+        self._backlogs: dict[str, _Backlog] = {}
 
     def set_map(self, zone_map: ZoneMap) -> None:
         """Forget the transfers of members that are no longer live."""
-        self._backlogs.keep_only(zone_map.other_zones)
+        live = zone_map.other_zones
+        self._backlogs = {zone: backlog for zone, backlog in self._backlogs.items() if zone in live}
         for zone, reservation in list(self._reservations.items()):
             holder = zone_map.find(reservation.peer)
             if holder is None or not holder.is_live:
@@ -45,7 +52,8 @@ class ZoneReservations:
 
     def is_blocked(self, peer: ZoneMember, now_ms: int) -> bool:
         """True if an exchange with ``peer`` would probably repeat a transfer that is under way."""
-        if self._backlogs.is_arriving(peer.zone, now_ms):
+        backlog = self._backlogs.get(peer.zone)
+        if backlog is not None and now_ms < min(backlog.until_ms, backlog.since_ms + BACKLOG_MS_MAX):
             return True
         return self.is_reserved(peer.zone, now_ms) and self._reservations[peer.zone].peer != peer.address
 
@@ -63,9 +71,9 @@ class ZoneReservations:
     def observe(self, peer: ZoneMember, message: messages.Message, now_ms: int) -> None:
         match message:
             case messages.RumorPush(sequence=BACKLOG_NOTICE.sequence) if peer.is_live:
-                self._backlogs.handle_notice(peer, now_ms)
+                self._record_backlog_notice(peer, now_ms)
             case messages.RumorPush() if message.entries:
-                self._backlogs.handle_push(peer, now_ms)
+                self._record_push(peer, now_ms)
             # A chunk only shows that the peer is active. The offer of its entry counts as the transfer.
             case messages.Compare() | messages.ChunkAsk() | messages.Chunk():
                 self._record_progress(peer, now_ms, has_transferred=False)
@@ -90,7 +98,21 @@ class ZoneReservations:
             reservation.cooldown_until_ms = now_ms + ENDED_TIMEOUTS * self._timeout_ms
         reservation.stage = _Stage.ENDED
         # Backlogs may delay anti-entropy only for a limited time, which starts over after each exchange.
-        self._backlogs.forget(peer.zone)
+        self._backlogs.pop(peer.zone, None)
+
+    def _record_backlog_notice(self, writer: ZoneMember, now_ms: int) -> None:
+        since_ms = now_ms
+        earlier = self._backlogs.get(writer.zone)
+        if earlier is not None and now_ms < earlier.until_ms:
+            since_ms = earlier.since_ms  # the series continues
+        until_ms = now_ms + ANNOUNCED_TIMEOUTS * self._timeout_ms
+        self._backlogs[writer.zone] = _Backlog(writer.address, since_ms, until_ms)
+
+    def _record_push(self, writer: ZoneMember, now_ms: int) -> None:
+        """Shorten the delay once an announced push arrives. If more follow, the writer soon says so."""
+        backlog = self._backlogs.get(writer.zone)
+        if backlog is not None and backlog.writer == writer.address:
+            backlog.until_ms = min(backlog.until_ms, now_ms + self._timeout_ms)
 
     def _record_progress(self, peer: ZoneMember, now_ms: int, *, has_transferred: bool) -> None:
         reservation = self._running_with(peer)
@@ -135,15 +157,6 @@ class _Reservation:
             self.stage = _Stage.COMPARING
 
 
-# -- backlogs of pushes
-
-
-ANNOUNCED_TIMEOUTS = 8
-"""How long to wait for an announced push, in multiples of ``exchange_timeout_ms``."""
-BACKLOG_MS_MAX = 60_000
-"""The longest that an unbroken series of pushes can delay anti-entropy."""
-
-
 @dataclass(slots=True)
 class _Backlog:
     writer: Address
@@ -151,40 +164,3 @@ class _Backlog:
     since_ms: int
     """When the first notice of the series arrived."""
     until_ms: int
-
-
-class IncomingBacklogs:
-    """Delays anti-entropy with a zone while a large batch of new writes is on its way from there.
-
-    Suppose that B1 has megabytes of writes to push to this node over a slow link. Anti-entropy would find
-    them missing, and fetch them a second time. B1 therefore sends a ``BACKLOG_NOTICE`` ahead of each large
-    push, and anti-entropy with zone B waits until shortly after that push has arrived.
-    """
-
-    def __init__(self, tuning: Tuning) -> None:
-        self._timeout_ms = tuning.exchange_timeout_ms
-        self._by_zone: dict[str, _Backlog] = {}
-
-    def is_arriving(self, zone: str, now_ms: int) -> bool:
-        backlog = self._by_zone.get(zone)
-        return backlog is not None and now_ms < min(backlog.until_ms, backlog.since_ms + BACKLOG_MS_MAX)
-
-    def handle_notice(self, writer: ZoneMember, now_ms: int) -> None:
-        since_ms = now_ms
-        earlier = self._by_zone.get(writer.zone)
-        if earlier is not None and now_ms < earlier.until_ms:
-            since_ms = earlier.since_ms  # the series continues
-        until_ms = now_ms + ANNOUNCED_TIMEOUTS * self._timeout_ms
-        self._by_zone[writer.zone] = _Backlog(writer.address, since_ms, until_ms)
-
-    def handle_push(self, writer: ZoneMember, now_ms: int) -> None:
-        """Shorten the delay once the push arrives. If more follow, the writer soon announces them."""
-        backlog = self._by_zone.get(writer.zone)
-        if backlog is not None and backlog.writer == writer.address:
-            backlog.until_ms = min(backlog.until_ms, now_ms + self._timeout_ms)
-
-    def forget(self, zone: str) -> None:
-        self._by_zone.pop(zone, None)
-
-    def keep_only(self, zones: Collection[str]) -> None:
-        self._by_zone = {zone: backlog for zone, backlog in self._by_zone.items() if zone in zones}

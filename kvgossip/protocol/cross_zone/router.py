@@ -16,17 +16,10 @@ allows everything, sends nothing and draws no random numbers.
 from collections.abc import Callable
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, RumorTargets, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
-from kvgossip.protocol.cross_zone.gateway import (
-    POLL_MS,
-    Cascades,
-    GatewaySyncs,
-    LocalRole,
-    Role,
-    ScheduleExchange,
-)
+from kvgossip.protocol.cross_zone.gateway import POLL_MS, GatewaySyncs, LocalRole, ScheduleExchange
 from kvgossip.protocol.cross_zone.reservations import ZoneReservations
 from kvgossip.protocol.cross_zone.zone_map import Reachability, ZoneMap, ZoneMember
 from kvgossip.protocol.outbox import Outbox
@@ -41,6 +34,10 @@ time, unreachable peer B1 would be eligible again once B2 has failed, and B3 wou
 REJOIN_TIMEOUTS = 3
 """How long a node that has been away waits for an exchange in its own zone before it turns to others, in
 multiples of ``exchange_timeout_ms``."""
+CASCADES_MAX = 4
+"""The budget of cascades after a membership change (see ``handle_merged``)."""
+CASCADE_FANOUT = 2
+"""The number of neighbors to which a node other than the gateway passes on a bulk repair."""
 
 
 class ZoneRouter:
@@ -52,6 +49,7 @@ class ZoneRouter:
         read_local_member: Callable[[], ZoneMember],
         schedule_exchange: ScheduleExchange,
     ) -> None:
+        self._tuning = tuning
         self._timeout_ms = tuning.exchange_timeout_ms
         self._outbox = outbox
         self._schedule_exchange = schedule_exchange
@@ -68,7 +66,9 @@ class ZoneRouter:
         self._role = LocalRole(
             tuning, rng, outbox, read_local_member, schedule_exchange, self._gateway_syncs, self._reachability
         )
-        self._cascades = Cascades(tuning, self._role, self._gateway_syncs, schedule_exchange)
+        self._cascade_budget = 0
+        self._last_cascade: tuple[Address, int] | None = None
+        """The peer and session of the last exchange that was allowed to trigger others."""
 
         # The exceptions to the normal route.
         self._preapproved: set[Address] = set()
@@ -93,7 +93,7 @@ class ZoneRouter:
         self._reachability.set_map(zone_map)
         self._gateway_syncs.set_map(zone_map)
         self._role.set_map(zone_map)
-        self._cascades.set_map(zone_map)
+        self._cascade_budget = CASCADES_MAX
         self._copied &= remote | {peer.address for peer in zone_map.same_zone}
         self._delay_if_rejoining(previous, now_ms)
         if self._is_gateway(now_ms):
@@ -190,7 +190,7 @@ class ZoneRouter:
 
     def handle_periodic_round(self, now_ms: int) -> None:
         """In addition to its random peer, a gateway syncs with the other zones in turn."""
-        self._cascades.handle_periodic_round()
+        self._cascade_budget = max(self._cascade_budget, 1)
         if self._map.same_zone and self._map.other_zones and self._is_gateway(now_ms):
             self._gateway_syncs.schedule_next_zone(now_ms)
 
@@ -237,9 +237,6 @@ class ZoneRouter:
         if phase is not ExchangePhase.COMPLETE:
             self._fail_over(peer, now_ms)
 
-    def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
-        self._cascades.handle_merged(sender, session, is_bulk=is_bulk, now_ms=now_ms)
-
     def receive(
         self, sender: Address, message: messages.GatewayAsk | messages.GatewayAnswer, now_ms: int
     ) -> None:
@@ -259,6 +256,54 @@ class ZoneRouter:
     def next_deadline_ms(self) -> int | None:
         return self._role.next_deadline_ms()
 
+    # -- cascades
+
+    def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
+        """Schedule exchanges that pass on newly repaired entries. ``is_bulk`` means too many to gossip.
+
+        Suppose that A1 receives many entries from zone B. A1 then syncs with each neighbor, and with the
+        remaining zones. Each neighbor in turn syncs with a few of its own neighbors.
+
+        Under load every exchange finds a difference, so exchanges could trigger each other forever. Each
+        cascade therefore costs one unit of a *budget*. A membership change resets the budget to
+        ``CASCADES_MAX``, and a periodic round of anti-entropy raises an empty budget to 1.
+        """
+        if not self._map.has_other_zones:
+            return
+        remote_sender = self._map.find_in_other_zone(sender)
+        neighbors = [peer.address for peer in self._map.same_zone if peer.address != sender]
+        # Gossip will not spread these entries if they are too many, or with direct mail.
+        is_forwarded = self._tuning.rumor_targets is not RumorTargets.MAIL
+        will_gossip_spread = (
+            not is_bulk and is_forwarded and self._tuning.mechanism is not Mechanism.ANTI_ENTROPY
+        )
+        if remote_sender is not None and not will_gossip_spread:
+            for address in neighbors:
+                self._schedule_exchange(address, now_ms)
+        # The exchanges above are exempt from the budget. They stay within the zone, and only an exchange with
+        # another zone triggers them, so they cannot trigger each other.
+        if not self._charge_cascade(sender, session):
+            return
+        if self._is_gateway(now_ms):
+            # Entries from a neighbor go to all other zones, and those from another zone to all but that one.
+            source_zone = None if remote_sender is None else remote_sender.zone
+            zones = [zone for zone in self._map.other_zones if zone != source_zone]
+            self._gateway_syncs.schedule(zones, now_ms)
+        elif is_bulk and neighbors:  # in a large zone, this is faster than waiting for the gateway
+            # Seeding with the session ID picks the same neighbors for every batch of the exchange.
+            for address in Random(session).sample(neighbors, min(CASCADE_FANOUT, len(neighbors))):
+                self._schedule_exchange(address, now_ms)
+
+    def _charge_cascade(self, sender: Address, session: int) -> bool:
+        """Charge an exchange to the cascade budget, once for all its batches. False if none is left."""
+        if self._last_cascade == (sender, session):
+            return True
+        if self._cascade_budget == 0:
+            return False
+        self._cascade_budget -= 1
+        self._last_cascade = sender, session
+        return True
+
     # -- routes
 
     def _approve_route(self, peer: ZoneMember, now_ms: int) -> bool:
@@ -269,19 +314,13 @@ class ZoneRouter:
         if not remote_gateway.is_bootstrapped:
             return False  # the zone has only new nodes, which open their own exchanges
         if self._is_gateway(now_ms):
-            return self._approve_or_redirect(peer, remote_gateway, now_ms)
-        return self._approve_or_delegate(peer.zone, now_ms)
-
-    def _approve_or_redirect(self, peer: ZoneMember, remote_gateway: ZoneMember, now_ms: int) -> bool:
-        if peer == remote_gateway or self._reachability.has_failed(remote_gateway.address, now_ms):
+            if peer == remote_gateway or self._reachability.has_failed(remote_gateway.address, now_ms):
+                return True
+            self._schedule_exchange(remote_gateway.address, now_ms)  # redirect the exchange
+            return False
+        if self._role.is_bypassing_for(peer.zone):
             return True
-        self._schedule_exchange(remote_gateway.address, now_ms)
-        return False
-
-    def _approve_or_delegate(self, zone: str, now_ms: int) -> bool:
-        if self._role.is_bypassing_for(zone):
-            return True
-        self._role.delegate(zone, now_ms)
+        self._role.delegate(peer.zone, now_ms)
         return False
 
     def _approve_bootstrap_source(self, address: Address, now_ms: int) -> bool:
@@ -337,7 +376,7 @@ class ZoneRouter:
 
     def _is_gateway(self, now_ms: int) -> bool:
         """Bring this node's role up to date, and return True if it is its zone's gateway."""
-        return self._role.refresh(now_ms) is Role.GATEWAY
+        return self._role.refresh_gateway(now_ms) is None
 
     def _find_if_multi_zone(self, address: Address) -> ZoneMember | None:
         """Look up a peer. With a single zone there is nothing to track, so return None."""

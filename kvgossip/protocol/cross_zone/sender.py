@@ -33,7 +33,6 @@ from kvgossip.protocol.cross_zone.remote_zone import (
     PROBE,
     ProbeResult,
     RemoteZone,
-    RouteState,
     ZoneReceivers,
     ZoneRoute,
 )
@@ -51,9 +50,6 @@ class ZoneSender:
         self._outbox = outbox
         self._load = load
         self._load_offer = load_offer
-        self._unacked_max = tuning.rumors_hot_max
-        self._resent_max = tuning.hot_after_exchange_max
-        """If more small entries than this are queued after an outage, they are left to anti-entropy."""
         self._map = ZoneMap()
         self._zones: dict[str, RemoteZone] = {}
         self._zone_by_address: dict[Address, RemoteZone] = {}
@@ -177,7 +173,10 @@ class ZoneSender:
 
     def handle_timer(self, now_ms: int) -> None:
         for zone in self._zones.values():
-            self._fail_overdue_pushes(zone, now_ms)
+            for window in zone.queue.windows:
+                push = window.oldest_push
+                if push is not None and push.deadline_ms(self._tuning) <= now_ms:
+                    self._fail_pushes(zone, window, push.to, now_ms)
         is_flush_due = self._flush_ms is not None and self._flush_ms <= now_ms
         if is_flush_due:
             self._flush_ms = None
@@ -243,7 +242,7 @@ class ZoneSender:
                 zone.anti_entropy_due_ms = now_ms + self._tuning.rumor_timeout_ms
             return
         zone.queue.add(update)
-        if len(zone.queue.unacked) > self._unacked_max:
+        if len(zone.queue.unacked) > self._tuning.rumors_hot_max:
             zone.queue.drop_oldest()
             self._leave_to_anti_entropy(zone)
         self._flush_by(now_ms + self._tuning.rumor_coalesce_ms)
@@ -256,9 +255,7 @@ class ZoneSender:
         if to is None:
             return
         for window in zone.queue.windows:
-            while zone.queue.has_sendable(window, now_ms) and window.has_capacity(
-                self._tuning.batch_bytes_max
-            ):
+            while zone.queue.has_sendable(window, now_ms) and window.has_capacity(self._tuning):
                 self._push(zone, window, to, now_ms)
         # The loop serves the small window first. While serving the large one, it may find that an entry has
         # become small, and move its key to the small window. That key needs another flush. The next ack
@@ -297,12 +294,6 @@ class ZoneSender:
 
     # -- failures
 
-    def _fail_overdue_pushes(self, zone: RemoteZone, now_ms: int) -> None:
-        for window in zone.queue.windows:
-            push = window.oldest_push
-            if push is not None and push.deadline_ms(self._tuning) <= now_ms:
-                self._fail_pushes(zone, window, push.to, now_ms)
-
     def _fail_pushes(self, zone: RemoteZone, window: SendWindow, to: Address, now_ms: int) -> None:
         had_pushes = zone.queue.requeue(window, to)
         if had_pushes:
@@ -325,15 +316,16 @@ class ZoneSender:
             self._leave_to_anti_entropy(zone)
         elif (
             probe_result is ProbeResult.RECOVERED
-            and len(zone.queue.small_window.unsent | zone.queue.held) > self._resent_max
+            and len(zone.queue.small_window.unsent | zone.queue.held) > self._tuning.hot_after_exchange_max
         ):
             zone.queue.drop_unsent_small_entries()
             self._leave_to_anti_entropy(zone)
 
     def _leave_to_anti_entropy(self, zone: RemoteZone) -> None:
         """Request a sync with the remote zone's gateway. ``take_peers_to_sync`` hands the request over."""
-        if zone.gateway not in self.peers_to_sync:
-            self.peers_to_sync.append(zone.gateway)
+        gateway = zone.receivers.members[0]
+        if gateway not in self.peers_to_sync:
+            self.peers_to_sync.append(gateway)
 
     # -- using a relay
 
@@ -342,7 +334,7 @@ class ZoneSender:
         target, relay = self._zones.get(response.zone), self._zone_by_address.get(sender)
         if target is None or relay is None or target is relay:
             return
-        if response.is_reachable and target.route.state is RouteState.SEARCHING and relay.accepts_pushes:
+        if response.is_reachable and target.route.is_searching and relay.accepts_pushes:
             self._switch_to_relay(target, relay, now_ms)
         elif not response.is_reachable and target.route.relay == relay.name:
             self._return_to_direct_link(target, now_ms)
@@ -355,28 +347,23 @@ class ZoneSender:
 
     def _handle_route_timer(self, target: RemoteZone, now_ms: int) -> None:
         route = target.route
-        if route.state is RouteState.RELAYED:
+        if route.relay is not None:
             route.schedule_direct_probe(now_ms)
             target.receivers.probe_link(now_ms)
         elif not target.is_response_awaited:
             route.use_direct_link()  # nothing is waiting for the target anymore
-        elif route.state is RouteState.NORMAL:
-            # The link may be fine, because a node can ignore a push, for example if its disk is full.
-            target.receivers.probe_link(now_ms)
-            self._ask_next_candidates(target, now_ms)
-        elif route.state is RouteState.SEARCHING:
-            self._ask_next_candidates(target, now_ms)
-
-    def _ask_next_candidates(self, target: RemoteZone, now_ms: int) -> None:
-        candidates = self._relay_candidates(target, now_ms)
-        for address in target.route.start_search_attempt(candidates, now_ms):
-            self._outbox.send(address, RouteAsk(target.name))
+        else:
+            if not route.is_searching:
+                # The link may be fine, because a node can ignore a push, for example if its disk is full.
+                target.receivers.probe_link(now_ms)
+            for address in route.start_search_attempt(self._relay_candidates(target, now_ms), now_ms):
+                self._outbox.send(address, RouteAsk(target.name))
 
     def _relay_candidates(self, target: RemoteZone, now_ms: int) -> list[Address]:
         """Return one node of each zone that might relay to ``target``, the most recently heard first."""
         zones = [zone for zone in self._zones.values() if zone is not target and zone.accepts_pushes]
         # A zone for which this node is also seeking a relay is silent, and so is a last resort.
-        responsive = [zone for zone in zones if zone.route.state is not RouteState.SEARCHING]
+        responsive = [zone for zone in zones if not zone.route.is_searching]
         if responsive:
             zones = responsive
         zones.sort(key=lambda zone: zone.route.heard_ms or 0, reverse=True)

@@ -286,7 +286,7 @@ class ZoneQueue:
         assert not self.held or self.small_window.pushes or is_flush_scheduled, "held entries are stuck"
         pending = set(self.held)
         for window in self.windows:
-            window.check_invariants()
+            assert len(window.pushes) <= PUSHES_MAX
             assert not window.unsent or window.pushes or is_flush_scheduled, "a queue is stuck"
             pending.update(window.unsent)
             for push in window.pushes.values():
@@ -339,14 +339,11 @@ class SendWindow:
         """The only push that can time out, because the others are queued behind it on the link."""
         return next(iter(self.pushes.values()), None)
 
-    def has_capacity(self, batch_bytes_max: int) -> bool:
+    def has_capacity(self, tuning: Tuning) -> bool:
         if len(self.pushes) < BATCHES_MAX:
             return True
         size = sum(push.size for push in self.pushes.values())
-        return len(self.pushes) < PUSHES_MAX and size < BATCHES_MAX * batch_bytes_max
-
-    def check_invariants(self) -> None:
-        assert len(self.pushes) <= PUSHES_MAX
+        return len(self.pushes) < PUSHES_MAX and size < BATCHES_MAX * tuning.batch_bytes_max
 
 
 @dataclass(slots=True)
