@@ -31,45 +31,23 @@ _NO_LOSS = 0
 
 
 class Links:
-    """The live peers, and the transport that reaches them."""
+    """The live peers, the transport that reaches them, and this node's outgoing streams."""
 
     def __init__(
         self,
         local: ProcessId,
         send: Callable[[Address, ChannelMessage], None],
         has_link: Callable[[Address], bool],
+        drops: Counter[str],
         rng: Random,
     ) -> None:
+        """``drops`` counts the discarded messages by reason."""
         self.local = local
         self.live_peers: Mapping[ProcessId, Address] = {}
         self.send = send
-        self.has_link = has_link
-        self._rng = rng
-
-    def next_hop(self, stream: OutgoingStream) -> Address:
-        """Return the stream's target or, without a link to it, the relay that last worked."""
-        target = self.live_peers[stream.id.target]
-        relay = stream.working_hop
-        if relay is None or self.has_link(target):
-            return target
-        is_relay_live = relay in self.live_peers.values()
-        return relay if is_relay_live else target
-
-    def send_probe(self, probe: ChannelProbe) -> None:
-        """Send a probe to its target and, without a link to it, also through possible relays."""
-        target = self.live_peers[probe.stream.target]
-        self.send(target, probe)
-        if not self.has_link(target):
-            linked = [address for address in self.live_peers.values() if self.has_link(address)]
-            for candidate in self._rng.sample(linked, min(len(linked), RELAY_CANDIDATES)):
-                self.send(candidate, probe)
-
-
-class StreamSender:
-    def __init__(self, links: Links, drops: Counter[str]) -> None:
-        """``drops`` counts the discarded messages by reason."""
-        self._links = links
+        self._has_link = has_link
         self._drops = drops
+        self._rng = rng
         self.streams: dict[ProcessId, OutgoingStream] = {}
         self._last_epoch = 0
         self._local_counts: dict[Topic, int] = {}
@@ -91,7 +69,7 @@ class StreamSender:
 
     def announce_changes(self, now_ms: int) -> None:
         if self._changed_topics:
-            for peer in self._links.live_peers:
+            for peer in self.live_peers:
                 self.ensure_stream(peer, now_ms).counts.add(self._changed_topics)
             self._changed_topics = {}
 
@@ -101,7 +79,7 @@ class StreamSender:
         """Return the stream to ``peer``, opening it if necessary. A new stream first sends all counts."""
         if peer not in self.streams:
             self._last_epoch += 1
-            stream_id = StreamId(self._links.local, peer, self._last_epoch)
+            stream_id = StreamId(self.local, peer, self._last_epoch)
             self.streams[peer] = OutgoingStream(stream_id, self._local_counts, now_ms)
         return self.streams[peer]
 
@@ -130,9 +108,9 @@ class StreamSender:
             if stream.stalled_for_ms(now_ms) >= ABANDON_MS:
                 stream = self._reopen(stream, now_ms)
             if stream.can_push:
-                self._links.send(self._links.next_hop(stream), stream.take_push(now_ms))
+                self.send(self._next_hop(stream), stream.take_push(now_ms))
             if stream.next_probe_ms is not None and stream.next_probe_ms <= now_ms:
-                self._links.send_probe(stream.take_probe(now_ms))
+                self._send_probe(stream.take_probe(now_ms))
 
     def handle_ack(self, last_hop: Address, ack: ChannelAck, now_ms: int) -> None:
         """Apply an ack that came from ``last_hop``: the peer itself, or a node that relays for it."""
@@ -143,7 +121,7 @@ class StreamSender:
         if lost_pushes:
             stream.working_hop = last_hop  # unlike the pushes, the probe got through on this route
         for push in lost_pushes:
-            self._links.send(self._links.next_hop(stream), push)
+            self.send(self._next_hop(stream), push)
 
     def next_deadline_ms(self) -> int | None:
         streams = self.streams.values()
@@ -152,11 +130,63 @@ class StreamSender:
         probes_ms = [stream.next_probe_ms for stream in streams if stream.next_probe_ms is not None]
         return min(probes_ms, default=None)
 
+    def _next_hop(self, stream: OutgoingStream) -> Address:
+        """Return the stream's target or, without a link to it, the relay that last worked."""
+        target = self.live_peers[stream.id.target]
+        relay = stream.working_hop
+        if relay is None or self._has_link(target):
+            return target
+        is_relay_live = relay in self.live_peers.values()
+        return relay if is_relay_live else target
+
+    def _send_probe(self, probe: ChannelProbe) -> None:
+        """Send a probe to its target and, without a link to it, also through possible relays."""
+        target = self.live_peers[probe.stream.target]
+        self.send(target, probe)
+        if not self._has_link(target):
+            linked = [address for address in self.live_peers.values() if self._has_link(address)]
+            for candidate in self._rng.sample(linked, min(len(linked), RELAY_CANDIDATES)):
+                self.send(candidate, probe)
+
+    # -- relaying
+
+    def forward_to_target(self, frame: ChannelPush | ChannelProbe, now_ms: int) -> None:
+        """Forward a frame between two nodes that have no link to each other.
+
+        Each relay appends itself to the ``via`` list of a push or probe, and the ack retraces that path::
+
+            push:  A --via=()-->  R1 --via=(R1)-->  R2 --via=(R1, R2)-->  B
+            ack:   A <--via=()--  R1 <--via=(R1)--  R2 <--via=(R1, R2)--  B
+
+        A relay queues nothing. It drops a frame that it cannot forward, and the origin retransmits.
+        """
+        target = frame.stream.target
+        is_loop = self.local in frame.via
+        is_path_full = len(frame.via) == CHANNEL_RELAYS_MAX
+        if target not in self.live_peers or is_loop or is_path_full:
+            return
+        next_hop = self.live_peers[target]
+        if not self._has_link(next_hop):
+            # This node needs a relay too, so it uses the route of its own stream to the target. That stream
+            # may be idle, and would not notice a broken route without a check.
+            own_stream = self.ensure_stream(target, now_ms)
+            own_stream.check_route(now_ms)
+            next_hop = self._next_hop(own_stream)
+        self.send(next_hop, replace(frame, via=(*frame.via, self.local)))
+
+    def forward_to_origin(self, ack: ChannelAck) -> None:
+        if not ack.via:
+            return
+        earlier_relays = ack.via[:-1]  # the last relay is this node
+        previous_node = earlier_relays[-1] if earlier_relays else ack.stream.origin
+        address = self.live_peers.get(previous_node)
+        if address is not None:
+            self.send(address, replace(ack, via=earlier_relays))
+
 
 class StreamReceiver:
-    def __init__(self, links: Links, sender: StreamSender, subscriptions: RemoteSubscriptions) -> None:
+    def __init__(self, links: Links, subscriptions: RemoteSubscriptions) -> None:
         self._links = links
-        self._sender = sender
         self._subscriptions = subscriptions
         self._streams: dict[ProcessId, IncomingStream] = {}
 
@@ -189,7 +219,7 @@ class StreamReceiver:
         peer = stream_id.origin
         self._streams[peer] = IncomingStream(stream_id.epoch)
         self._subscriptions.forget(peer)
-        self._sender.ensure_stream(peer, now_ms).counts.add_snapshot()
+        self._links.ensure_stream(peer, now_ms).counts.add_snapshot()
         return self._streams[peer]
 
     def _answer_probe(self, last_hop: Address, probe: ChannelProbe, stream: IncomingStream) -> None:
@@ -213,44 +243,3 @@ class StreamReceiver:
         publications = stream.accept(push)
         self._links.send(last_hop, ChannelAck(push.stream, stream.next_sequence, _NO_LOSS, push.via))
         return publications
-
-
-class Relay:
-    """Forwards frames between two nodes that have no link to each other.
-
-    Each relay appends itself to the ``via`` list of a push or probe, and the ack retraces that path::
-
-        push:  A --via=()-->  R1 --via=(R1)-->  R2 --via=(R1, R2)-->  B
-        ack:   A <--via=()--  R1 <--via=(R1)--  R2 <--via=(R1, R2)--  B
-
-    A relay queues nothing. It drops a frame that it cannot forward, and the origin retransmits.
-    """
-
-    def __init__(self, links: Links, sender: StreamSender) -> None:
-        self._links = links
-        self._sender = sender
-
-    def forward_to_target(self, frame: ChannelPush | ChannelProbe, now_ms: int) -> None:
-        links = self._links
-        target = frame.stream.target
-        is_loop = links.local in frame.via
-        is_path_full = len(frame.via) == CHANNEL_RELAYS_MAX
-        if target not in links.live_peers or is_loop or is_path_full:
-            return
-        next_hop = links.live_peers[target]
-        if not links.has_link(next_hop):
-            # This node needs a relay too, so it uses the route of its own stream to the target. That stream
-            # may be idle, and would not notice a broken route without a check.
-            own_stream = self._sender.ensure_stream(target, now_ms)
-            own_stream.check_route(now_ms)
-            next_hop = links.next_hop(own_stream)
-        links.send(next_hop, replace(frame, via=(*frame.via, links.local)))
-
-    def forward_to_origin(self, ack: ChannelAck) -> None:
-        if not ack.via:
-            return
-        earlier_relays = ack.via[:-1]  # the last relay is this node
-        previous_node = earlier_relays[-1] if earlier_relays else ack.stream.origin
-        address = self._links.live_peers.get(previous_node)
-        if address is not None:
-            self._links.send(address, replace(ack, via=earlier_relays))

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from kvgossip.model.ids import Address
 from kvgossip.model.pubsub import ProcessId, Publication, Topic
-from kvgossip.protocol.pubsub.links import Links, Relay, StreamReceiver, StreamSender
+from kvgossip.protocol.pubsub.links import Links, StreamReceiver
 from kvgossip.protocol.pubsub.stream import OutgoingStream
 from kvgossip.protocol.pubsub.subscriptions import RemoteSubscriptions
 from kvgossip.wire.messages import ChannelAck, ChannelMessage
@@ -50,10 +50,8 @@ class PubSubRouter:
         self.remote = RemoteSubscriptions(limits.table_bytes)
         self._limits = limits
         self._drops = drops
-        self._links = Links(local, send, has_link, rng)
-        self._sender = StreamSender(self._links, drops)
-        self._receiver = StreamReceiver(self._links, self._sender, self.remote)
-        self._relay = Relay(self._links, self._sender)
+        self._links = Links(local, send, has_link, drops, rng)
+        self._receiver = StreamReceiver(self._links, self.remote)
 
     # -- membership
 
@@ -64,7 +62,7 @@ class PubSubRouter:
         has_new_identity = local != self._links.local
         for peer in self._links.live_peers:
             if peer not in live or has_new_identity:
-                self._sender.abandon(peer)
+                self._links.abandon(peer)
                 self.remote.forget(peer)
         self._links.local = local
         self._links.live_peers = live
@@ -72,26 +70,26 @@ class PubSubRouter:
         self._receiver.keep_only(known)
         for peer in live:
             # A new stream tells the peer what this node subscribes to, and makes the peer do the same.
-            if self._sender.has_local_subscribers or self._receiver.has_stream_from(peer):
-                self._sender.ensure_stream(peer, now_ms)
+            if self._links.has_local_subscribers or self._receiver.has_stream_from(peer):
+                self._links.ensure_stream(peer, now_ms)
 
     # -- subscribing
 
     def set_count(self, topic: Topic, count: int) -> None:
         """Record how many clients of this node subscribe to ``topic``."""
-        self._sender.set_count(topic, count)
+        self._links.set_count(topic, count)
 
     def barrier(self, now_ms: int) -> Barrier:
-        self._sender.announce_changes(now_ms)
+        self._links.announce_changes(now_ms)
         return [
-            StreamPosition(stream, stream.counts.updates_queued) for stream in self._sender.streams.values()
+            StreamPosition(stream, stream.counts.updates_queued) for stream in self._links.streams.values()
         ]
 
     def is_passed(self, barrier: Barrier, now_ms: int) -> bool:
         """Return True if all responsive peers have the counts that were set before ``barrier``."""
         for stream, updates_queued in barrier:
             is_behind = stream.counts.updates_acked < updates_queued
-            if is_behind and self._sender.is_working(stream, now_ms):
+            if is_behind and self._links.is_working(stream, now_ms):
                 return False
         return True
 
@@ -108,7 +106,7 @@ class PubSubRouter:
         for peer in self._links.live_peers:
             if not self.remote.may_want(peer, topics):
                 continue
-            stream = self._sender.ensure_stream(peer, now_ms)
+            stream = self._links.ensure_stream(peer, now_ms)
             if stream.messages.size >= self._queue_bytes_max:
                 self._drops["slow-peer"] += 1
                 continue
@@ -122,10 +120,10 @@ class PubSubRouter:
     def is_congested(self, stream: OutgoingStream, now_ms: int) -> bool:
         """Return True if publishers should still pause for a stream that ``publish`` has returned."""
         resume_at_bytes = self._queue_bytes_max * _RESUME_SHARE
-        return stream.messages.size > resume_at_bytes and self._sender.is_working(stream, now_ms)
+        return stream.messages.size > resume_at_bytes and self._links.is_working(stream, now_ms)
 
     def has_messages_in_flight(self, now_ms: int) -> bool:
-        streams = self._sender.streams.values()
+        streams = self._links.streams.values()
         return any(stream.is_responsive(now_ms) and stream.count_unconfirmed_messages() for stream in streams)
 
     # -- the network and the timer
@@ -139,15 +137,15 @@ class PubSubRouter:
         if message.stream.origin not in self._links.live_peers:
             return []
         if message.stream.target != self._links.local:
-            self._relay.forward_to_target(message, now_ms)
+            self._links.forward_to_target(message, now_ms)
             return []
         return self._receiver.receive(sender, message, now_ms, has_room=has_room)
 
     def flush(self, now_ms: int) -> None:
-        self._sender.flush(now_ms)
+        self._links.flush(now_ms)
 
     def next_deadline_ms(self) -> int | None:
-        return self._sender.next_deadline_ms()
+        return self._links.next_deadline_ms()
 
     # -- private
 
@@ -156,9 +154,9 @@ class PubSubRouter:
         if ack.stream.target not in self._links.live_peers:
             return
         if ack.stream.origin == self._links.local:
-            self._sender.handle_ack(sender, ack, now_ms)
+            self._links.handle_ack(sender, ack, now_ms)
         else:
-            self._relay.forward_to_origin(ack)
+            self._links.forward_to_origin(ack)
 
     @property
     def _queue_bytes_max(self) -> int:
