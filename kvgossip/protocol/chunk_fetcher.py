@@ -238,13 +238,10 @@ class ChunkFetcher:
     def _request_or_retire(self, source: ChunkSource, now_ms: int) -> None:
         source.fill_window(now_ms)
         if source.is_idle:
-            self._retire(source)
-
-    def _retire(self, source: ChunkSource) -> None:
-        del self._sources[source.address]
-        self._idle_windows[source.address] = source.window
-        if len(self._idle_windows) > IDLE_SOURCES_MAX:
-            del self._idle_windows[next(iter(self._idle_windows))]
+            del self._sources[source.address]
+            self._idle_windows[source.address] = source.window
+            if len(self._idle_windows) > IDLE_SOURCES_MAX:
+                del self._idle_windows[next(iter(self._idle_windows))]
 
     def _lift_limit(self, transfer: Transfer, offered_by: Address, now_ms: int) -> None:
         """Stop throttling a transfer, because its version was offered again without a bandwidth limit."""

@@ -218,7 +218,7 @@ class Epidemic:
             monger.handle_ack(source, response, now_ms)
         # The counted contacts have been acknowledged above, so only the others are still open.
         for source, _ in responses:
-            monger.handle_send_failed(source, now_ms)
+            monger.delivery.handle_send_failed(source, now_ms)
 
     def _infect(self, number: int, source: Address | None, *, cycle: int) -> None:
         self._reached_at[number] = cycle

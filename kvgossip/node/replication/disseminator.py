@@ -143,7 +143,7 @@ class Disseminator:
     def counters(self) -> dict[str, int]:
         rumors, log = self._rumors, self._log
         return {
-            "rumors_sent": rumors.sent_count + log.sent_count + self._cross_zone.sent_count,
+            "rumors_sent": rumors.delivery.sent_count + log.sent_count + self._cross_zone.sent_count,
             "rumors_useful": rumors.useful_count + log.useful_count + self._cross_zone.useful_count,
             "rumors_removed": rumors.removed_count + log.added_count - log.hot_count,
             "rumors_spared": self._deferred.suppressed_count,
@@ -281,11 +281,11 @@ class Disseminator:
         return self._rumors.handle_peer_activity(sender, now_ms) or was_silent
 
     def handle_chunk_request(self, sender: Address, key: Key, now_ms: int) -> None:
-        self._rumors.handle_chunk_requested(sender, key, now_ms)
+        self._rumors.delivery.handle_chunk_requested(sender, key, now_ms)
         self._cross_zone.handle_chunk_requested(sender, now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        self._rumors.handle_send_failed(to, now_ms)
+        self._rumors.delivery.handle_send_failed(to, now_ms)
         self._cross_zone.handle_send_failed(to, now_ms)
         self._log.handle_send_failed(to, now_ms)
         self._incoming_replays.handle_disconnected(to)

@@ -9,7 +9,6 @@ from a push in flight. Whoever takes a rumor from there therefore checks ``is_ho
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, auto
 from random import Random
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
@@ -111,13 +110,6 @@ class HotRumors:
             spread(rumor, now_ms)
 
 
-class Interest(Enum):
-    """Whether a node goes on spreading a rumor. In the paper, a node that stops "loses interest"."""
-
-    KEPT = auto()
-    LOST = auto()
-
-
 class RumorPolicy:
     """The variants of Demers et al. 1987, sections 1.2 and 1.4, among which the settings choose.
 
@@ -163,8 +155,8 @@ class RumorPolicy:
             )
         return chosen
 
-    def record_delivery(self, rumor: Rumor, *, was_new: bool) -> Interest:
-        """Count an acknowledged delivery, and decide whether the rumor stays hot.
+    def record_delivery(self, rumor: Rumor, *, was_new: bool) -> bool:
+        """Count an acknowledged delivery. Return False if the rumor ends: the node "loses interest".
 
         With *feedback*, a useful delivery resets the count of useless ones. (Without the reset, a rumor would
         stop sooner. In the paper's model with k = 2, it would miss about 6% of the nodes instead of 4%.)
@@ -174,12 +166,10 @@ class RumorPolicy:
         """
         if was_new and self._tuning.rumor_feedback:
             rumor.useless_count = 0
-            return Interest.KEPT
+            return True
         if self.uses_direct_mail:
-            return Interest.KEPT  # direct mail continues until every peer has acknowledged
+            return True  # direct mail continues until every peer has acknowledged
         rumor.useless_count += 1
         if self._tuning.rumor_coin:
-            should_stop = self._rng.randrange(self._tuning.rumor_k) == 0
-        else:
-            should_stop = rumor.useless_count >= self._tuning.rumor_k
-        return Interest.LOST if should_stop else Interest.KEPT
+            return self._rng.randrange(self._tuning.rumor_k) != 0
+        return rumor.useless_count < self._tuning.rumor_k

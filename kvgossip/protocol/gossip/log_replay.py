@@ -44,9 +44,6 @@ CONNECT_GRACE_MS = 1_500
 REPLAY_GRACE_MS = 200
 """How long anti-entropy waits after the last push was acknowledged."""
 
-Marker = DeliveryConfirmation
-"""On the wire, a marker is a reserved value, ``REPLAY_MARKER``, in the ``confirmation`` field of a push."""
-
 
 class ReplayMode(Enum):
     PLAIN = auto()
@@ -269,7 +266,7 @@ class LogReplay:
     def _uses_wait_hints(self) -> bool:
         return self._supports_wait_hint and self._mode is ReplayMode.EXCLUSIVE
 
-    def _marker(self, size: int, *, is_last: bool) -> Marker | None:
+    def _marker(self, size: int, *, is_last: bool) -> DeliveryConfirmation | None:
         """Return a push's marker. The last push has no wait hint, so that anti-entropy can follow it."""
         if self._mode is ReplayMode.PLAIN:
             return None
@@ -277,7 +274,7 @@ class LogReplay:
             return self._marker_with_wait_hint(size)
         return REPLAY_MARKER
 
-    def _marker_with_wait_hint(self, size: int) -> Marker:
+    def _marker_with_wait_hint(self, size: int) -> DeliveryConfirmation:
         """Announce another push within the gossip timeout plus the transit time of ``size`` bytes."""
         # Assume a slow link, or use the delay that the congestion window has measured if that is longer.
         transit_ms = max(size // SLOW_BYTES_PER_MS, self._window.delay_ms)
@@ -323,8 +320,8 @@ class IncomingReplays:
     def expect_next_push(self, sender: Address, wait_ms: int, now_ms: int) -> None:
         """Record that ``sender`` will send another replay push within ``wait_ms``, or none if that is 0.
 
-        The wait and the grace period are capped at ``STALL_MS_MAX``, the longest that a sender waits for an
-        ack on a busy link, so that one announcement cannot hold up anti-entropy indefinitely.
+        The wait is capped at ``STALL_MS_MAX``, the longest that a sender waits for an ack on a busy link, so
+        that one announcement cannot hold up anti-entropy indefinitely.
         """
         self._expected_replays_ms = {
             peer: until_ms for peer, until_ms in self._expected_replays_ms.items() if until_ms > now_ms
@@ -332,7 +329,7 @@ class IncomingReplays:
         if wait_ms:
             self._expected_replays_ms[sender] = now_ms + min(wait_ms, STALL_MS_MAX)
         elif sender in self._expected_replays_ms:
-            self._expected_replays_ms[sender] = now_ms + min(REPLAY_GRACE_MS, STALL_MS_MAX)
+            self._expected_replays_ms[sender] = now_ms + REPLAY_GRACE_MS
 
     def handle_disconnected(self, peer: Address) -> None:
         self._expected_replays_ms.pop(peer, None)

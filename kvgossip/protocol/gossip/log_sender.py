@@ -16,6 +16,9 @@ Three delays let writes share a push:
 * If writes are frequent and peers respond slowly, ``LogPacer`` pauses between rounds.
 * While a push is in flight, entries that do not fill another one wait until ``PARTIAL_BATCH_DELAY_MS`` after
   it was sent, much as in Nagle's algorithm.
+
+Every push carries the latest confirmation, with a fingerprint of the live members. If no push follows soon
+after the acknowledgments, an empty one is sent. ``deferred_rumors.py`` is the receiving side.
 """
 
 from collections import deque
@@ -54,28 +57,34 @@ PARTIAL_BATCH_DELAY_MS = 20
 PROBE_INTERVAL_MS = 200
 PROBES_MAX = 30
 """After a timeout, stalled peers are probed this many times, so that all writers notice a heal together."""
+WAIT_ROUND_TRIPS = 4
+"""Peers are asked to wait for a delivery confirmation for this many round trips to the slowest peer."""
+CONFIRM_DELAY_DIVISOR = 5
+"""A confirmation waits ``rumor_interval_ms`` divided by this for a push to piggyback on."""
 
 
 class LogSender:
-    def __init__(
-        self,
-        tuning: Tuning,
-        outbox: Outbox,
-        buffer: "LogBuffer",
-        confirmations: "LogConfirmations",
-        pacer: "LogPacer",
-    ) -> None:
+    def __init__(self, tuning: Tuning, outbox: Outbox, buffer: "LogBuffer", pacer: "LogPacer") -> None:
         self._tuning = tuning
         self._outbox = outbox
         self._buffer = buffer
-        self._confirmations = confirmations
         self._pacer = pacer
+        self._cursors: Collection[LogCursor] = ()
+        self._members_fingerprint = NOT_ALL_REACHABLE
+        self.acked_by_all = buffer.end
+        """All live peers have acknowledged the log up to this position."""
+        self.confirm_at_ms: int | None = None
+        """When to send the latest confirmation to the peers that no push has carried it to."""
         self.send_at_ms: int | None = None
         """When the next round is due, or None if none is scheduled."""
         self.sent_count = 0
         """The number of entries sent, summed over all peers and including retransmissions."""
         self.probe_at_ms: int | None = None
         self._probes_left = 0
+
+    def set_peers(self, cursors: "Collection[LogCursor]", members_fingerprint: int) -> None:
+        self._cursors = cursors
+        self._members_fingerprint = members_fingerprint
 
     def schedule_send(self, at_ms: int) -> None:
         if self.send_at_ms is None or at_ms < self.send_at_ms:
@@ -85,18 +94,20 @@ class LogSender:
         """Schedule a push to every peer, after the coalescing delay and the pacer's pause."""
         self.schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
 
-    @property
-    def is_round_paused(self) -> bool:
-        """True if the next round is only waiting for the pacer's pause to end."""
-        return self.send_at_ms == self._pacer.pause_ends_ms
-
-    def run_round_if_due(self, cursors: "Collection[LogCursor]", now_ms: int) -> None:
-        if self.send_at_ms is None or now_ms < self.send_at_ms:
-            return
-        self.send_at_ms = None
-        self._pacer.record_round([cursor.round_trip_ms for cursor in cursors], now_ms)
-        for cursor in cursors:
-            self.send(cursor, now_ms)
+    def handle_timer(self, now_ms: int) -> None:
+        if self.probe_at_ms is not None and self.probe_at_ms <= now_ms:
+            self.probe_stalled(now_ms)
+        if self.send_at_ms is not None and self.send_at_ms <= now_ms:
+            self.send_at_ms = None
+            self._pacer.record_round([cursor.round_trip_ms for cursor in self._cursors], now_ms)
+            for cursor in self._cursors:
+                self.send(cursor, now_ms)
+        if self.confirm_at_ms is not None and self.confirm_at_ms <= now_ms:
+            self.confirm_at_ms = None
+            # The pushes of a paused round will carry the confirmation, which then needs no other message.
+            is_round_paused = self.send_at_ms == self._pacer.pause_ends_ms
+            if not is_round_paused:
+                self._send_confirmations()
 
     def send(self, cursor: "LogCursor", now_ms: int) -> None:
         cursor.track_burst(self._buffer.end, self._tuning, now_ms)
@@ -142,8 +153,8 @@ class LogSender:
         """True if the peer has stopped acknowledging, and will need a large replay if the pushes are lost."""
         return self._has_large_backlog(cursor) and cursor.is_overdue(now_ms)
 
-    def probe_stalled(self, cursors: "Collection[LogCursor]", now_ms: int) -> None:
-        stalled = [cursor for cursor in cursors if self.is_stalled(cursor, now_ms)]
+    def probe_stalled(self, now_ms: int) -> None:
+        stalled = [cursor for cursor in self._cursors if self.is_stalled(cursor, now_ms)]
         for cursor in stalled:
             self.probe(cursor)
         self._probes_left -= 1
@@ -162,7 +173,7 @@ class LogSender:
         entries, superseded = self._buffer.batch_at(cursor.sent)
         cursor.record_sent(entries, now_ms)
         self.sent_count += len(entries)
-        confirmation = self._confirmations.build()
+        confirmation = self._build_confirmation()
         cursor.confirmation_sent_up_to = confirmation.acked_to
         push = RumorPush(
             sequence=cursor.sent,
@@ -173,12 +184,44 @@ class LogSender:
         )
         self._outbox.send(cursor.peer.address, push)
 
+    # -- confirmations
+
+    def update_confirmation(self, now_ms: int) -> None:
+        """Recompute ``acked_by_all``, and schedule a confirmation if it has advanced."""
+        acked_by_all = min((cursor.acked for cursor in self._cursors), default=self._buffer.end)
+        # A single peer has no other node to gossip to, so it needs no confirmation.
+        if acked_by_all > self.acked_by_all and self.confirm_at_ms is None and len(self._cursors) > 1:
+            self.confirm_at_ms = now_ms + self._tuning.rumor_interval_ms // CONFIRM_DELAY_DIVISOR
+        self.acked_by_all = acked_by_all
+
+    def _build_confirmation(self) -> DeliveryConfirmation:
+        """Return the range of positions that every live peer has acknowledged.
+
+        It begins at the highest ``start``, because that peer may lack earlier entries. While pushes to some
+        peer are being lost, nothing is confirmed, and ``NOT_ALL_REACHABLE`` makes the receivers gossip.
+        """
+        cursors = self._cursors
+        if any(cursor.timeouts for cursor in cursors):
+            return DeliveryConfirmation(NOT_ALL_REACHABLE, acked_from=0, acked_to=0)
+        wait_ms = WAIT_ROUND_TRIPS * max(cursor.round_trip_ms for cursor in cursors)
+        return DeliveryConfirmation(
+            self._members_fingerprint, max(cursor.start for cursor in cursors), self.acked_by_all, wait_ms
+        )
+
+    def _send_confirmations(self) -> None:
+        if len(self._cursors) < 2:  # a single peer has no other node to gossip to
+            return
+        confirmation = self._build_confirmation()
+        for cursor in self._cursors:
+            # Send only a range that is nonempty and new to the peer.
+            if confirmation.acked_to > max(confirmation.acked_from, cursor.confirmation_sent_up_to):
+                cursor.confirmation_sent_up_to = confirmation.acked_to
+                push = RumorPush(NO_ACK_SEQUENCE, entries=(), offers=(), confirmation=confirmation)
+                self._outbox.send(cursor.peer.address, push)
+
 
 # -- one peer's progress
 
-
-HIGH_LATENCY_PUSHES_MAX = HIGH_LATENCY_BATCHES_MAX
-"""The most unacknowledged pushes on a high-latency link. Each push holds up to one batch of entries."""
 
 SLOW_LINK_MS = 500
 """A link is slow if acknowledgments take this long, whatever its base latency."""
@@ -249,11 +292,12 @@ class LogCursor:
     def has_capacity(self) -> bool:
         """True if the peer may be sent another push.
 
-        Only a high-latency link may exceed ``PUSHES_MAX``, within its congestion window.
+        Only a high-latency link may exceed ``PUSHES_MAX``, within its congestion window. It has the same
+        limit as a replay, because each push holds up to one batch.
         """
         if len(self.pushes) < PUSHES_MAX:
             return True
-        is_open = self.window.is_high_latency and len(self.pushes) < HIGH_LATENCY_PUSHES_MAX
+        is_open = self.window.is_high_latency and len(self.pushes) < HIGH_LATENCY_BATCHES_MAX
         return is_open and self.bytes_in_flight < self.window.size
 
     def is_overdue(self, now_ms: int) -> bool:
@@ -333,7 +377,7 @@ class LogCursor:
 
     def check_invariants(self) -> None:
         assert self.acked + sum(push.count for push in self.pushes) == self.sent
-        assert len(self.pushes) <= HIGH_LATENCY_PUSHES_MAX
+        assert len(self.pushes) <= HIGH_LATENCY_BATCHES_MAX
         self.replay.check_invariants()
 
 
@@ -438,78 +482,6 @@ class LogBuffer:
         assert self.end - self.first == len(self._entries) <= self._tuning.rumors_hot_max
         assert bytes_of(self._entries) == self.bytes_from(self.first) <= LOG_BYTES_MAX
         assert all(self.first <= position < self.end for position in self._superseded)
-
-
-# -- confirmations
-
-
-WAIT_ROUND_TRIPS = 4
-"""Peers are asked to wait for a delivery confirmation for this many round trips to the slowest peer."""
-CONFIRM_DELAY_DIVISOR = 5
-"""A confirmation waits ``rumor_interval_ms`` divided by this for a push to piggyback on."""
-
-
-class LogConfirmations:
-    """Tells the peers which positions all of them have acknowledged, so that they need not gossip those.
-
-    Every push carries the latest confirmation, with a fingerprint of the live members. If no push follows
-    soon after the acknowledgments, an empty one is sent. ``deferred_rumors.py`` is the receiving side.
-    """
-
-    def __init__(self, tuning: Tuning, outbox: Outbox, first_position: int) -> None:
-        self._tuning = tuning
-        self._outbox = outbox
-        self._cursors: Mapping[Address, LogCursor] = {}
-        self._members_fingerprint = NOT_ALL_REACHABLE
-        self.acked_by_all = first_position
-        """All live peers have acknowledged the log up to this position."""
-        self.due_ms: int | None = None
-        """When to send the latest confirmation to the peers that no push has carried it to."""
-
-    def set_peers(self, cursors: Mapping[Address, LogCursor], members_fingerprint: int) -> None:
-        self._cursors = cursors
-        self._members_fingerprint = members_fingerprint
-
-    def update(self, log_end: int, now_ms: int) -> None:
-        """Recompute ``acked_by_all``, and schedule a confirmation if it has advanced."""
-        acked_by_all = min((cursor.acked for cursor in self._cursors.values()), default=log_end)
-        # A single peer has no other node to gossip to, so it needs no confirmation.
-        if acked_by_all > self.acked_by_all and self.due_ms is None and len(self._cursors) > 1:
-            self.due_ms = now_ms + self._tuning.rumor_interval_ms // CONFIRM_DELAY_DIVISOR
-        self.acked_by_all = acked_by_all
-
-    def build(self) -> DeliveryConfirmation:
-        """Return the range of positions that every live peer has acknowledged.
-
-        It begins at the highest ``start``, because that peer may lack earlier entries. While pushes to some
-        peer are being lost, nothing is confirmed, and ``NOT_ALL_REACHABLE`` makes the receivers gossip.
-        """
-        cursors = self._cursors.values()
-        if any(cursor.timeouts for cursor in cursors):
-            return DeliveryConfirmation(NOT_ALL_REACHABLE, acked_from=0, acked_to=0)
-        wait_ms = WAIT_ROUND_TRIPS * max(cursor.round_trip_ms for cursor in cursors)
-        return DeliveryConfirmation(
-            self._members_fingerprint, max(cursor.start for cursor in cursors), self.acked_by_all, wait_ms
-        )
-
-    def handle_timer(self, now_ms: int, *, is_push_coming: bool) -> None:
-        """Send the confirmation if it is due, unless a push to every peer is about to carry it."""
-        if self.due_ms is not None and self.due_ms <= now_ms:
-            self.due_ms = None
-            if not is_push_coming:
-                self._send_confirmations()
-
-    def _send_confirmations(self) -> None:
-        if len(self._cursors) < 2:  # a single peer has no other node to gossip to
-            return
-        confirmation = self.build()
-        for address, cursor in self._cursors.items():
-            # Send only a range that is nonempty and new to the peer.
-            if confirmation.acked_to > max(confirmation.acked_from, cursor.confirmation_sent_up_to):
-                cursor.confirmation_sent_up_to = confirmation.acked_to
-                self._outbox.send(
-                    address, RumorPush(NO_ACK_SEQUENCE, entries=(), offers=(), confirmation=confirmation)
-                )
 
 
 # -- pacing

@@ -31,14 +31,7 @@ from kvgossip.protocol.gossip.log_replay import (
     REPLAY_SEQUENCE_BASE,
     LogReplay,
 )
-from kvgossip.protocol.gossip.log_sender import (
-    LogBuffer,
-    LogConfirmations,
-    LogCursor,
-    LogPacer,
-    LogPeer,
-    LogSender,
-)
+from kvgossip.protocol.gossip.log_sender import LogBuffer, LogCursor, LogPacer, LogPeer, LogSender
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NOT_ALL_REACHABLE, InlineEntry, RumorAnswer
 
@@ -88,13 +81,12 @@ class ReplicationLog:
         # well below ``REPLAY_SEQUENCE_BASE``.
         process_offset = start_number >> 3
         self._buffer = LogBuffer(tuning, LOG_SEQUENCE_BASE + process_offset)
-        self._confirmations = LogConfirmations(tuning, outbox, self._buffer.end)
         self._replay_sequences = count(REPLAY_SEQUENCE_BASE + process_offset)
         self._cursors: dict[Address, LogCursor] = {}
         self._down_positions: dict[ReplicaId, int] = {}
         """The retained positions of the members that are down."""
         self._pacer = LogPacer(tuning)
-        self._sender = LogSender(tuning, outbox, self._buffer, self._confirmations, self._pacer)
+        self._sender = LogSender(tuning, outbox, self._buffer, self._pacer)
         self.peers_to_sync: list[Address] = []
         """Live peers that have skipped entries and need anti-entropy. Drained by ``take_peers_to_sync``."""
         self.added_count = self.useful_count = 0
@@ -189,7 +181,7 @@ class ReplicationLog:
         removed = [cursor for address, cursor in previous.items() if self._cursors.get(address) is not cursor]
         self._replayed_to_former_peers += sum(cursor.replay.sent_count for cursor in removed)
         self._down_positions = {replica: positions[replica] for replica in down if replica in positions}
-        self._confirmations.set_peers(self._cursors, members)
+        self._sender.set_peers(self._cursors.values(), members)
         self._confirm_and_truncate(now_ms)
 
     def add(
@@ -257,7 +249,7 @@ class ReplicationLog:
             # Start all replays together. Otherwise anti-entropy over the first link to recover would carry
             # the writes of third nodes, which those nodes then replay as well.
             self._healed_ms = now_ms
-            self._sender.probe_stalled(self._cursors.values(), now_ms)
+            self._sender.probe_stalled(now_ms)
         if not cursor.is_unresponsive:
             cursor.replay.handle_peer_activity(now_ms)
             return False
@@ -283,14 +275,10 @@ class ReplicationLog:
             if cursor.pushes and cursor.timer.deadline_ms <= now_ms:
                 self._sender.time_out(cursor, now_ms)
             cursor.replay.handle_timer(now_ms)
-        if self._sender.probe_at_ms is not None and self._sender.probe_at_ms <= now_ms:
-            self._sender.probe_stalled(self._cursors.values(), now_ms)
-        self._sender.run_round_if_due(self._cursors.values(), now_ms)
-        # The pushes of a paused round will carry the confirmation, which then needs no message of its own.
-        self._confirmations.handle_timer(now_ms, is_push_coming=self._sender.is_round_paused)
+        self._sender.handle_timer(now_ms)
 
     def next_deadline_ms(self) -> int | None:
-        timers = (self._sender.send_at_ms, self._sender.probe_at_ms, self._confirmations.due_ms)
+        timers = (self._sender.send_at_ms, self._sender.probe_at_ms, self._sender.confirm_at_ms)
         deadlines = [due_ms for due_ms in timers if due_ms is not None]
         for cursor in self._cursors.values():
             if cursor.pushes:
@@ -336,7 +324,7 @@ class ReplicationLog:
         Suppose that C joined at position 20, while B has acknowledged only those before 15. C has skipped the
         entries from 15 to 19. Unless they are being replayed to it, the log cannot tell whether C has them.
         """
-        has_skipped_entries = cursor.start > self._confirmations.acked_by_all
+        has_skipped_entries = cursor.start > self._sender.acked_by_all
         replay_count = len(cursor.replay)
         if has_skipped_entries and replay_count == 0:
             return None
@@ -345,8 +333,8 @@ class ReplicationLog:
     # -- truncation
 
     def _confirm_and_truncate(self, now_ms: int) -> None:
-        self._confirmations.update(self._buffer.end, now_ms)
-        oldest_needed = min([self._confirmations.acked_by_all, *self._down_positions.values()])
+        self._sender.update_confirmation(now_ms)
+        oldest_needed = min([self._sender.acked_by_all, *self._down_positions.values()])
         self._buffer.drop_before(oldest_needed)
 
     def _enforce_size_limit(self, now_ms: int) -> None:

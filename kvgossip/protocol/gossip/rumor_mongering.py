@@ -23,7 +23,7 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
-from kvgossip.protocol.gossip.hot_rumors import HotRumors, Interest, Rumor, RumorPolicy
+from kvgossip.protocol.gossip.hot_rumors import HotRumors, Rumor, RumorPolicy
 from kvgossip.protocol.gossip.pushes import ReadRow
 from kvgossip.protocol.gossip.rumor_sender import RumorSender
 from kvgossip.protocol.outbox import Outbox
@@ -46,10 +46,6 @@ class RumorMonger:
         self.useful_count = 0
         """The number of deliveries of hot rumors that were new to the receiving peer."""
         self._made_hot_count = 0
-
-    @property
-    def sent_count(self) -> int:
-        return self.delivery.sent_count
 
     @property
     def hot_count(self) -> int:
@@ -103,7 +99,9 @@ class RumorMonger:
         old = self._hot.by_key.get(key)
         if old is not None:
             if old.digest == digest:
-                self._refresh(old, source)
+                self._hot.by_key.move_to_end(key)  # it has arrived again, and is now the last to be evicted
+                if source is not None:
+                    self.record_known_by(key, digest, source)
                 return
             if was_deferred and old.lineage.includes(lineage):
                 return  # digests have no order, but the dots show that a later version has become hot
@@ -160,14 +158,12 @@ class RumorMonger:
             if not self._hot.is_hot(rumor):
                 continue  # overwritten or no longer hot
             self.useful_count += was_new
-            if self._policy.record_delivery(rumor, was_new=bool(was_new)) is Interest.LOST:
+            stays_hot = self._policy.record_delivery(rumor, was_new=bool(was_new))
+            if not stays_hot:
                 self._hot.retire(rumor)
             elif not rumor.is_scheduled:
                 self._hot.schedule_later_round(rumor, now_ms)
         self.delivery.flush(sender, now_ms)
-
-    def handle_chunk_requested(self, sender: Address, key: Key, now_ms: int) -> None:
-        self.delivery.handle_chunk_requested(sender, key, now_ms)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
         """Mark ``sender`` as reachable, because a frame arrived. Return True if it was unresponsive."""
@@ -175,10 +171,6 @@ class RumorMonger:
         if was_unresponsive and self._policy.uses_direct_mail:
             self._send_retained_mail(sender, now_ms)
         return was_unresponsive
-
-    def handle_send_failed(self, to: Address, now_ms: int) -> None:
-        """Reschedule the pushes to ``to``, which may be lost."""
-        self.delivery.handle_send_failed(to, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         self.delivery.expire_pushes(now_ms)
@@ -210,12 +202,6 @@ class RumorMonger:
             assert can_progress, "a hot rumor that nothing will move again"
 
     # -- new versions
-
-    def _refresh(self, rumor: Rumor, source: Address | None) -> None:
-        """Handle a version that arrives again while it is hot."""
-        self._hot.by_key.move_to_end(rumor.key)  # it is now the last to be evicted
-        if source is not None:
-            self.record_known_by(rumor.key, rumor.digest, source)
 
     def _supersede(self, old: Rumor, new_lineage: VersionLineage) -> VersionLineage:
         """Stop spreading an overwritten version, and return the lineage that its successor must carry."""

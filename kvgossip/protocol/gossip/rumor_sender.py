@@ -16,6 +16,7 @@ and a rumor is in at most one of them.
 from collections import OrderedDict
 from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass, field
+from itertools import count
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
@@ -35,6 +36,9 @@ from kvgossip.wire.messages import InlineEntry, Offer, RumorAnswer, RumorPush
 BULKY_PUSHES_MAX = 4
 """Bulky pushes have their own limit, so that they do not block other rumors."""
 
+_Entries = list[tuple[Rumor, InlineEntry]]
+_Offers = list[tuple[Rumor, Offer]]
+
 
 class RumorSender:
     def __init__(
@@ -51,7 +55,7 @@ class RumorSender:
 
         To keep that order, a push moves to the end whenever its timer restarts.
         """
-        self._next_sequence = 1
+        self._sequences = count(1)
         self.serial_peers: Collection[Address] = ()
         """Peers that are offered one bulky entry at a time, because they run release 0.3.0 or earlier.
 
@@ -81,9 +85,15 @@ class RumorSender:
     # -- sending
 
     def enqueue(self, rumor: Rumor, address: Address) -> None:
-        if address not in self._peers:
-            self._peers[address] = _PeerState(RumorQueue(address, self._tuning, self._hot, self._policy))
-        self._peers[address].queue.add(rumor)
+        peer = self._peers.get(address)
+        if peer is None:
+            peer = self._peers[address] = _PeerState(address)
+        rumor.pending_peers.add(address)  # keeps later rounds from choosing this peer again
+        peer.unsized[rumor.key] = None
+        # At this length at least half of the keys are no longer hot, which amortizes the cost of the scan.
+        if len(peer.unsized) + len(peer.bulky) > 4 * len(self._hot.by_key):
+            for key in [key for key in (*peer.unsized, *peer.bulky) if key not in self._hot.by_key]:
+                peer.dequeue(key)
 
     def flush_all(self, now_ms: int) -> None:
         for address in self._peers:
@@ -94,51 +104,96 @@ class RumorSender:
         peer = self._peers.get(address)
         if peer is None:
             return
-        while peer.queue.unsized and peer.push_count < PUSHES_MAX:
-            if not self._send_next(address, now_ms, is_bulky=False):
+        while peer.unsized and peer.push_count < PUSHES_MAX:
+            if not self._send_next(peer, now_ms, is_bulky=False):
                 break
         bulky_pushes_max = 1 if address in self.serial_peers else BULKY_PUSHES_MAX
-        while peer.queue.bulky and peer.bulky_push_count < bulky_pushes_max:
-            if not self._send_next(address, now_ms, is_bulky=True):
+        while peer.bulky and peer.bulky_push_count < bulky_pushes_max:
+            if not self._send_next(peer, now_ms, is_bulky=True):
                 break
 
-    def _send_next(self, address: Address, now_ms: int, *, is_bulky: bool) -> bool:
+    def _send_next(self, peer: "_PeerState", now_ms: int, *, is_bulky: bool) -> bool:
         """Send a batch from one queue. Return False if every key in it has to wait.
 
         A key waits while an offer of it is unacknowledged. Otherwise the versions of a hot key would fill the
         window, and each would be fetched in turn.
         """
-        queue = self._peers[address].queue
-        pushes = [push for _, push in self._pushes_to(address) if push.is_bulky == is_bulky]
+        pushes = [push for _, push in self._pushes_to(peer.address) if push.is_bulky == is_bulky]
         held_keys = {key for push in pushes for key in push.offered}
-        if queue.next_key(held_keys, is_bulky=is_bulky) is None:
+        if peer.next_key(held_keys, is_bulky=is_bulky) is None:
             return False
-        self._send(
-            address, queue.take_batch(self._load, now_ms, is_bulky=is_bulky, held_keys=held_keys), now_ms
-        )
+        entries, offers = self._take_batch(peer, held_keys, now_ms, is_bulky=is_bulky)
+        if entries or offers:
+            self._send(peer, entries, offers, now_ms, is_bulky=is_bulky)
         return True
 
-    def _send(self, address: Address, batch: "RumorBatch", now_ms: int) -> None:
-        entries, offers = batch.entries, batch.offers
-        if not entries and not offers:
-            return
-        if batch.is_bulky:
-            self._peers[address].bulky_push_count += 1
+    def _take_batch(
+        self, peer: "_PeerState", held_keys: Container[Key], now_ms: int, *, is_bulky: bool
+    ) -> tuple[_Entries, _Offers]:
+        """Dequeue keys from one queue and read their entries, up to the batch limits.
+
+        A key is skipped if it is no longer hot, if its entry has gone, or if the peer has meanwhile obtained
+        it elsewhere and the policy skips such peers. The batch may therefore be empty.
+        """
+        entries: _Entries = []
+        offers: _Offers = []
+        budget = BatchBudget(self._tuning)
+        while not budget.is_full:
+            key = peer.next_key(held_keys, is_bulky=is_bulky)
+            if key is None:
+                break
+            rumor = self._hot.by_key.get(key)
+            if rumor is None or (self._policy.skips_informed_peers and peer.address in rumor.known_by):
+                self._cancel(peer, key, now_ms)
+                continue
+            item = self._load(key)
+            if item is None:
+                self._hot.retire(rumor)
+                self._cancel(peer, key, now_ms)
+                continue
+            rumor.pending_peers.add(peer.address)  # it may have replaced the rumor that was queued
+            if not is_bulky and is_bulky_offer(item):
+                del peer.unsized[key]
+                peer.bulky[key] = None
+                continue
+            if not budget.try_add(item, rumor.lineage.superseded):
+                break  # this entry starts the next batch
+            peer.dequeue(key)
+            if isinstance(item, Offer):
+                offers.append((rumor, item))
+            else:
+                entries.append((rumor, item))
+        return entries, offers
+
+    def _cancel(self, peer: "_PeerState", key: Key, now_ms: int) -> None:
+        peer.dequeue(key)
+        rumor = self._hot.by_key.get(key)
+        if rumor is not None:
+            self._hot.cancel_delivery(rumor, peer.address, now_ms)
+
+    def _cancel_queued(self, peer: "_PeerState", now_ms: int) -> None:
+        for key in [*peer.unsized, *peer.bulky]:
+            self._cancel(peer, key, now_ms)
+
+    def _send(
+        self, peer: "_PeerState", entries: _Entries, offers: _Offers, now_ms: int, *, is_bulky: bool
+    ) -> None:
+        if is_bulky:
+            peer.bulky_push_count += 1
         else:
-            self._peers[address].push_count += 1
-        sequence = self._next_sequence
-        self._next_sequence += 1
+            peer.push_count += 1
+        sequence = next(self._sequences)
         rumors = [rumor for rumor, _ in (*entries, *offers)]  # acks use the same order
-        timer = PushTimer(address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
+        timer = PushTimer(peer.address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
         timer.restart(now_ms)
         offered_keys = {rumor.key for rumor, _ in offers}
-        self._pushes[sequence] = _Push(address, rumors, timer, offered_keys, batch.is_bulky)
+        self._pushes[sequence] = _Push(peer.address, rumors, timer, offered_keys, is_bulky)
         self.sent_count += len(rumors)
         inline = tuple(entry for _, entry in entries)
         offered = tuple(offer for _, offer in offers)
         overwritten_dots = (rumor.lineage.superseded for rumor in rumors)
         superseded = encode_superseded(enumerate(overwritten_dots))
-        self._outbox.send(address, RumorPush(sequence, inline, offered, superseded))
+        self._outbox.send(peer.address, RumorPush(sequence, inline, offered, superseded))
 
     # -- events
 
@@ -173,6 +228,7 @@ class RumorSender:
         return was_unresponsive
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        """Reschedule the pushes to ``to``, which may be lost."""
         for sequence, push in self._pushes_to(to):
             self._fail_push(sequence, push, now_ms)
         self.flush(to, now_ms)  # keys that were waiting for these pushes have no timer of their own
@@ -214,17 +270,16 @@ class RumorSender:
             self._probe(push.to)
 
     def _probe(self, address: Address) -> None:
-        self._peers[address].last_probe = self._next_sequence
-        self._outbox.send(address, RumorPush(self._next_sequence, entries=(), offers=()))
-        self._next_sequence += 1
+        sequence = self._peers[address].last_probe = next(self._sequences)
+        self._outbox.send(address, RumorPush(sequence, entries=(), offers=()))
 
     def _handle_probe_ack(self, sender: Address, probe: int, now_ms: int) -> None:
         """Fail the unacknowledged pushes that were sent before an acknowledged probe."""
         peer = self._peers.get(sender)
         if peer is None or probe > peer.last_probe:
             return  # no such probe was sent
-        for sequence, push in list(self._pushes.items()):
-            if push.to == sender and sequence < probe and not push.is_being_fetched:
+        for sequence, push in self._pushes_to(sender):
+            if sequence < probe and not push.is_being_fetched:
                 self._fail_push(sequence, push, now_ms)
         self.flush(sender, now_ms)
 
@@ -239,7 +294,7 @@ class RumorSender:
                 peer.has_missed_backups = True
                 self._probe(push.to)
             if peer.failure_count >= TIMEOUTS_MAX:
-                peer.queue.cancel_all(now_ms)
+                self._cancel_queued(peer, now_ms)
         for rumor in push.rumors:
             self._hot.cancel_delivery(rumor, push.to, now_ms)
 
@@ -264,12 +319,21 @@ class RumorSender:
         peer = self._peers.pop(address)
         for sequence, push in self._pushes_to(address):
             self._fail_push(sequence, push, long_ago_ms)
-        peer.queue.cancel_all(long_ago_ms)
+        self._cancel_queued(peer, long_ago_ms)
 
 
 @dataclass(slots=True)
 class _PeerState:
-    queue: "RumorQueue"
+    """The keys that wait to be sent to one peer, and the outcome of its pushes.
+
+    A key keeps its place when it is rewritten, and its current version is sent. Otherwise a key that is
+    rewritten often would never reach the front.
+    """
+
+    address: Address
+    unsized: OrderedDict[Key, None] = field(default_factory=OrderedDict)
+    """Every key starts in this queue, before the size of its entry is known."""
+    bulky: OrderedDict[Key, None] = field(default_factory=OrderedDict)
     push_count: int = 0
     bulky_push_count: int = 0
     last_probe: int = 0
@@ -277,6 +341,14 @@ class _PeerState:
     """How many pushes have failed, by a timeout or otherwise, since the last frame from this peer."""
     has_missed_backups: bool = False
     """True if backup rumors for this peer were abandoned since its last frame."""
+
+    def next_key(self, held_keys: Container[Key], *, is_bulky: bool) -> Key | None:
+        """Return the first key of a queue that is not among ``held_keys``."""
+        return next((key for key in (self.bulky if is_bulky else self.unsized) if key not in held_keys), None)
+
+    def dequeue(self, key: Key) -> None:
+        self.unsized.pop(key, None)
+        self.bulky.pop(key, None)
 
 
 @dataclass(slots=True)
@@ -289,91 +361,3 @@ class _Push:
     is_bulky: bool
     is_being_fetched: bool = False
     """True once the peer has requested a chunk of an entry that this push or an earlier one offered."""
-
-
-class RumorQueue:
-    """The rumors that wait to be sent to ``peer``. Their entries are read when a batch is built.
-
-    A key keeps its place when it is rewritten, and its current version is sent. Otherwise a key that is
-    rewritten often would never reach the front. A queued key is skipped if it is no longer hot, if its entry
-    has gone, or if the peer has meanwhile obtained it elsewhere.
-    """
-
-    def __init__(self, peer: Address, tuning: Tuning, hot: HotRumors, policy: RumorPolicy) -> None:
-        self._peer = peer
-        self._tuning = tuning
-        self._hot = hot
-        self._policy = policy
-        self.unsized: OrderedDict[Key, None] = OrderedDict()
-        """Every key starts here, before the size of its entry is known."""
-        self.bulky: OrderedDict[Key, None] = OrderedDict()
-
-    def add(self, rumor: Rumor) -> None:
-        rumor.pending_peers.add(self._peer)  # keeps later rounds from choosing this peer again
-        self.unsized[rumor.key] = None
-        # At this length at least half of the keys are no longer hot, which amortizes the cost of the scan.
-        if len(self.unsized) + len(self.bulky) > 4 * len(self._hot.by_key):
-            for key in [key for key in (*self.unsized, *self.bulky) if key not in self._hot.by_key]:
-                self._dequeue(key)
-
-    def next_key(self, held_keys: Container[Key], *, is_bulky: bool) -> Key | None:
-        """Return the first key of a queue that is not among ``held_keys``."""
-        return next((key for key in (self.bulky if is_bulky else self.unsized) if key not in held_keys), None)
-
-    def take_batch(
-        self, load: ReadRow, now_ms: int, *, is_bulky: bool, held_keys: Container[Key] = ()
-    ) -> "RumorBatch":
-        """Dequeue keys from one queue and read their entries, up to the batch limits. It may be empty."""
-        batch = RumorBatch(is_bulky)
-        budget = BatchBudget(self._tuning)
-        while not budget.is_full:
-            key = self.next_key(held_keys, is_bulky=is_bulky)
-            if key is None:
-                break
-            rumor = self._hot.by_key.get(key)
-            if rumor is None or self._is_redundant(rumor):
-                self._cancel(key, now_ms)
-                continue
-            item = load(key)
-            if item is None:
-                self._hot.retire(rumor)  # its entry has gone
-                self._cancel(key, now_ms)
-                continue
-            rumor.pending_peers.add(self._peer)  # it may have replaced the rumor that was queued
-            if not is_bulky and is_bulky_offer(item):
-                del self.unsized[key]
-                self.bulky[key] = None
-                continue
-            if not budget.try_add(item, rumor.lineage.superseded):
-                break  # this entry starts the next batch
-            self._dequeue(key)
-            if isinstance(item, Offer):
-                batch.offers.append((rumor, item))
-            else:
-                batch.entries.append((rumor, item))
-        return batch
-
-    def cancel_all(self, now_ms: int) -> None:
-        for key in [*self.unsized, *self.bulky]:
-            self._cancel(key, now_ms)
-
-    def _cancel(self, key: Key, now_ms: int) -> None:
-        self._dequeue(key)
-        rumor = self._hot.by_key.get(key)
-        if rumor is not None:
-            self._hot.cancel_delivery(rumor, self._peer, now_ms)
-
-    def _dequeue(self, key: Key) -> None:
-        self.unsized.pop(key, None)
-        self.bulky.pop(key, None)
-
-    def _is_redundant(self, rumor: Rumor) -> bool:
-        """Return True if the peer is known to have the rumor, and the gossip policy skips such peers."""
-        return self._policy.skips_informed_peers and self._peer in rumor.known_by
-
-
-@dataclass(slots=True)
-class RumorBatch:
-    is_bulky: bool
-    entries: list[tuple[Rumor, InlineEntry]] = field(default_factory=list)
-    offers: list[tuple[Rumor, Offer]] = field(default_factory=list)

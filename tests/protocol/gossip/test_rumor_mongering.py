@@ -295,7 +295,7 @@ def test_the_counter_returns_to_zero_on_a_useful_contact() -> None:
     [(to, push)] = driver.timer(now_ms)
     driver.ack(to, push.sequence, WAS_KNOWN, now_ms)
     assert driver.monger.hot_count == 0
-    assert (driver.monger.sent_count, driver.monger.useful_count) == (4, 1)
+    assert (driver.monger.delivery.sent_count, driver.monger.useful_count) == (4, 1)
 
 
 def test_the_counter_belongs_to_a_version_not_to_a_key() -> None:
@@ -411,7 +411,7 @@ def test_failed_send_reschedules_the_push_immediately() -> None:
     driver = GossipDriver(A, B, tuning=with_tuning(fanout=1, rumor_k=1))
     driver.make_hot("x")
     [(to, push)] = driver.timer(5)
-    driver.monger.handle_send_failed(to, 6)
+    driver.monger.delivery.handle_send_failed(to, 6)
     assert driver.monger.hot_count == 1
     driver.ack(to, push.sequence, WAS_KNOWN, 7)
     assert driver.monger.hot_count == 1, "too late"
@@ -521,7 +521,7 @@ def test_offers_do_not_time_out_while_the_peer_fetches_the_first_of_them() -> No
     driver.make_hot("x", "y")
     assert len(driver.timer(5)) == 2
     for now_ms in range(500, 60_000, 2_000):
-        driver.monger.handle_chunk_requested(A, kv("x"), now_ms)
+        driver.monger.delivery.handle_chunk_requested(A, kv("x"), now_ms)
         driver.outbox.backlog.record_frame(A, 64 << 10, now_ms)
         assert driver.timer(now_ms + 1_000) == []
     repeated = driver.timer(80_000) + driver.timer(81_000)
@@ -597,7 +597,7 @@ def test_random_overwrites_leave_no_rumor_stuck(targets: RumorTargets) -> None:
                         to, push.sequence, rng.choice((WAS_NEW, WAS_KNOWN)) * len(push.entries), now_ms
                     )
                 case 3:
-                    driver.monger.handle_send_failed(rng.choice((A, B, C)), now_ms)
+                    driver.monger.delivery.handle_send_failed(rng.choice((A, B, C)), now_ms)
                 case 4:
                     driver.monger.set_targets(rng.sample((A, B, C, D), rng.randrange(1, 4)))
                 case 5:
