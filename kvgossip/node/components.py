@@ -343,7 +343,7 @@ class Components:
             read_local_id=lambda: self._members.local_member.replica,
             read_live=lambda: [peer.member.replica for peer in self._members.live()],
             count_members=lambda: self._members.present_count,
-            choose_peers=self.peers.membership.sampler.addresses,
+            choose_peers=self.peers.membership.choose_addresses,
             read_load=self.health.read_load,
             now_ms=now.monotonic_ms,
         )

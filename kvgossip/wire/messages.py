@@ -866,6 +866,7 @@ class ChannelAck:
     via: tuple[ProcessId, ...] = ()
 
 
+MemberMessage = Ping | Ack | PingReq | Nack | MemberSyn | MemberAck | MemberAck2 | MemberNews
 ChannelMessage = ChannelPush | ChannelProbe | ChannelAck
 GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
 ExchangeRequest = Compare | Fetch | Give | ClockShare
@@ -873,14 +874,7 @@ ExchangeResponse = Compared | Fetched | Given | ClockShared
 ExchangeMessage = ExchangeOpen | ExchangeOpened | ExchangeRequest | ExchangeResponse | ExchangeOver
 Message = (
     Hello
-    | Ping
-    | Ack
-    | PingReq
-    | Nack
-    | MemberSyn
-    | MemberAck
-    | MemberAck2
-    | MemberNews
+    | MemberMessage
     | RumorPush
     | RumorAnswer
     | RumorPull

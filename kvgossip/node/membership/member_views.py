@@ -55,7 +55,7 @@ def member_statuses(membership: Membership, now: Now) -> list[MemberStatus]:
 
 def sample_member_status(membership: Membership, now: Now) -> MemberStatus | None:
     """Return a random live and healthy peer, independently of earlier samples."""
-    peer = membership.sampler.sample()
+    peer = membership.sample_healthy()
     return None if peer is None else _status(membership, peer, now.monotonic_ms)
 
 

@@ -30,10 +30,10 @@ from kvgossip.protocol.anti_entropy.full_disk_filter import is_delete
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.address_book import AddressBook
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, MemberChange
-from kvgossip.protocol.swim.membership import FORGET_AFTER_PROBES, MemberMessage, Membership
+from kvgossip.protocol.swim.membership import FORGET_AFTER_PROBES, Membership
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
-from kvgossip.wire.messages import RumorPush
+from kvgossip.wire.messages import MemberMessage, RumorPush
 
 META_MEMBERS = "member/"
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)

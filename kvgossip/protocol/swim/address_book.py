@@ -58,6 +58,12 @@ class _Handshake:
     has_peer_report: bool = False
 
 
+class _KnownReplica(NamedTuple):
+    latest_process: ReplicaInfo
+    prior_view: ReplicaInfo
+    """What was known about the replica before ``latest_process`` made contact."""
+
+
 class AddressBook:
     """The handshake state of every address that this process has communicated with.
 
@@ -67,7 +73,9 @@ class AddressBook:
     def __init__(self, outbox: Outbox, read_max_counter: ReadMaxCounter) -> None:
         self._outbox = outbox
         self._handshakes: dict[Address, _Handshake] = {}
-        self._history = ProcessHistory(read_max_counter)
+        self._read_max_counter = read_max_counter
+        self._replicas: dict[ReplicaId, _KnownReplica] = {}
+        """The last two processes of each replica."""
 
     def replica_at(self, address: Address) -> ReplicaId | None:
         handshake = self._handshakes.get(address)
@@ -129,15 +137,11 @@ class AddressBook:
         """
         handshake = self._handshakes.setdefault(to, _Handshake())
         identity = handshake.identity
-        if identity is None:
-            return Hello(
-                local, receiver=None, has_receiver_report=handshake.has_peer_report, receiver_start=NO_START
-            )
         return Hello(
             local,
-            receiver=self._history.prior_view(identity),
+            receiver=None if identity is None else self._prior_view(identity),
             has_receiver_report=handshake.has_peer_report,
-            receiver_start=identity.start_number,
+            receiver_start=NO_START if identity is None else identity.start_number,
         )
 
     def handle_hello(self, sender: Address, hello: Hello, local: ReplicaInfo) -> bool:
@@ -174,42 +178,7 @@ class AddressBook:
         for address in clones[:CLONES_GREETED_MAX]:
             self.greet(address, local)
 
-
-def needs_response(hello: Hello, local: ReplicaInfo) -> bool:
-    """Return True unless the sender of ``hello`` has already received this process's report on it."""
-    return not (hello.receiver_start == local.start_number and hello.has_receiver_report)
-
-
-def _is_same_process(first: ReplicaInfo, second: ReplicaInfo) -> bool:
-    return first.replica == second.replica and first.start_number == second.start_number
-
-
-# -- clone detection
-
-
-def indicates_clone(local: ReplicaInfo, peer_view: ReplicaInfo) -> bool:
-    """Return True if a peer knows another process with this replica ID and no older generation."""
-    return (
-        peer_view.replica == local.replica
-        and peer_view.start_number != local.start_number
-        and peer_view.generation >= local.generation
-    )
-
-
-class _KnownReplica(NamedTuple):
-    latest_process: ReplicaInfo
-    prior_view: ReplicaInfo
-    """What was known about the replica before ``latest_process`` made contact."""
-
-
-class ProcessHistory:
-    """Remembers the last two processes of each replica."""
-
-    def __init__(self, read_max_counter: ReadMaxCounter) -> None:
-        self._read_max_counter = read_max_counter
-        self._replicas: dict[ReplicaId, _KnownReplica] = {}
-
-    def prior_view(self, process: ReplicaInfo) -> ReplicaInfo:
+    def _prior_view(self, process: ReplicaInfo) -> ReplicaInfo:
         """Return what was known about a replica before ``process`` first made contact.
 
         Only this earlier knowledge can reveal a clone, because later knowledge may come from the process
@@ -234,3 +203,21 @@ class ProcessHistory:
             oldest = next(iter(self._replicas))
             del self._replicas[oldest]
         return view
+
+
+def needs_response(hello: Hello, local: ReplicaInfo) -> bool:
+    """Return True unless the sender of ``hello`` has already received this process's report on it."""
+    return not (hello.receiver_start == local.start_number and hello.has_receiver_report)
+
+
+def _is_same_process(first: ReplicaInfo, second: ReplicaInfo) -> bool:
+    return first.replica == second.replica and first.start_number == second.start_number
+
+
+def indicates_clone(local: ReplicaInfo, peer_view: ReplicaInfo) -> bool:
+    """Return True if a peer knows another process with this replica ID and no older generation."""
+    return (
+        peer_view.replica == local.replica
+        and peer_view.start_number != local.start_number
+        and peer_view.generation >= local.generation
+    )

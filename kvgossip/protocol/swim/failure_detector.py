@@ -14,18 +14,26 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.indirect_probe import (
-    LARGE_CLUSTER,
-    Bridges,
-    IndirectProber,
-    Pinger,
-    PingRelay,
-    Probe,
-)
+from kvgossip.protocol.swim.indirect_probe import LARGE_CLUSTER, IndirectProber, Pinger, PingRelay, Probe
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.protocol.swim.suspicion import LocalHealth, Suspicion
 from kvgossip.wire.messages import Ack, Nack, Ping, PingReq
+
+NEWCOMER_PROBES = 5
+"""With more than ``LARGE_CLUSTER`` members, a never-contacted member gets up to this many probes."""
+NEWCOMER_GRACE_WINDOW_MS = 60_000
+"""In each such window, a node ignores only as many failed probes as one newcomer is allowed.
+
+Ignoring more would hide dead members for too long.
+"""
+FINAL_PINGS = 12
+"""The number of direct pings to a suspect before it is declared down, at two per probe timeout.
+
+It is high enough to tolerate 50% frame loss. The first response stops them.
+"""
+FINAL_PINGS_AFTER_DEADLINE = 4
+"""How many of the ``FINAL_PINGS`` are sent at or after the deadline: pings 9 to 12 in the diagram below."""
 
 
 class FailureDetector:
@@ -48,17 +56,15 @@ class FailureDetector:
         self._health = health
         self._tuning = tuning
         self._outbox = outbox
-        self._bridges = Bridges(table, tuning)
         self.order = ProbeOrder(table, tuning, rng)
-        self._newcomer_grace = NewcomerGrace()
+        self._excused_ms: deque[int] = deque(maxlen=NEWCOMER_PROBES - 1)
+        """The most recent times at which a newcomer's failed probe was ignored."""
         self._probe: Probe | None = None
         self._rtt_probe: Probe | None = None
         """The last probe, until its ack. Any frame ends a probe, but only the ack measures the RTT."""
         self._pinger = Pinger(table, tuning, outbox, rng)
-        self._relay = PingRelay(table, self._pinger, outbox)
-        self._indirect = IndirectProber(
-            table, self._bridges, self._pinger, tuning=tuning, rng=rng, outbox=outbox
-        )
+        self.relay = PingRelay(table, self._pinger, outbox)
+        self._indirect = IndirectProber(table, self._pinger, tuning, outbox, rng)
         self._next_probe_ms = now_ms + rng.randrange(tuning.probe_interval_ms)
         self.sent_count = 0
         self.failed_count = 0
@@ -70,15 +76,10 @@ class FailureDetector:
         if ping.target == self._table.local_member.replica:
             self._outbox.send(sender, Ack(ping.sequence, self._table.fingerprint))
 
-    def handle_ping_req(self, sender: Address, request: PingReq, now_ms: int) -> None:
-        self._relay.handle_ping_req(sender, request, now_ms)
-
     def handle_ack(self, sender: Address, ack: Ack, now_ms: int) -> None:
-        """Pass the ack on if this node pinged as a helper. Otherwise complete this node's own probe."""
-        if self._relay.is_awaiting(ack):
-            self._relay.forward_ack(ack)
+        if self.relay.try_forward_ack(ack):
             return
-        self._bridges.handle_ack(sender, ack.sequence)
+        self._indirect.handle_ack(sender, ack.sequence)
         self._measure_round_trip(sender, ack, now_ms)
         if self._probe is not None and ack.sequence == self._probe.sequence:
             self._succeed()
@@ -100,7 +101,7 @@ class FailureDetector:
 
     def handle_timer(self, now_ms: int) -> ReplicaId | None:
         """Return the member to suspect if the probe has failed."""
-        self._relay.send_due_nacks(now_ms)
+        self.relay.send_due_nacks(now_ms)
         suspect = None
         if self._probe is not None:
             suspect = self._advance_probe(self._probe, now_ms)
@@ -117,18 +118,19 @@ class FailureDetector:
         """
         sequence = self._pinger.ping(target)
         if target.suspicion is not None:
-            bridges = self._bridges.known(excluded=[target.address])
+            bridges = self._indirect.live_bridges(excluded=[target.address])
             if bridges:
                 self._outbox.send(bridges[0], PingReq(sequence, target.member.replica))
 
     def handle_local_stall(self) -> None:
         """Cancel all probes after a local stall, because the missing responses prove nothing."""
         self._probe = self._rtt_probe = None
-        self._relay.cancel_all()
+        self.relay.cancel_all()
 
     def next_deadline_ms(self) -> int:
         probe_ms = self._next_probe_ms if self._probe is None else self._probe.next_step_ms()
-        return min([probe_ms, *self._relay.deadlines_ms()])
+        suspicions_ms = map(self._next_final_step_ms, self._table.suspects.values())
+        return min([probe_ms, *self.relay.deadlines_ms(), *suspicions_ms])
 
     # -- the probe
 
@@ -181,12 +183,29 @@ class FailureDetector:
         target = self._table.peers.get(probe.target)
         if target is None or not target.claim.is_present:
             return None
-        if self._newcomer_grace.try_excuse(target, self._table.present_count, now_ms):
+        if self._try_excuse_newcomer(target, now_ms):
             self.order.add_urgent(probe.target)  # probe it again
             return None
         if self._is_silence_normal(target, now_ms):
             return None
         return probe.target
+
+    def _try_excuse_newcomer(self, target: TrackedMember, now_ms: int) -> bool:
+        """Return True, and use up one allowance, if a failed probe of ``target`` is to be ignored.
+
+        A *newcomer* has never sent a frame to this node, and no other node suspects it. In a large cluster,
+        it has to open dozens of connections at once, and responds slowly. A suspicion would be gossiped to
+        all members and cause even more connections.
+        """
+        is_newcomer = target.heard_ms is None and target.suspicion is None
+        excused_ms = self._excused_ms
+        is_used_up = (
+            len(excused_ms) == excused_ms.maxlen and now_ms < excused_ms[0] + NEWCOMER_GRACE_WINDOW_MS
+        )
+        if not is_newcomer or self._table.present_count <= LARGE_CLUSTER or is_used_up:
+            return False
+        excused_ms.append(now_ms)
+        return True
 
     def _is_silence_normal(self, target: TrackedMember, now_ms: int) -> bool:
         heartbeats, tuning = target.phi, self._tuning
@@ -205,6 +224,46 @@ class FailureDetector:
     def _succeed(self) -> None:
         self._probe = None
         self._health.record_success()
+
+    # -- from suspect to down
+
+    def expire_suspicions(self, now_ms: int) -> None:
+        """Declare a suspect down when its suspicion timeout has expired.
+
+        On a lossy network, a healthy member's refutation may not arrive in time. The suspect therefore gets a
+        series of direct *final pings* around the deadline, half a probe timeout apart:
+
+            ping  1  2  3  4  5  6  7  8  9  10 11 12    down
+                                          ^ deadline
+
+        If any frame has arrived from the suspect since the suspicion began, its timeout starts over instead.
+        """
+        for replica, suspicion in list(self._table.suspects.items()):
+            if now_ms < self._next_final_step_ms(suspicion):
+                continue
+            peer = self._table.peers[replica]
+            if peer.heard_ms is not None and peer.heard_ms >= suspicion.started_ms:
+                self._table.restart_suspicion(replica, now_ms)
+            elif suspicion.final_ping_count < FINAL_PINGS:
+                suspicion.final_ping_count += 1
+                suspicion.last_ping_ms = now_ms
+                self.ping_now(peer)
+            else:
+                self._table.declare(replica, MemberState.DOWN)
+
+    def _next_final_step_ms(self, suspicion: Suspicion) -> int:
+        """Return the time of the next step in the diagram above.
+
+        Each node that confirms the suspicion shortens the timeout, which can move the deadline into the past.
+        A pause keeps the overdue pings from being sent all at once. It allows three times the normal rate,
+        and the last ping gets a full timeout.
+        """
+        timeout_ms = self._tuning.probe_timeout_ms
+        pings_before_deadline = FINAL_PINGS - FINAL_PINGS_AFTER_DEADLINE
+        pings_past_deadline = suspicion.final_ping_count - pings_before_deadline  # negative before it
+        scheduled_ms = suspicion.deadline_ms + pings_past_deadline * timeout_ms // 2
+        pause_ms = timeout_ms // 6 if suspicion.final_ping_count < FINAL_PINGS else timeout_ms
+        return max(scheduled_ms, suspicion.last_ping_ms + pause_ms)
 
 
 # -- whom to probe
@@ -338,106 +397,3 @@ class ProbeOrder:
                 if phi >= self._tuning.phi_threshold and (most_overdue is None or phi > highest_phi):
                     most_overdue, highest_phi = peer, phi
         return most_overdue
-
-
-# -- newcomers
-
-
-NEWCOMER_PROBES = 5
-"""With more than ``LARGE_CLUSTER`` members, a never-contacted member gets up to this many probes."""
-NEWCOMER_GRACE_WINDOW_MS = 60_000
-"""In each such window, a node ignores only as many failed probes as one newcomer is allowed.
-
-Ignoring more would hide dead members for too long.
-"""
-
-
-class NewcomerGrace:
-    """Gives a member that has just joined a large cluster several probes before it is suspected.
-
-    A *newcomer* has never sent a frame to this node, and no other node suspects it. It has to open dozens of
-    connections at once, and responds slowly. A suspicion would be gossiped to all members and cause even more
-    connections.
-    """
-
-    def __init__(self) -> None:
-        self._ignored_failures_ms: deque[int] = deque(maxlen=NEWCOMER_PROBES - 1)
-        """The most recent times at which a newcomer's failed probe was ignored."""
-
-    def try_excuse(self, target: TrackedMember, member_count: int, now_ms: int) -> bool:
-        """Return True, and use up one allowance, if a failed probe of ``target`` is to be ignored."""
-        is_newcomer = target.heard_ms is None and target.suspicion is None
-        if not is_newcomer or member_count <= LARGE_CLUSTER or self._is_used_up(now_ms):
-            return False
-        self._ignored_failures_ms.append(now_ms)
-        return True
-
-    def _is_used_up(self, now_ms: int) -> bool:
-        ignored_ms = self._ignored_failures_ms
-        return len(ignored_ms) == ignored_ms.maxlen and now_ms < ignored_ms[0] + NEWCOMER_GRACE_WINDOW_MS
-
-
-# -- from suspect to down
-
-
-FINAL_PINGS = 12
-"""The number of direct pings to a suspect before it is declared down, at two per probe timeout.
-
-It is high enough to tolerate 50% frame loss. The first response stops them.
-"""
-FINAL_PINGS_AFTER_DEADLINE = 4
-"""How many of the ``FINAL_PINGS`` are sent at or after the deadline: pings 9 to 12 in the diagram."""
-
-
-class SuspicionExpiry:
-    """Declares a suspect down when its suspicion timeout has expired.
-
-    On a lossy network, a healthy member's refutation may not arrive in time. The suspect therefore gets a
-    series of direct *final pings* around the deadline, half a probe timeout apart:
-
-        ping  1  2  3  4  5  6  7  8  9  10 11 12    down
-                                      ^ deadline
-
-    If any frame has arrived from the suspect since the suspicion began, its timeout starts over instead.
-    """
-
-    def __init__(self, table: MemberTable, tuning: Tuning, failure_detector: FailureDetector) -> None:
-        self._table = table
-        self._tuning = tuning
-        self._failure_detector = failure_detector
-
-    def handle_timer(self, now_ms: int) -> None:
-        for replica, suspicion in list(self._table.suspects.items()):
-            if now_ms < self._due_ms(suspicion):
-                continue
-            peer = self._table.peers[replica]
-            if peer.heard_ms is not None and peer.heard_ms >= suspicion.started_ms:
-                self._table.restart_suspicion(replica, now_ms)
-            elif suspicion.final_ping_count < FINAL_PINGS:
-                suspicion.final_ping_count += 1
-                suspicion.last_ping_ms = now_ms
-                self._failure_detector.ping_now(peer)
-            else:
-                self._table.declare(replica, MemberState.DOWN)
-
-    def deadlines_ms(self) -> list[int]:
-        return [self._due_ms(suspicion) for suspicion in self._table.suspects.values()]
-
-    def _due_ms(self, suspicion: Suspicion) -> int:
-        return max(self._scheduled_ms(suspicion), suspicion.last_ping_ms + self._pause_ms_min(suspicion))
-
-    def _scheduled_ms(self, suspicion: Suspicion) -> int:
-        """Return the time of the next step in the diagram above."""
-        pings_before_deadline = FINAL_PINGS - FINAL_PINGS_AFTER_DEADLINE
-        pings_past_deadline = suspicion.final_ping_count - pings_before_deadline  # negative before it
-        return suspicion.deadline_ms + pings_past_deadline * self._tuning.probe_timeout_ms // 2
-
-    def _pause_ms_min(self, suspicion: Suspicion) -> int:
-        """Return the shortest wait after a ping.
-
-        Each node that confirms the suspicion shortens the timeout, which can move the deadline into the past.
-        Without a pause, the overdue pings would be sent all at once.
-        """
-        if suspicion.final_ping_count < FINAL_PINGS:
-            return self._tuning.probe_timeout_ms // 6  # three times the normal rate
-        return self._tuning.probe_timeout_ms  # the last ping gets a full timeout

@@ -95,26 +95,25 @@ class Pinger:
 
 
 class IndirectProber:
+    """Asks the helpers of both rounds, and remembers those that turn out to be bridges."""
+
     def __init__(
-        self,
-        table: MemberTable,
-        bridges: "Bridges",
-        pinger: Pinger,
-        *,
-        tuning: Tuning,
-        rng: Random,
-        outbox: Outbox,
+        self, table: MemberTable, pinger: Pinger, tuning: Tuning, outbox: Outbox, rng: Random
     ) -> None:
         self._table = table
-        self._bridges = bridges
         self._pinger = pinger
         self._tuning = tuning
-        self._rng = rng
         self._outbox = outbox
+        self._rng = rng
+        self._bridges: deque[Address] = deque(maxlen=BRIDGES_MAX)
+        self._next_sweep_ms = 0
+        self._sequence: int | None = None
+        self._candidates: list[Address] = []
+        """The helpers of the latest second round, which belongs to the probe ``_sequence``."""
 
     def run_first_round(self, probe: Probe) -> None:
         helpers = [helper.address for helper in self._choose_helpers(probe.target)]
-        helpers += self._bridges.known(excluded=[probe.address, *helpers])
+        helpers += self.live_bridges(excluded=[probe.address, *helpers])
         if not helpers:  # retry the direct ping instead
             self._outbox.send(probe.address, Ping(probe.sequence, probe.target))
             return
@@ -136,12 +135,25 @@ class IndirectProber:
         # Helpers usually share this node's links to other zones, so for a target there, nacks prove less.
         if is_large_cluster and is_probably_dead and not self._table.is_in_other_zone(target):
             return
-        excluded = (probe.address, *probe.helpers)
-        # A large cluster asks only members that this node has heard from, to avoid opening connections.
-        helpers = self._bridges.search(probe.sequence, target, excluded, now_ms, only_heard=is_large_cluster)
+        helpers = self._choose_further_helpers(probe, target, now_ms)
+        self._sequence, self._candidates = probe.sequence, helpers
         self._ask(helpers, probe)
         if helpers and not is_probably_dead:  # give the new helpers time to respond
             probe.deadline_ms = max(probe.deadline_ms, now_ms + self._pinger.timeout_ms(target))
+
+    def handle_ack(self, sender: Address, sequence: int) -> None:
+        """Remember ``sender`` as a bridge if it reached the target in the latest second round.
+
+        An ack counts even if its probe has ended, so that a slow or a second bridge is found too.
+        """
+        if sequence == self._sequence and sender in self._candidates and sender not in self._bridges:
+            self._bridges.append(sender)
+
+    def live_bridges(self, excluded: Collection[Address]) -> list[Address]:
+        if not self._bridges:
+            return []
+        live = (peer.address for peer in self._table.live())
+        return [address for address in live if address in self._bridges and address not in excluded]
 
     def _choose_helpers(self, target: ReplicaId) -> list[TrackedMember]:
         """Return up to ``probe_helpers`` (SWIM's k) random, unsuspected members, mostly from this zone."""
@@ -158,44 +170,19 @@ class IndirectProber:
         for address in helpers:
             self._outbox.send(address, PingReq(probe.sequence, probe.target))
 
+    def _choose_further_helpers(self, probe: Probe, target: TrackedMember, now_ms: int) -> list[Address]:
+        """Choose the helpers of a second round, without randomness.
 
-class Bridges:
-    """Remembers the helpers that succeeded, and chooses second-round helpers. It uses no randomness.
-
-    Just after links have failed, a node cannot know which member is the hub, so the second round is a *sweep*
-    of all members, up to ``SWEPT_MAX``. Sweeps are rate-limited. Between sweeps, the second round goes to the
-    few members from which a frame arrived most recently.
-    """
-
-    def __init__(self, table: MemberTable, tuning: Tuning) -> None:
-        self._table = table
-        self._tuning = tuning
-        self._known: deque[Address] = deque(maxlen=BRIDGES_MAX)
-        self._next_sweep_ms = 0
-        self._sequence: int | None = None
-        self._candidates: list[Address] = []
-        """The helpers of the latest second round, which belongs to the probe ``_sequence``."""
-
-    def known(self, excluded: Collection[Address]) -> list[Address]:
-        if not self._known:
-            return []
-        live = (peer.address for peer in self._table.live())
-        return [address for address in live if address in self._known and address not in excluded]
-
-    def search(
-        self,
-        sequence: int,
-        target: TrackedMember,
-        excluded: Collection[Address],
-        now_ms: int,
-        *,
-        only_heard: bool,
-    ) -> list[Address]:
-        """Choose the helpers of a second round. ``only_heard`` omits members that never sent a frame here."""
+        Just after links have failed, a node cannot know which member is the hub, so the second round is a
+        *sweep* of all members, up to ``SWEPT_MAX``. Sweeps are rate-limited. Between sweeps, the second round
+        goes to the few members from which a frame arrived most recently.
+        """
+        excluded = (probe.address, *probe.helpers)
         peers = [
             peer for peer in self._table.live() if peer.suspicion is None and peer.address not in excluded
         ]
-        if only_heard:
+        # A large cluster asks only members that this node has heard from, to avoid opening connections.
+        if self._table.present_count > LARGE_CLUSTER:
             peers = [peer for peer in peers if peer.heard_ms is not None]
         peers.sort(key=lambda peer: peer.heard_ms or 0, reverse=True)  # most recently heard first
         local_zone = self._table.local_member.zone
@@ -209,17 +196,7 @@ class Bridges:
         if is_sweep:
             count = SWEPT_MAX
             self._next_sweep_ms = now_ms + SWEEP_INTERVALS * self._tuning.probe_interval_ms
-        self._sequence = sequence
-        self._candidates = [peer.address for peer in peers[:count]]
-        return self._candidates
-
-    def handle_ack(self, sender: Address, sequence: int) -> None:
-        """Remember ``sender`` as a bridge if it reached the target in the latest second round.
-
-        An ack counts even if its probe has ended, so that a slow or a second bridge is found too.
-        """
-        if sequence == self._sequence and sender in self._candidates and sender not in self._known:
-            self._known.append(sender)
+        return [peer.address for peer in peers[:count]]
 
 
 # -- the helper
@@ -250,12 +227,12 @@ class PingRelay:
         nack_ms = now_ms + self._pinger.timeout_ms(target)
         self._relayed[sequence] = _RelayedPing(sender, request.sequence, nack_ms)
 
-    def is_awaiting(self, ack: Ack) -> bool:
-        return ack.sequence in self._relayed
-
-    def forward_ack(self, ack: Ack) -> None:
-        relayed = self._relayed.pop(ack.sequence)
-        self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint))
+    def try_forward_ack(self, ack: Ack) -> bool:
+        """Pass the ack on, and return True, if this node sent its ping as a helper."""
+        relayed = self._relayed.pop(ack.sequence, None)
+        if relayed is not None:
+            self._outbox.send(relayed.requester, Ack(relayed.sequence, self._table.fingerprint))
+        return relayed is not None
 
     def send_due_nacks(self, now_ms: int) -> None:
         due = [sequence for sequence, relayed in self._relayed.items() if now_ms >= relayed.nack_ms]

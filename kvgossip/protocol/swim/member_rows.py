@@ -8,7 +8,7 @@ Invariants:
 """
 
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from xxhash import xxh3_64_intdigest
@@ -96,7 +96,7 @@ class MemberRows:
         self.same_zone, self.other_zone = ReplicaPool(), ReplicaPool()
         """The live members of the local zone, and of all other zones."""
         self.to_reconnect: dict[ReplicaId, TrackedMember] = {}
-        """The members that are down or unconfirmed, which ``Reconnector`` keeps trying to reach."""
+        """The members that are down or unconfirmed, which ``Membership`` keeps trying to reach."""
         self.suspects: dict[ReplicaId, Suspicion] = {}
         self._evictable: dict[ReplicaId, TrackedMember] = {}
         """The absent members that are known only second-hand. A full table evicts these first."""
@@ -245,18 +245,9 @@ class MemberRows:
             pool.add(replica)
         else:
             pool.discard(replica)
-        if peer.needs_reconnect:
-            self.to_reconnect[replica] = peer
-        else:
-            self.to_reconnect.pop(replica, None)
-        if peer.is_evictable:
-            self._evictable[replica] = peer
-        else:
-            self._evictable.pop(replica, None)
-        if peer.claim.state >= MemberState.LEFT:
-            self._departed[replica] = peer
-        else:
-            self._departed.pop(replica, None)
+        _update_index(self.to_reconnect, peer, belongs=peer.needs_reconnect)
+        _update_index(self._evictable, peer, belongs=peer.is_evictable)
+        _update_index(self._departed, peer, belongs=peer.claim.state >= MemberState.LEFT)
 
     def _mark_changed(self, peer: TrackedMember) -> None:
         self._change_count += 1
@@ -264,6 +255,13 @@ class MemberRows:
 
     def _add_to_fingerprint(self, difference: int) -> None:
         self.fingerprint = (self.fingerprint + difference) & _U64_MASK
+
+
+def _update_index(index: dict[ReplicaId, TrackedMember], peer: TrackedMember, *, belongs: bool) -> None:
+    if belongs:
+        index[peer.member.replica] = peer
+    else:
+        index.pop(peer.member.replica, None)
 
 
 def _row_hash(member: Member, claim: MemberClaim) -> int:
@@ -280,37 +278,33 @@ def _row_hash(member: Member, claim: MemberClaim) -> int:
 class ReplicaPool:
     """An indexable set with constant-time insertion, removal and lookup.
 
-    Invariant: ``_index`` maps each replica to its position in ``_order``. Removal moves the last element into
+    Invariant: ``_index`` maps each replica to its position in ``order``. Removal moves the last element into
     the gap, so the order is determined by the sequence of operations alone.
     """
 
-    __slots__ = ("_index", "_order")
+    __slots__ = ("_index", "order")
 
     def __init__(self) -> None:
-        self._order: list[ReplicaId] = []
+        self.order: list[ReplicaId] = []
+        """All replicas, for random selection. Callers must not change it."""
         self._index: dict[ReplicaId, int] = {}
 
-    @property
-    def order(self) -> Sequence[ReplicaId]:
-        """A live view of all replicas, for random selection."""
-        return self._order
-
     def __len__(self) -> int:
-        return len(self._order)
+        return len(self.order)
 
     def __contains__(self, replica: ReplicaId) -> bool:
         return replica in self._index
 
     def add(self, replica: ReplicaId) -> None:
         if replica not in self._index:
-            self._index[replica] = len(self._order)
-            self._order.append(replica)
+            self._index[replica] = len(self.order)
+            self.order.append(replica)
 
     def discard(self, replica: ReplicaId) -> None:
         index = self._index.pop(replica, None)
         if index is None:
             return
-        last = self._order.pop()
+        last = self.order.pop()
         if last != replica:
-            self._order[index] = last
+            self.order[index] = last
             self._index[last] = index

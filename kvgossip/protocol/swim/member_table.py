@@ -257,47 +257,37 @@ class MemberTable(MemberRows):
             candidates = self._evictable or self._departed
             oldest = next(iter(candidates.values()))
             self._remove(oldest)
-        is_suspect = claim.state is MemberState.SUSPECT
         peer = TrackedMember(
             record.member, claim, is_confirmed=True, change_sequence=0, is_second_hand=True, joined_ms=now_ms
         )
-        # Insert a suspect as alive, so that ``_merge_suspicion`` below starts its suspicion timeout.
-        if is_suspect:
-            peer.claim = claim.with_state(MemberState.ALIVE)
-        self._insert(peer)
+        self._insert(peer)  # a suspect as alive, so that ``_merge_suspicion`` below starts its timeout
         self._mark_changed(peer)
         self._report_change("joined", peer)
         if peer.claim.is_present:
             self._report_change("alive", peer)
         self._disseminate(Record(peer.member, peer.claim))
-        if is_suspect:
+        if claim.state is MemberState.SUSPECT:
             self._merge_suspicion(peer, claim, NO_REPLICA, now_ms)
 
     def _apply_newer_record(self, peer: TrackedMember, member: Member) -> None:
         # Report and gossip only changes to persisted fields or health problems, not to load metrics.
         is_notable = member.differs_durably(peer.member) or member.troubles != peer.member.troubles
         if member.is_restart_of(peer.member):
-            self._apply_restart(peer, member)
+            # The new process starts as alive, with an empty heartbeat history for the phi accrual detector.
+            peer.is_confirmed = True
+            peer.phi = PhiHistory()
+            self._replace_row(peer, member, MemberClaim(member.generation))
+            self._report_change("restarted", peer)
+            self._report_change("alive", peer)
         else:
-            self._apply_metadata_change(peer, member, is_notable=is_notable)
+            old_address = peer.address
+            self._replace_row(peer, member, peer.claim)
+            if is_notable:
+                self._report_change("changed", peer)
+            if peer.is_live and peer.address != old_address:
+                self._report_change("alive", peer)  # it is newly reachable at that address
         if is_notable:
             self._disseminate(Record(member, peer.claim))
-
-    def _apply_restart(self, peer: TrackedMember, member: Member) -> None:
-        """The new process starts as alive, with an empty heartbeat history for the phi accrual detector."""
-        peer.is_confirmed = True
-        peer.phi = PhiHistory()
-        self._replace_row(peer, member, MemberClaim(member.generation))
-        self._report_change("restarted", peer)
-        self._report_change("alive", peer)
-
-    def _apply_metadata_change(self, peer: TrackedMember, member: Member, *, is_notable: bool) -> None:
-        old_address = peer.address
-        self._replace_row(peer, member, peer.claim)
-        if is_notable:
-            self._report_change("changed", peer)
-        if peer.is_live and peer.address != old_address:
-            self._report_change("alive", peer)  # it is newly reachable at that address
 
     def _merge_suspicion(
         self, peer: TrackedMember, claim: MemberClaim, accuser: ReplicaId, now_ms: int

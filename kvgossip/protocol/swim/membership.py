@@ -18,10 +18,10 @@ from kvgossip.model.member import Member, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_by_zone
 from kvgossip.protocol.swim.dissemination import MemberUpdateQueue
-from kvgossip.protocol.swim.failure_detector import FailureDetector, SuspicionExpiry
+from kvgossip.protocol.swim.failure_detector import FailureDetector
 from kvgossip.protocol.swim.member_rows import TrackedMember, addresses, claim_about
 from kvgossip.protocol.swim.member_table import MemberTable
-from kvgossip.protocol.swim.state_sync import MemberStateSync, Reconnector
+from kvgossip.protocol.swim.state_sync import MemberStateSync
 from kvgossip.protocol.swim.suspicion import LocalHealth
 from kvgossip.wire import messages
 
@@ -29,16 +29,8 @@ STALL_MS = 500
 """A timer that fires this late means that the node was suspended or starved of CPU."""
 NOTIFY_INTERVAL_MS = 200
 """The minimum time between notifications to a member that is marked absent but still sends frames."""
-MemberMessage = (
-    messages.Ping
-    | messages.Ack
-    | messages.PingReq
-    | messages.Nack
-    | messages.MemberSyn
-    | messages.MemberAck
-    | messages.MemberAck2
-    | messages.MemberNews
-)
+RECONNECT_FANOUT = 3
+"""The number of seeds and missing members contacted per round by a node without live peers."""
 
 
 class Membership:
@@ -57,25 +49,33 @@ class Membership:
         self._tuning = tuning
         self._rng = rng
         self._outbox = outbox
-        self._next_reconnect_ms = now_ms
+        self._seeds: Sequence[Address] = ()
+        self._next_reconnect_ms = self._next_seed_ms = now_ms
         self.table = MemberTable(local_member, stored_rows, tuning=tuning, disseminate=self._disseminate)
         self._replaced = ReplacedMembers(self.table, tuning)
         self.health = LocalHealth(tuning)
-        self.sampler = PeerSampler(self.table, tuning=tuning, rng=rng)
-        self.updates = MemberUpdateQueue(tuning, outbox, self.sampler.addresses)
+        self.updates = MemberUpdateQueue(tuning, outbox, self.choose_addresses)
         self.state_sync = MemberStateSync(self.table, tuning=tuning, rng=rng, outbox=outbox)
         self.failure_detector = FailureDetector(
             self.table, self.health, tuning=tuning, rng=rng, outbox=outbox, now_ms=now_ms
-        )
-        self._suspicion_expiry = SuspicionExpiry(self.table, tuning, self.failure_detector)
-        self._reconnector = Reconnector(
-            self.table, self.state_sync, self.failure_detector, tuning=tuning, rng=rng, now_ms=now_ms
         )
 
     # -- queries
 
     def live_addresses(self) -> list[Address]:
         return addresses(self.table.live())
+
+    def choose_addresses(self, count: int) -> list[Address]:
+        """Return the addresses of up to ``count`` distinct live members, mostly from the local zone."""
+        table, share = self.table, self._tuning.cross_zone_share
+        same_zone, other_zone = table.same_zone.order, table.other_zone.order
+        chosen = choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)
+        return [table.peers[replica].member.peer for replica in chosen]
+
+    def sample_healthy(self) -> TrackedMember | None:
+        """Return a live member without a health problem, chosen uniformly from all zones on each call."""
+        healthy = [peer for peer in self.table.live() if peer.member.is_fit]
+        return self._rng.choice(healthy) if healthy else None
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
         return self._replaced.successors()
@@ -88,7 +88,7 @@ class Membership:
     # -- inputs: this node
 
     def set_seeds(self, seeds: Sequence[Address]) -> None:
-        self._reconnector.seeds = tuple(seeds)
+        self._seeds = tuple(seeds)
 
     def leave(self) -> None:
         """Announce that this node is leaving, directly to all live peers and by gossip."""
@@ -145,7 +145,7 @@ class Membership:
             self._outbox.send(peer.address, messages.MemberNews(records=(), claims=(claim_about(peer),)))
             self.state_sync.begin(peer.address)
 
-    def receive(self, sender: Address, message: MemberMessage, now_ms: int) -> None:
+    def receive(self, sender: Address, message: messages.MemberMessage, now_ms: int) -> None:
         match message:
             case messages.Ping():
                 self.failure_detector.handle_ping(sender, message)
@@ -154,7 +154,7 @@ class Membership:
                 if message.table != self.table.fingerprint:
                     self.state_sync.begin_if_due(sender, now_ms)
             case messages.PingReq():
-                self.failure_detector.handle_ping_req(sender, message, now_ms)
+                self.failure_detector.relay.handle_ping_req(sender, message, now_ms)
             case messages.Nack():
                 self.failure_detector.handle_nack(message)
             case messages.MemberSyn():
@@ -195,27 +195,58 @@ class Membership:
         suspect = self.failure_detector.handle_timer(now_ms)
         if suspect is not None:
             self.table.suspect(suspect, now_ms)
-        self._suspicion_expiry.handle_timer(now_ms)
+        self.failure_detector.expire_suspicions(now_ms)
         if now_ms >= self._next_reconnect_ms:
             self._next_reconnect_ms = now_ms + self._jittered(self._tuning.probe_interval_ms)
-            self._reconnector.run_round(now_ms)
+            self._reconnect(now_ms)
             for replica in self._replaced.find_forgettable(now_ms):
                 self.forget(replica)
         self.updates.handle_timer(now_ms, self.table.present_count)
 
     def next_deadline_ms(self) -> int:
         deadlines = [self.failure_detector.next_deadline_ms(), self._next_reconnect_ms]
-        deadlines += self._suspicion_expiry.deadlines_ms()
         gossip_ms = self.updates.next_deadline_ms()
         if gossip_ms is not None:
             deadlines.append(gossip_ms)
         return min(deadlines)
 
     def take_piggyback(self, bytes_max: int) -> messages.MemberNews | None:
-        return self.updates.take(bytes_max, self.table.present_count) if len(self.updates) else None
+        return self.updates.take(bytes_max, self.table.present_count)
 
     def check_invariants(self) -> None:
         self.table.check_invariants()
+
+    # -- reconnecting
+
+    def _reconnect(self, now_ms: int) -> None:
+        """Contact seeds and missing members, so that the sides of a healed partition find each other.
+
+        A member is *missing* if it is down or unconfirmed. An isolated node starts a state sync with several
+        of them. A node with live peers contacts one missing member or, once per ``seed_interval_ms``, an
+        unreached seed. The missing member then gets only a ping, because in a large cluster, sending digests
+        to missing members would dominate the traffic.
+        """
+        is_seed_due = now_ms >= self._next_seed_ms
+        if self.table.has_live and not self.table.to_reconnect and not is_seed_due:
+            return
+        live = {peer.address for peer in self.table.live()}
+        missing = {peer.address: peer for peer in self.table.to_reconnect.values()}
+        if is_seed_due or not live:
+            self._next_seed_ms = now_ms + self._tuning.seed_interval_ms
+        if not live:
+            for address in self._sample_others({*missing, *self._seeds}, count=RECONNECT_FANOUT):
+                self.state_sync.begin(address)
+            return
+        unreached_seeds = set(self._seeds) - live if is_seed_due else set()
+        for address in self._sample_others(unreached_seeds or set(missing) - live, count=1):
+            if address in missing:
+                self.failure_detector.ping_now(missing[address])
+            else:
+                self.state_sync.begin(address)
+
+    def _sample_others(self, candidates: set[Address], *, count: int) -> list[Address]:
+        others = sorted(candidates - {self.table.local_member.peer})
+        return self._rng.sample(others, min(len(others), count))
 
     # -- internals
 
@@ -227,33 +258,6 @@ class Membership:
 
     def _jittered(self, interval_ms: int) -> int:
         return interval_ms * 3 // 4 + self._rng.randrange(interval_ms // 2 + 1)
-
-
-class PeerSampler:
-    """Samples the live members without replacement."""
-
-    def __init__(self, table: MemberTable, *, tuning: Tuning, rng: Random) -> None:
-        self._table = table
-        self._tuning = tuning
-        self._rng = rng
-
-    def choose(self, count: int) -> list[TrackedMember]:
-        """Return up to ``count`` live members, mostly from the local zone."""
-        table, share = self._table, self._tuning.cross_zone_share
-        same_zone, other_zone = table.same_zone.order, table.other_zone.order
-        chosen = choose_by_zone(self._rng, same_zone, other_zone, count=count, cross_zone_share=share)
-        return [table.peers[replica] for replica in chosen]
-
-    def addresses(self, count: int) -> Sequence[Address]:
-        return [peer.member.peer for peer in self.choose(count)]
-
-    def sample(self) -> TrackedMember | None:
-        """Return a live, healthy member, chosen uniformly across zones and independently of earlier calls.
-
-        Healthy (``is_fit``) means that the member reports no health problem, such as a full disk.
-        """
-        healthy = [peer for peer in self._table.live() if peer.member.is_fit]
-        return self._rng.choice(healthy) if healthy else None
 
 
 # -- replaced members

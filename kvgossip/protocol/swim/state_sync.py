@@ -18,7 +18,7 @@ Only digests lead to requests. This second ACK has none, so it is never answered
 
 Scuttlebutt exchanges digests on a timer. Here gossip spreads the changes, so a periodic sync would almost
 never find a difference. A sync runs instead on first contact, and when the table fingerprint in a probe's ack
-differs from the local one. It also runs with seeds and down members (``Reconnector``).
+differs from the local one. It also runs with seeds and down members (``membership.py``).
 
 Source (Scuttlebutt): van Renesse, Dumitriu, Gough, Thomas, "Efficient Reconciliation and Flow Control for
 Anti-Entropy Protocols" (2008).
@@ -37,7 +37,6 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.dissemination import CLAIM_BYTES, record_bytes
-from kvgossip.protocol.swim.failure_detector import FailureDetector
 from kvgossip.protocol.swim.member_rows import NO_REPLICA, TrackedMember, claim_about
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import Claim, MemberAck, MemberAck2, MemberDigest, MemberNews, MemberSyn, Record
@@ -224,71 +223,3 @@ def _truncate_to_fit(
             budget -= size
             kept.append(record)
     return tuple(kept), kept_claims
-
-
-RECONNECT_FANOUT = 3
-"""The number of seeds and missing members contacted per round by a node without live peers."""
-
-
-class Reconnector:
-    """Keeps contacting seeds and missing members, so that the sides of a healed partition find each other.
-
-    A member is *missing* if it is down or unconfirmed. About once per probe interval, a node with live peers
-    contacts one seed or missing member. An isolated node contacts several.
-
-    The attempt is normally a state sync. While this node has live peers to sync with, a missing member gets
-    only a ping instead. In a large cluster, sending digests to missing members would dominate the traffic.
-    """
-
-    def __init__(
-        self,
-        table: MemberTable,
-        state_sync: MemberStateSync,
-        failure_detector: FailureDetector,
-        *,
-        tuning: Tuning,
-        rng: Random,
-        now_ms: int,
-    ) -> None:
-        self._table = table
-        self._state_sync = state_sync
-        self._failure_detector = failure_detector
-        self._tuning = tuning
-        self._rng = rng
-        self.seeds: Sequence[Address] = ()
-        self._next_seed_ms = now_ms
-
-    def run_round(self, now_ms: int) -> None:
-        is_fully_connected = self._table.has_live and not self._table.to_reconnect
-        if is_fully_connected and now_ms < self._next_seed_ms:
-            return
-        live = {peer.address for peer in self._table.live()}
-        missing = {peer.address: peer for peer in self._table.to_reconnect.values()}
-        if live:
-            self._contact_one(missing, live, now_ms)
-        else:
-            self._contact_several(missing, now_ms)
-
-    def _contact_one(self, missing: dict[Address, TrackedMember], live: set[Address], now_ms: int) -> None:
-        """Contact a missing member. Once per ``seed_interval_ms``, an unreached seed gets the turn."""
-        candidates = set(missing) - live
-        if now_ms >= self._next_seed_ms:
-            self._next_seed_ms = now_ms + self._tuning.seed_interval_ms
-            unreached_seeds = set(self.seeds) - live
-            if unreached_seeds:
-                candidates = unreached_seeds
-        for address in self._sample(candidates, count=1):
-            if address in missing:
-                self._failure_detector.ping_now(missing[address])
-            else:
-                self._state_sync.begin(address)
-
-    def _contact_several(self, missing: dict[Address, TrackedMember], now_ms: int) -> None:
-        self._next_seed_ms = now_ms + self._tuning.seed_interval_ms
-        for address in self._sample({*missing, *self.seeds}, count=RECONNECT_FANOUT):
-            self._state_sync.begin(address)
-
-    def _sample(self, candidates: set[Address], *, count: int) -> list[Address]:
-        own_address = self._table.local_member.peer
-        others = sorted(candidates - {own_address})
-        return self._rng.sample(others, min(len(others), count))

@@ -84,7 +84,7 @@ MEMBER_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "silent-members-never-tried-again",
         path="protocol/swim/membership.py",
-        old="            self._reconnector.run_round(now_ms)\n",
+        old="            self._reconnect(now_ms)\n",
         new="            pass\n",
         invariant="AllAliveAgain",
         experiment="partition",

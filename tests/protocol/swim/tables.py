@@ -9,8 +9,9 @@ from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberChange
-from kvgossip.protocol.swim.membership import MemberMessage, Membership
+from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire import codec, messages
+from kvgossip.wire.messages import MemberMessage
 
 ALIVE, SUSPECT, DOWN = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN
 LEFT, FORGOTTEN = MemberState.LEFT, MemberState.FORGOTTEN

@@ -218,7 +218,7 @@ def test_fabricated_replicas_and_clones_cause_bounded_memory_and_traffic() -> No
     for number in range(REPLICAS_MAX + 100):
         peer.receive(Address("liar:1"), Hello(identity(1_000 + number), None, False, NO_START))
     assert len(peer.sent()) == REPLICAS_MAX + 100
-    assert len(peer.address_book._history._replicas) == REPLICAS_MAX
+    assert len(peer.address_book._replicas) == REPLICAS_MAX
     for number in range(50):
         peer.receive(Address(f"liar{number}:1"), Hello(identity(7, start=number + 1), None, False, NO_START))
     assert len(peer.sent()) <= 50 * (1 + CLONES_GREETED_MAX)

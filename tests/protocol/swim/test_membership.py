@@ -7,8 +7,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.protocol.swim.membership import STALL_MS
-from kvgossip.protocol.swim.state_sync import RECONNECT_FANOUT
+from kvgossip.protocol.swim.membership import RECONNECT_FANOUT, STALL_MS
 from kvgossip.wire import messages
 from tests.protocol.swim.tables import (
     DOWN,
