@@ -18,7 +18,7 @@ from typing import Protocol, cast
 from kvgossip.resp.cached_replies import REQUEST_BYTES_MAX, find_replies
 from kvgossip.resp.client_state import RedisClient, ServerState
 from kvgossip.resp.command_reader import CommandReader
-from kvgossip.resp.memory_budget import UNTRACKED_BYTES_MAX, MemoryAccount, MemoryBudget
+from kvgossip.resp.memory_budget import SETTLED_BYTES, UNTRACKED_BYTES_MAX, MemoryBudget
 from kvgossip.resp.parser import CommandParser
 from kvgossip.resp.pipeline import CommandPipeline, Committer, NextStep
 from kvgossip.resp.replies import encode_error
@@ -74,6 +74,10 @@ class RedisConnection(asyncio.Protocol):
         self._task: asyncio.Task[None] | None = None
         """Waits for the pending step. A transaction has no task, because it uses callbacks."""
 
+        self._is_tracked = False
+        """True while it holds much memory. It then reports its size, and must ask before it grows."""
+        self._waits_for_memory = False
+
         self._accepts_commands = True
         self._closing_error = ""
         self._lingering_close: LingeringClose | None = None
@@ -88,17 +92,7 @@ class RedisConnection(asyncio.Protocol):
         self._reader = CommandReader(self.client, self._parser, self._replies)
         self._pipeline = CommandPipeline(self.client, self._reader, self._replies)
         self._committer = Committer(self.client, self._pipeline, self._replies, self._after_transaction)
-        self._memory: MemoryAccount[RedisConnection] = MemoryAccount(
-            budget=self._owner.memory,
-            connection=self,
-            report_to_server=self._owner.record_buffered_bytes,
-            client=self.client,
-            parser=self._parser,
-            pipeline=self._pipeline,
-            replies=self._replies,
-            writer=self.writer,
-        )
-        self.client.keyspace.result.try_reserve = self._memory.try_grow_reply
+        self.client.keyspace.result.try_reserve = self._try_grow_reply
         if not self._owner.admit(self):
             self.close_gracefully("ERR max number of clients reached")
 
@@ -185,7 +179,7 @@ class RedisConnection(asyncio.Protocol):
             self._start_next_step(step)
 
     def _has_output_or_memory(self) -> bool:
-        return bool(self._replies.size_bytes or self.client.held_messages or self._memory.is_tracked)
+        return bool(self._replies.size_bytes or self.client.held_messages or self._is_tracked)
 
     def _start_next_step(self, step: NextStep) -> None:
         self._send_replies()
@@ -199,7 +193,7 @@ class RedisConnection(asyncio.Protocol):
         if is_client_done or not self._accepts_commands:
             self._flush_and_linger()
             return
-        if self._memory.is_tracked and not self._memory.try_grow_input(step):
+        if self._is_tracked and not self._try_grow_input(step):
             self._wait_for(NextStep.MEMORY)
         elif not needs_input:
             self._wait_for(step)
@@ -216,8 +210,8 @@ class RedisConnection(asyncio.Protocol):
         elif step is NextStep.WAIT:
             self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
         elif step is NextStep.MEMORY:
-            self._memory.is_waiting = True
-            self._task = asyncio.create_task(self._resume_after(self._memory.wait_until_granted))
+            self._waits_for_memory = True
+            self._task = asyncio.create_task(self._resume_after(self._wait_for_overdraft))
         elif step is NextStep.PUBLISH:
             self._task = asyncio.create_task(self._resume_after(client.server.broker.wait_until_sent))
         elif step is NextStep.YIELD:
@@ -258,7 +252,7 @@ class RedisConnection(asyncio.Protocol):
         if self.client.is_disconnected:
             return
         input_bytes = self._parser.buffered_bytes
-        if self._memory.is_waiting:
+        if self._waits_for_memory:
             should_read = False
         elif self.writer.is_blocked:
             should_read = input_bytes < UNREAD_PIPELINE_BYTES_MAX
@@ -271,9 +265,60 @@ class RedisConnection(asyncio.Protocol):
             else:
                 self._transport.pause_reading()
 
-        held_bytes = self._memory.held_bytes(input_bytes)
-        if held_bytes > UNTRACKED_BYTES_MAX or self._memory.is_tracked:
-            self._memory.report(held_bytes)
+        held_bytes = self._held_bytes(input_bytes)
+        if held_bytes > UNTRACKED_BYTES_MAX:
+            self._is_tracked = True
+            self._owner.record_buffered_bytes(self, held_bytes)
+        elif self._is_tracked and (self._waits_for_memory or not self._pipeline.is_retrying_command):
+            # A retry that has just got the overdraft holds almost nothing yet, but stays tracked. Reporting
+            # its size would pass the overdraft on before the command could use it.
+            self._is_tracked = False
+            self._owner.record_buffered_bytes(self, 0)
+
+    # -- the memory budget
+
+    def _held_bytes(self, input_bytes: int) -> int:
+        total = input_bytes + self.client.buffered_bytes + self._replies.size_bytes
+        if self._pipeline.current is not None:  # the arguments and the partial reply of a running command
+            total += self._parser.last_command_bytes + self.client.keyspace.result.reserved_bytes
+        if self.writer.is_blocked:
+            total += self.writer.unsent_bytes
+        return total
+
+    def _try_grow_input(self, step: NextStep) -> bool:
+        """Return False if ``step`` would add to a large command or MULTI block, and must wait for memory."""
+        queue = self.client.queue
+        multi_bytes = 0 if queue is None else queue.size
+        if step is NextStep.INPUT:  # whatever the parser holds is the start of one command
+            unfinished_bytes = multi_bytes + self._parser.buffered_bytes
+        elif step is NextStep.YIELD:
+            # The pipeline will go on with the buffered input, which may extend a MULTI block. That input
+            # itself does not count: it may be many small commands, and those must not wait for memory.
+            unfinished_bytes = multi_bytes
+        else:
+            return True
+        return unfinished_bytes <= UNTRACKED_BYTES_MAX or self._owner.memory.try_grow(self)
+
+    def _try_grow_reply(self, extra_bytes: int) -> bool:
+        """Reserve ``extra_bytes`` for the reply of the running command, or return False."""
+        budget, keyspace = self._owner.memory, self.client.keyspace
+        if self.client.is_disconnected:
+            # The connection has left the budget and its reply will never be read, so nothing is recorded.
+            # A small EXEC or script may go on, and any other command while memory is plentiful.
+            is_small_transaction = keyspace.is_atomic and keyspace.result.size_bytes <= SETTLED_BYTES
+            return is_small_transaction or budget.used_bytes <= budget.bytes_max // 2
+        held_bytes = self._held_bytes(self._parser.buffered_bytes)
+        self._is_tracked = True
+        budget.record(self, held_bytes + extra_bytes)
+        if budget.try_grow(self):
+            return True
+        budget.record(self, held_bytes)
+        return False
+
+    async def _wait_for_overdraft(self) -> None:
+        await self._owner.memory.wait_for_overdraft(self)
+        self._waits_for_memory = False
+        self._is_tracked = True  # so that a later report passes the overdraft on
 
     # -- closing
 

@@ -49,8 +49,8 @@ class ProtocolError(CommandError):
 
 
 class CommandParser:
-    def __init__(self, *, needs_auth: bool = False) -> None:
-        self.needs_auth = needs_auth
+    def __init__(self) -> None:
+        self.needs_auth = False
         self.last_command_bytes = 0
         """The memory use of the last complete command that was sent as an array."""
         self.clear()

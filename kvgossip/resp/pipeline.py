@@ -90,11 +90,6 @@ class NextStep(Enum):
     CLOSE = auto()
 
 
-class Pause(Enum):
-    SUSPENDED = auto()
-    INTERRUPTED = auto()
-
-
 @dataclass(slots=True)
 class Execution:
     """One attempt to execute a command, from when it is parsed until it has a reply."""
@@ -113,8 +108,8 @@ class Execution:
     """Where its writes of the current run start in ``Keyspace.uncommitted.writes``."""
     has_committed_writes: bool = False
 
-    def take_steps(self, *, deadline_s: float, cost_max: int, is_in_transaction: bool) -> Reply | Pause:
-        """Work until the command has its reply, or can pause after the turn's deadline or cost limit."""
+    def take_steps(self, *, deadline_s: float, is_in_transaction: bool) -> Reply | NextStep:
+        """Work until the command has its reply, or the run is used up and the command may be paused."""
         assert self.steps is not None
         keyspace = self.client.keyspace
         while True:
@@ -126,13 +121,13 @@ class Execution:
                 return reply
             self.cost += 1 + keyspace.cost - cost_before
             is_out_of_time = monotonic() >= deadline_s
-            if not is_out_of_time and keyspace.cost < cost_max:
+            if not is_out_of_time and keyspace.cost < RUN_COST:
                 continue
             if not self.must_stay_atomic(is_in_transaction=is_in_transaction):
                 self._record_interruption()
-                return Pause.INTERRUPTED
+                return NextStep.YIELD
             if is_out_of_time and is_in_transaction:
-                return Pause.SUSPENDED
+                return NextStep.SUSPEND
 
     def must_stay_atomic(self, *, is_in_transaction: bool) -> bool:
         if self.was_interrupted:
@@ -151,10 +146,6 @@ class Execution:
         return (
             self.has_committed_writes or len(self.client.keyspace.uncommitted.writes) > self.first_write_index
         )
-
-    @property
-    def is_in_progress(self) -> bool:
-        return self.steps is not None
 
     def on_committed(self) -> None:
         """Remember whether the transaction that has just become durable holds a part of this command."""
@@ -284,7 +275,7 @@ class CommandPipeline:
             # The reader has consumed a blank line or a part of a command, or has answered an invalid one.
             # That costs little but can be slow. Only a transaction, whose commands should share a commit,
             # has a reason to go on past the deadline.
-            if self._client.is_quitting or (self._is_out_of_time() and not self._is_in_transaction):
+            if self._client.is_quitting or (monotonic() >= self._deadline_s and not self._is_in_transaction):
                 return NextStep.YIELD
 
         command, arguments = request
@@ -296,9 +287,6 @@ class CommandPipeline:
 
     def _is_run_used_up(self) -> bool:
         return self._keyspace.cost >= RUN_COST or monotonic() >= self._deadline_s
-
-    def _is_out_of_time(self) -> bool:
-        return monotonic() >= self._deadline_s
 
     # -- one command. These methods return None once it has a reply, or else the step that it waits for.
 
@@ -341,21 +329,22 @@ class CommandPipeline:
     def _take_steps(self, execution: Execution) -> NextStep | None:
         try:
             outcome = execution.take_steps(
-                deadline_s=self._deadline_s, cost_max=RUN_COST, is_in_transaction=self._is_in_transaction
+                deadline_s=self._deadline_s, is_in_transaction=self._is_in_transaction
             )
         except Exception as error:
             return self._handle_error(execution, error)
-        if isinstance(outcome, Pause):
+        if isinstance(outcome, NextStep):
             has_many_writes = len(self._keyspace.uncommitted.writes) >= MANY_ARGUMENTS
             if self._is_in_transaction and (execution.is_large or has_many_writes):
                 self._client.node.postpone_python_gc()  # it is slow while so many objects are alive
-            return NextStep.SUSPEND if outcome is Pause.SUSPENDED else NextStep.YIELD
+            return outcome
         uses_data = execution.command.mode is not CommandMode.NO_DATA
         self._replies.add(outcome, is_provisional=uses_data and self._is_in_transaction)
         execution.release()
         self.current = None
         if self._keyspace.uncommitted.atomic_names:
-            self._register_atomic_writes()
+            # Make other clients restart their interrupted reads of the keys that EXEC or a script wrote.
+            self._torn_reads.begin_commit(self._client.id, self._keyspace.uncommitted.atomic_names)
         return None
 
     def _handle_error(self, execution: Execution, error: Exception) -> NextStep | None:
@@ -365,13 +354,8 @@ class CommandPipeline:
         uses_data = execution.command.mode is not CommandMode.NO_DATA
         self.fail_command(execution, error, is_provisional=uses_data and self._is_in_transaction)
         if self._keyspace.uncommitted.atomic_names:
-            self._register_atomic_writes()
-        return None
-
-    def _register_atomic_writes(self) -> None:
-        """Make other clients restart their interrupted reads of the keys that EXEC or a script wrote."""
-        if self._is_in_transaction:
             self._torn_reads.begin_commit(self._client.id, self._keyspace.uncommitted.atomic_names)
+        return None
 
     # -- blocking commands
 
@@ -408,12 +392,6 @@ class CommandPipeline:
         self.current = None
 
 
-class _RunState(Enum):
-    NOT_STARTED = auto()
-    SUSPENDED = auto()
-    FINISHED = auto()
-
-
 class Committer:
     """Ensures that a client gets the OK for a write only once that write is durable.
 
@@ -433,35 +411,30 @@ class Committer:
         self._pipeline = pipeline
         self._replies = replies
         self._on_settled = on_settled
-        self._state = _RunState.NOT_STARTED
-        self._next_step = NextStep.YIELD
-        """What the pipeline needs after the transaction. Valid in the state ``FINISHED``."""
+        self._next_step: NextStep | None = None
+        """None until the pipeline has run, ``SUSPEND`` until it has finished, and then what it needs next."""
         self._continues_partial_write = False
         """True if the first command of this transaction has committed writes in an earlier one."""
 
     @property
     def has_suspended_command(self) -> bool:
-        return self._state is _RunState.SUSPENDED
+        return self._next_step is NextStep.SUSPEND
 
     def run(self, transaction: Transaction) -> Slices | None:
         """Run the pipeline. If a command is suspended, return a generator with which the node finishes it."""
         first = self._pipeline.current
         self._continues_partial_write = first is not None and first.has_committed_writes
         self._next_step = self._pipeline.run(transaction)
-        if self._next_step is NextStep.SUSPEND:
-            self._state = _RunState.SUSPENDED
-            return self._finish_suspended_command()
-        self._state = _RunState.FINISHED
-        return None
+        return self._finish_suspended_command() if self._next_step is NextStep.SUSPEND else None
 
     def handle_result(self, result: Result | KvGossipError) -> None:
-        state, self._state = self._state, _RunState.NOT_STARTED
+        step, self._next_step = self._next_step, None
         keyspace = self._client.keyspace
         if isinstance(result, Rejected):
-            self._fail(result, state)
+            self._fail(result, step)
         else:
             if keyspace.uncommitted.atomic_names:
-                self._unregister_atomic_writes()
+                self._client.server.torn_reads.end_commit(self._client.id)
                 if keyspace.uncommitted.writes:
                     self._client.server.torn_reads.end_doubt()
             keyspace.on_committed()
@@ -470,36 +443,30 @@ class Committer:
             keyspace.uncommitted.writes.clear()
         # An early rejection may come while the connection is still requesting the transaction. ``YIELD``
         # makes it continue in a later event loop iteration instead of recursing.
-        self._on_settled(self._next_step if state is _RunState.FINISHED else NextStep.YIELD)
+        self._on_settled(NextStep.YIELD if step is None or step is NextStep.SUSPEND else step)
 
     def _finish_suspended_command(self) -> Slices:
         while (step := self._pipeline.resume()) is NextStep.SUSPEND:
             yield
-        self._state, self._next_step = _RunState.FINISHED, step
+        self._next_step = step
 
-    def _fail(self, rejection: Rejected, state: _RunState) -> None:
+    def _fail(self, rejection: Rejected, step: NextStep | None) -> None:
         """Drop the transaction's writes and pub/sub messages, and fail every command that took part."""
         client = self._client
-        error = self._error_for(rejection, state)
+        # A stopping node rejects the transactions that are still queued or suspended. They have stored
+        # nothing, so the client gets the same error as for any other command on a node that is not ready.
+        is_stopping = step in (None, NextStep.SUSPEND) and not client.node.is_ready
+        reason = Reason.NOT_READY if is_stopping else Reason(rejection.reason.value)
+        error = OperationError(reason, rejection.detail)
         client.server.broker.discard(client.held_messages)
         client.keyspace.uncommitted.writes.clear()
         if rejection.reason is RejectReason.OUTCOME_UNKNOWN:
             client.server.torn_reads.keep_in_doubt(client.id)
-        self._unregister_atomic_writes()
+        client.server.torn_reads.end_commit(client.id)
         first_error = partly_applied(error, PARTLY_APPLIED) if self._continues_partial_write else error
         self._replies.fail_provisional(error, first_error=first_error)
         # One command may have no reply yet. It fails too, unless the run has merely parsed it.
         unanswered = self._pipeline.current
-        was_waiting_for_transaction = state is _RunState.NOT_STARTED
-        if unanswered is not None and (unanswered.is_in_progress or was_waiting_for_transaction):
+        was_waiting_for_transaction = step is None
+        if unanswered is not None and (unanswered.steps is not None or was_waiting_for_transaction):
             self._pipeline.fail_command(unanswered, error)
-
-    def _unregister_atomic_writes(self) -> None:
-        self._client.server.torn_reads.end_commit(self._client.id)
-
-    def _error_for(self, rejection: Rejected, state: _RunState) -> OperationError:
-        # A stopping node rejects the transactions that are still queued or suspended. They have stored
-        # nothing, so the client gets the same error as for any other command on a node that is not ready.
-        if state is not _RunState.FINISHED and not self._client.node.is_ready:
-            return OperationError(Reason.NOT_READY, rejection.detail)
-        return OperationError(Reason(rejection.reason.value), rejection.detail)

@@ -120,6 +120,7 @@ class RedisConnections:
         return True
 
     def record_buffered_bytes(self, connection: RedisConnection, size: int) -> None:
+        """Record a size in the budget, and close the largest connection if the budget is then exceeded."""
         self.memory.record(connection, size)
         is_memory_scarce = self.memory.bytes_max < BUFFERED_BYTES_MAX
         if is_memory_scarce and self.memory.freed_bytes >= self.memory.bytes_max // 4:

@@ -18,9 +18,8 @@ def _set(command: str, client: RedisClient, name: bytes, *pairs: bytes) -> Steps
     if len(pairs) % 2:
         raise wrong_arity(command)
     items = dict(zip(pairs[::2], pairs[1::2], strict=True))
-    created = yield from collections.put(
-        client.keyspace, (yield from _open_hash(client, name, Action.WRITE)), items
-    )
+    collection = yield from _open_hash(client, name, Action.WRITE)
+    created = yield from collections.put(client.keyspace, collection, items)
     return created if command == "hset" else OK
 
 
@@ -30,18 +29,14 @@ for _name in ("hset", "hmset"):
 
 @COMMANDS.add("hsetnx", 4, CommandMode.WRITE)
 def hsetnx(client: RedisClient, name: bytes, field: bytes, body: bytes) -> Steps[Reply]:
-    return int(
-        collections.create(client.keyspace, (yield from _open_hash(client, name, Action.WRITE)), field, body)
-    )
+    collection = yield from _open_hash(client, name, Action.WRITE)
+    return int(collections.create(client.keyspace, collections.element_key(collection, field), body))
 
 
 @COMMANDS.add("hdel", -3, CommandMode.WRITE)
 def hdel(client: RedisClient, name: bytes, *fields: bytes) -> Steps[Reply]:
-    return (
-        yield from collections.remove(
-            client.keyspace, (yield from _open_hash(client, name, Action.WRITE)), fields
-        )
-    )
+    collection = yield from _open_hash(client, name, Action.WRITE)
+    return (yield from collections.remove(client.keyspace, collection, fields))
 
 
 @COMMANDS.add("hincrby", 4, CommandMode.WRITE)
@@ -61,11 +56,12 @@ def hincrbyfloat(client: RedisClient, name: bytes, field: bytes, amount: bytes) 
     if not delta.is_finite():
         raise CommandError("ERR value is NaN or Infinity")
     collection = yield from _open_hash(client, name, Action.WRITE)
-    old = collections.get(client.keyspace, collection, field)
+    key = collections.element_key(collection, field)
+    old = client.keyspace.get(key)
     body = decimal_sum(
         parse_decimal(b"0" if old is None else old.body, "ERR hash value is not a float"), delta
     )
-    collections.replace(client.keyspace, collection, field, body)
+    collections.replace(client.keyspace, key, body)
     return body
 
 

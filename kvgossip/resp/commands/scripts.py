@@ -23,7 +23,7 @@ from kvgossip.resp.client_state import (
     RedisCommand,
     as_steps,
 )
-from kvgossip.resp.commands.queued_keys import keys_of, storage_key
+from kvgossip.resp.commands.transactions import keys_of, storage_key
 from kvgossip.resp.replies import (
     AGGREGATE_TYPES,
     CHUNK_BYTES,

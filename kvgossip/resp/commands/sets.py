@@ -13,7 +13,6 @@ from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, CommandMode, CommandTa
 from kvgossip.resp.commands.scanning import parse_sample_size, parse_scan, sample_elements, scan_collection
 from kvgossip.resp.replies import CommandError, Reply, SetReply
 from kvgossip.service.keyspace import collections, sets, staging
-from kvgossip.service.keyspace import sets as set_algebra
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, T
 from kvgossip.service.keyspace.naming import require_writable
 
@@ -32,11 +31,8 @@ def sadd(client: RedisClient, name: bytes, *members: bytes) -> Steps[Reply]:
 
 @COMMANDS.add("srem", -3, CommandMode.WRITE)
 def srem(client: RedisClient, name: bytes, *members: bytes) -> Steps[Reply]:
-    return (
-        yield from collections.remove(
-            client.keyspace, (yield from _open_set(client, name, Action.WRITE)), members
-        )
-    )
+    collection = yield from _open_set(client, name, Action.WRITE)
+    return (yield from collections.remove(client.keyspace, collection, members))
 
 
 @COMMANDS.add("smismember", -3, CommandMode.READ)
@@ -116,9 +112,9 @@ def _combine_and_store(
 
 
 _OPERATIONS: dict[str, _Operation] = {
-    "sinter": set_algebra.intersection,
-    "sunion": set_algebra.union,
-    "sdiff": set_algebra.difference,
+    "sinter": sets.intersection,
+    "sunion": sets.union,
+    "sdiff": sets.difference,
 }
 for _name, _operation in _OPERATIONS.items():
     COMMANDS.add(_name, -2, CommandMode.READ, ALL_KEYS)(partial(_combine, _operation))
@@ -133,7 +129,7 @@ def sintercard(client: RedisClient, key_count: bytes, *arguments: bytes) -> Step
     if count > len(arguments):
         raise CommandError("ERR Number of keys can't be greater than number of args")
     limit = yield from _parse_limit(arguments[count:])
-    intersection = partial(set_algebra.intersection, limit=limit)
+    intersection = partial(sets.intersection, limit=limit)
     return len((yield from _combine(intersection, client, *arguments[:count])))
 
 

@@ -41,9 +41,6 @@ class SetOptions(NamedTuple):
         return bool(self.condition) or self.returns_old or self.time_option == b"keepttl"
 
 
-_NO_OPTIONS = SetOptions()
-
-
 @COMMANDS.add("get", 2, CommandMode.READ)
 def get(client: RedisClient, name: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
@@ -154,8 +151,7 @@ def _set_with_options(keyspace: Keyspace, name: bytes, body: bytes, *arguments: 
 def _set_with_ttl(
     command: str, option: bytes, client: RedisClient, name: bytes, ttl: bytes, body: bytes
 ) -> Reply | Steps[Reply]:
-    keyspace = client.keyspace
-    return _overwrite(keyspace, name, body, _parse_expiry(keyspace, command, option, ttl))
+    return _overwrite(client.keyspace, name, body, _parse_expiry(client.keyspace, command, option, ttl))
 
 
 COMMANDS.add("setex", 4, CommandMode.WRITE)(partial(_set_with_ttl, "setex", b"ex"))
@@ -291,7 +287,7 @@ def _parse_options(command: str, arguments: Sequence[bytes]) -> Steps[SetOptions
     is_set_command = command == "set"
     conditions = (b"nx", b"xx", b"ifeq") if is_set_command else ()
     time_flag = b"keepttl" if is_set_command else b"persist"
-    options = _NO_OPTIONS
+    options = SetOptions()
     remaining = iter(arguments)
     for argument in map(bytes.lower, remaining):
         is_time_option = argument in _EXPIRY_OPTIONS or argument == time_flag

@@ -8,16 +8,19 @@ If its replies do not fit in the memory budget, EXEC undoes its work and raises 
 connection then waits without blocking other writes, and runs it again from the start.
 """
 
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from typing import cast
 
 from kvgossip.model.database_names import DatabaseKey
 from kvgossip.model.ids import Key
-from kvgossip.resp.arguments import is_integer
+from kvgossip.model.permissions import Action
+from kvgossip.resp.arguments import is_integer, parse_database
 from kvgossip.resp.client_state import (
     ALL_KEYS,
+    EVAL_COMMANDS,
     NO_KEYS,
     CommandMode,
     CommandTable,
@@ -26,8 +29,8 @@ from kvgossip.resp.client_state import (
     TransactionQueue,
     as_steps,
 )
+from kvgossip.resp.commands.keys import parse_copy_options
 from kvgossip.resp.commands.pubsub import PUBLISH_COMMANDS, check_publishable
-from kvgossip.resp.commands.queued_keys import database_after, keys_of, storage_key, with_databases
 from kvgossip.resp.commands.strings import is_unconditional_set
 from kvgossip.resp.parser import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX
 from kvgossip.resp.replies import (
@@ -45,6 +48,7 @@ from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.keyspace import databases, generic, staging
 from kvgossip.service.keyspace.fingerprint import read_fingerprint
 from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, NoMemoryError, Steps, T
+from kvgossip.service.keyspace.naming import string_key
 
 COMMANDS = CommandTable()
 NEVER_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
@@ -154,7 +158,9 @@ def exec_(client: RedisClient) -> Steps[Reply]:
     if queue.has_failed:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if any(command.name in _IRREVERSIBLE for command, _ in queue.commands):
-        _reserve_largest_reply(keyspace)  # so that a lack of memory cannot make these commands run twice
+        # Reserve enough for any reply, so that a lack of memory cannot make these commands run twice.
+        keyspace.result.charge(RESULT_BYTES_MAX, count=0)
+        keyspace.result.size_bytes = 0  # the reservation remains, but the reply is still empty
     database, message_count = keyspace.database, len(client.held_messages)
     try:
         reply = yield from staging.all_or_nothing(keyspace, execute_queue(client, queue))
@@ -166,10 +172,45 @@ def exec_(client: RedisClient) -> Steps[Reply]:
     return reply
 
 
-def _reserve_largest_reply(keyspace: Keyspace) -> None:
-    """Reserve enough memory for any reply, or raise ``NoMemoryError``."""
-    keyspace.result.charge(RESULT_BYTES_MAX, count=0)
-    keyspace.result.size_bytes = 0  # the reservation remains, but the reply is still empty
+# -- the keys of queued commands
+
+
+def database_after(command: RedisCommand, arguments: Sequence[bytes], database: int) -> int:
+    """An invalid database number is ignored, because its command fails at EXEC without any effect."""
+    if command.name == "select":
+        with suppress(CommandError):
+            return parse_database(arguments[1])
+    return database
+
+
+def with_databases(queue: TransactionQueue, database: int) -> Iterator[tuple[RedisCommand, list[bytes], int]]:
+    """Yield each command with its arguments and the database in which it runs, starting in ``database``."""
+    for command, arguments in queue.commands:
+        yield command, arguments, database
+        database = database_after(command, arguments, database)
+
+
+def keys_of(command: RedisCommand, arguments: Sequence[bytes], database: int) -> list[DatabaseKey]:
+    """Return the keys that a command will use. ``MOVE a 2`` in database 1 uses ``a`` in both databases."""
+    if command.name in EVAL_COMMANDS:
+        return []  # a script may use any keys in any way, so they are checked while it runs
+    keys = [DatabaseKey(database, name) for name in command.keys_in(arguments)]
+    if command.name == "move":
+        with suppress(CommandError):
+            keys.append(DatabaseKey(parse_database(arguments[2]), arguments[1]))
+    elif command.name == "copy":
+        with suppress(CommandError):
+            target_database, _ = parse_copy_options(arguments[3:], database)
+            keys[1] = DatabaseKey(target_database, arguments[2])
+    return keys
+
+
+def storage_key(keyspace: Keyspace, key: DatabaseKey, action: Action = Action.READ) -> Key:
+    """Like ``string_key``, for a key of any database."""
+    if key.database == keyspace.database:
+        return string_key(keyspace, key.name, action)
+    with keyspace.using(key.database):
+        return string_key(keyspace, key.name, action)
 
 
 # -- limits on the work of EXEC
@@ -181,14 +222,6 @@ class CostBudget:
 
     keyspace: Keyspace
     remaining: int
-
-    @classmethod
-    def for_reads(cls, keyspace: Keyspace) -> "CostBudget":
-        return cls(keyspace, EXEC_COST_MAX)
-
-    @classmethod
-    def for_writes(cls, keyspace: Keyspace) -> "CostBudget":
-        return cls(keyspace, 2 * EXEC_COST_MAX)
 
     def spend_on(self, steps: Steps[T]) -> Steps[T]:
         """Run an operation, and fail it if the budget runs out."""
@@ -261,7 +294,7 @@ def execute_queue(client: RedisClient, queue: TransactionQueue) -> Steps[Reply]:
     if stores_values:
         # A node with a full disk accepts only deletes, so it would apply just that part of the transaction.
         staging.check_accepts_values(keyspace)
-    read_budget = CostBudget.for_reads(keyspace)
+    read_budget = CostBudget(keyspace, EXEC_COST_MAX)
     if (yield from _has_watched_key_changed(client, read_budget)):
         return NULL_ARRAY
     # Each further check spends a copy of the budget, so that it takes nothing away from the commands.
@@ -271,8 +304,10 @@ def execute_queue(client: RedisClient, queue: TransactionQueue) -> Steps[Reply]:
 
     # This node is incomplete.
     yield from copy(read_budget).spend_on(check_needs_no_missing_data(keyspace, queue))
-    with closing(SeenStrings(keyspace)) as seen_strings:
-        return (yield from _run_all(client, queue, read_budget, seen_strings))
+    try:
+        return (yield from _run_all(client, queue, read_budget, seen_strings=set()))
+    finally:
+        keyspace.caller.allows_partial = False
 
 
 def _has_watched_key_changed(client: RedisClient, budget: CostBudget) -> Steps[bool]:
@@ -289,14 +324,14 @@ def _run_all(
     client: RedisClient,
     queue: TransactionQueue,
     read_budget: CostBudget,
-    seen_strings: "SeenStrings | None" = None,
+    seen_strings: set[Key] | None = None,
 ) -> Steps[Reply]:
     keyspace = client.keyspace
-    write_budget = CostBudget.for_writes(keyspace)
+    write_budget = CostBudget(keyspace, 2 * EXEC_COST_MAX)
 
     def run(command: RedisCommand, arguments: list[bytes]) -> Steps[Reply]:
         if seen_strings is not None:
-            seen_strings.before_command(command, arguments)
+            _allow_missing_if_seen(keyspace, command, arguments, seen_strings)
         keyspace.cost += 1
         return (yield from as_steps(command.handler(client, *arguments[1:])))
 
@@ -372,25 +407,16 @@ def check_needs_no_missing_data(keyspace: Keyspace, queue: TransactionQueue) -> 
             yield from keyspace.require_known(must_be_stored)
 
 
-class SeenStrings:
-    """The strings that have had a value during a transaction. If one is missing later, it was deleted.
+def _allow_missing_if_seen(
+    keyspace: Keyspace, command: RedisCommand, arguments: list[bytes], seen: set[Key]
+) -> None:
+    """Let a command treat missing keys as nonexistent, if all of them have had a value in the transaction.
 
-    This lets the GET in ``SET a 1; DEL a; GET a`` report that the key does not exist.
+    Such a key was deleted, so the GET in ``SET a 1; DEL a; GET a`` can report that it does not exist.
     """
-
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
-        self._seen = set[Key]()
-
-    def before_command(self, command: RedisCommand, arguments: list[bytes]) -> None:
-        """Allow the command to treat missing keys as nonexistent, if all of its keys have been seen."""
-        keyspace = self._keyspace
-        keys = [storage_key(keyspace, key) for key in keys_of(command, arguments, keyspace.database)]
-        self._seen.update(key for key in keys if keyspace.read(key).value is not None)
-        keyspace.caller.allows_partial = bool(keys) and self._seen.issuperset(keys)
-
-    def close(self) -> None:
-        self._keyspace.caller.allows_partial = False
+    keys = [storage_key(keyspace, key) for key in keys_of(command, arguments, keyspace.database)]
+    seen.update(key for key in keys if keyspace.read(key).value is not None)
+    keyspace.caller.allows_partial = bool(keys) and seen.issuperset(keys)
 
 
 def _always_writes_strings(keyspace: Keyspace, command: RedisCommand, arguments: list[bytes]) -> Steps[bool]:

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from random import choices, sample
 
-from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import (
     Key,
     Kind,
@@ -62,14 +61,10 @@ def name_of_element(key: Key) -> bytes:
     return unescape_name(element_name(key))
 
 
-def get(keyspace: Keyspace, collection: Key, element: bytes) -> Value | None:
-    return keyspace.get(element_key(collection, element))
-
-
 def get_many(keyspace: Keyspace, collection: Key, elements: Sequence[bytes]) -> Steps[list[bytes | None]]:
     bodies: list[bytes | None] = []
     for element in elements:
-        value = get(keyspace, collection, element)
+        value = keyspace.get(element_key(collection, element))
         keyspace.result.charge(0 if value is None else len(value.body))
         bodies.append(None if value is None else value.body)
         yield
@@ -167,22 +162,21 @@ def _split_into_steps(writes: Sequence[Write]) -> Iterator[list[Write]]:
         yield step_writes
 
 
-def replace(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> None:
+def replace(keyspace: Keyspace, key: Key, body: bytes) -> None:
     """Write a field, and keep its own TTL if it has one."""
-    view = keyspace.read(element_key(collection, element))
+    view = keyspace.read(key)
     expires_ms = 0 if view.value is None else with_own_ttl(view, keyspace.wall_ms).expires_ms
-    staging.write(keyspace, [validation.put(view.key, body, expires_ms=expires_ms)])
+    staging.write(keyspace, [validation.put(key, body, expires_ms=expires_ms)])
 
 
-def create(keyspace: Keyspace, collection: Key, element: bytes, body: bytes) -> bool:
+def create(keyspace: Keyspace, key: Key, body: bytes) -> bool:
     """Write a field only if it does not exist on this node. Return True if it was written."""
-    key = element_key(collection, element)
     if keyspace.get(key) is not None:
         return False
     (written,) = staging.write(keyspace, [validation.put(key, body)])
     assert written is not None
     # Another node may accept the same set-if-absent (NX) write. Track it, so that the conflict is detected.
-    staging.record_nx_write(keyspace, key, written)
+    keyspace.uncommitted.nx_writes.append((key, written.dot, 0))
     return True
 
 

@@ -63,7 +63,11 @@ class KeyEvents:
         notifications, shrunk = self._translate(events or ())
         for collection, redis_key in shrunk.items():
             if self._has_elements(collection) is False:
-                _report_emptied(notifications, redis_key)
+                # As in Redis, ``del`` is the last event of an emptied hash or set. The TTL is removed with
+                # the last element, which must not be reported as a PERSIST.
+                notifications.pop((redis_key, "persist"), None)
+                notifications.pop((redis_key, "del"), None)
+                notifications[redis_key, "del"] = None
         return list(notifications)
 
     def _translate(self, events: Iterable[WatchEvent]) -> tuple[_Notifications, dict[Key, DatabaseKey]]:
@@ -109,14 +113,6 @@ class KeyEvents:
         except StopIteration as stop:
             return bool(stop.value)
         return None
-
-
-def _report_emptied(notifications: _Notifications, redis_key: DatabaseKey) -> None:
-    """Make ``del`` the last event of a hash or set that has lost its last element, as Redis does."""
-    # The TTL is removed with the last element, which must not be reported as a PERSIST.
-    notifications.pop((redis_key, "persist"), None)
-    notifications.pop((redis_key, "del"), None)
-    notifications[redis_key, "del"] = None
 
 
 def _redis_event_names(event: WatchEvent) -> list[str]:

@@ -19,9 +19,7 @@ from xxhash import xxh3_128
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import (
-    element_bounds,
-)
+from kvgossip.model.ids import element_bounds
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
 from kvgossip.node.write_path.staging_area import DeleteObserver
@@ -45,13 +43,8 @@ class KeyFingerprint(NamedTuple):
     """The observer's count at ``wall_ms``."""
 
     def differs_from(self, earlier: "KeyFingerprint") -> bool:
-        return (
-            self._was_string_deleted_since(earlier)
-            or self.digest != earlier.digest
-            or self.last_deleted > earlier.last_deleted
-        )
-
-    def _was_string_deleted_since(self, earlier: "KeyFingerprint") -> bool:
+        if self.digest != earlier.digest or self.last_deleted > earlier.last_deleted:
+            return True
         new_deletes = self.delete_count - earlier.delete_count
         if new_deletes == 1:
             # Deleting a value that had expired before WATCH is no change. One without a TTL never expires.
@@ -80,8 +73,7 @@ def read_fingerprint(keyspace: Keyspace, name: bytes) -> Steps[KeyFingerprint]:
     if not size:
         check_complete(keyspace.caller)
     for kind in possible_collections(keyspace, name):
-        elements_start, _ = element_bounds(stored_key(keyspace, kind, name))
-        scan = Scan(elements_start)
+        scan = Scan(element_bounds(stored_key(keyspace, kind, name))[0])
         while not scan.is_done:
             expiry = read_collection_expiry(keyspace.rows, scan.prefix)
             for key, data in scan.raw_step(keyspace.rows, STEP_ROWS):

@@ -147,15 +147,9 @@ def _set_expiry(keyspace: Keyspace, key: Key, expires_ms: int) -> None:
 def copy(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
     """Replace ``name`` by a copy of ``source`` with the same TTLs. A counter is copied as its value."""
     staging.check_accepts_values(keyspace)
-    if kind_of(source.key) is Kind.KV:
-        yield from _copy_string(keyspace, source, name)
-    else:
+    if kind_of(source.key) is not Kind.KV:
         yield from _copy_collection(keyspace, source, name)
-
-
-def _copy_string(keyspace: Keyspace, source: ResolvedKey, name: bytes) -> Steps[None]:
-    value = keyspace.read(source.key).value
-    if value is not None:
+    elif (value := keyspace.read(source.key).value) is not None:
         # That content type marks a set-if-absent write for conflict detection, and a copy is not one.
         content_type = "" if value.content_type == NX_CONTENT_TYPE else value.content_type
         write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)

@@ -40,7 +40,7 @@ BYTES_PER_COST = 4 << 10
 
 @dataclass(slots=True)
 class UncommittedWrites:
-    """The client's writes in the open transaction, as recorded by ``staging.py``."""
+    """The client's writes in the open transaction."""
 
     writes: list[Written] = field(default_factory=list)
     nx_writes: list[tuple[Key, Dot, int]] = field(default_factory=list)

@@ -81,8 +81,7 @@ def list_elements(
     keyspace: Keyspace, collection: Key, visit: Callable[[View], None], *, cursor: int, count: int
 ) -> Steps[int]:
     """Visit the next ``count`` elements of a hash or set. Return the next cursor, or 0 at the end."""
-    elements_start, _ = element_bounds(collection)
-    scan = Scan(elements_start)
+    scan = Scan(element_bounds(collection)[0])
     remaining = count
     scan.seek(max(scan.position, _find_position(keyspace, cursor, scan.prefix)))
     while not scan.is_done:
@@ -108,7 +107,7 @@ def random_name(keyspace: Keyspace) -> Steps[bytes | None]:
     keys = replica.find_keys(getrandbits(64), ID_MAX, rows_max=SAMPLED_ROWS)
     if len(keys) < SAMPLED_ROWS:
         keys += replica.find_keys(0, ID_MAX, rows_max=SAMPLED_ROWS - len(keys))
-    readable = [key for key in keys if _has_redis_type(key) and permissions.may_read(_stored_name(key))]
+    readable = [key for key in keys if key[0] in TYPES and permissions.may_read(_stored_name(key))]
     live = [redis_key_of(keyspace, key) for key in readable if keyspace.read(key).value is not None]
     names = [key.name for key in live if key is not None and key.database == keyspace.database]
     cursor = 0
@@ -153,18 +152,12 @@ def _find_position(keyspace: Keyspace, cursor: int, prefix: bytes) -> Key:
         return Key(b"")
     keys = keyspace.caller.node.replica.find_keys(first_hash, last_hash, rows_max=SAMPLED_ROWS)
     # If several keys share the cursor, resuming at the smallest skips none.
-    candidates = [key for key in keys if _has_redis_type(key) and key.startswith(prefix)]
+    candidates = [key for key in keys if key[0] in TYPES and key.startswith(prefix)]
     return min(candidates, default=Key(b""))
 
 
-def _has_redis_type(key: Key) -> bool:
-    kind_byte = key[0]
-    return kind_byte in TYPES
-
-
 def _stored_name(key: Key) -> bytes:
-    owner = collection_of(key) if is_element(key) else key
-    return name_of(owner)
+    return name_of(collection_of(key) if is_element(key) else key)
 
 
 def _valid_utf8_prefix(prefix: bytes) -> bytes:
@@ -217,11 +210,7 @@ def _count(keyspace: Keyspace) -> tuple[DatabaseSize, bool]:
     expiry_times: list[int] = []
     cost_max = keyspace.cost + EXACT_COST_MAX
     steps = list_names(keyspace, lambda view, _: expiry_times.append(_expiry_of(keyspace, view)))
-    is_exact = True
-    for _ in steps:
-        if keyspace.cost > cost_max:
-            is_exact = False
-            break
+    is_exact = all(keyspace.cost <= cost_max for _ in steps)  # stops listing at the limit
     return _summarize(expiry_times, keyspace.wall_ms, scale=1), is_exact
 
 
@@ -234,10 +223,9 @@ def _estimate(keyspace: Keyspace) -> Steps[dict[int, DatabaseSize]]:
         yield
         if not _represents_key(keyspace, key):
             continue
-        owner = collection_of(key) if is_element(key) else key
-        redis_key = redis_key_of(keyspace, owner)
+        redis_key = redis_key_of(keyspace, key)
         view = keyspace.read(key)
-        if redis_key is not None and view.value is not None and permissions.may_read(name_of(owner)):
+        if redis_key is not None and view.value is not None and permissions.may_read(_stored_name(key)):
             expiry_times[redis_key.database].append(_expiry_of(keyspace, view))
     return {number: _summarize(times, keyspace.wall_ms, scale) for number, times in expiry_times.items()}
 

@@ -1,12 +1,7 @@
-r"""Converts between the names that a Redis client sends and the keys of the store.
+"""Converts between the names that a Redis client sends and the keys of the store.
 
 Redis has 16 databases and allows any bytes in a name, whereas the store has one namespace of UTF-8 names.
-Names that do not fit are therefore stored under a reserved prefix (``model/database_names.py``)::
-
-    database  Redis name  stored name
-    0         user:1      user:1
-    1         user:1      @kvgossip-db/1/user:1
-    0         user:\xac   @kvgossip-db/0/user:\ufffdac
+Names that do not fit are therefore stored under a reserved prefix (``model/database_names.py``).
 
 Release 0.4.0 did not reserve the prefix, so an upgraded cluster may have ordinary keys that start with it.
 Until those are gone, the cluster does not support databases: only database 0 exists, names are stored

@@ -93,7 +93,7 @@ def _is_in_all(keyspace: Keyspace, sets: Sequence[Key], member: bytes) -> Steps[
 
 
 def _contains(keyspace: Keyspace, collection: Key, member: bytes) -> bool:
-    """Unlike ``collections.get``, this accepts a member that is too long for a set with this name."""
+    """Unlike ``collections.element_key``, this accepts a member that is too long for a set with this name."""
     elements_start, _ = element_bounds(collection)
     return keyspace.get(Key(elements_start + escape_name(member))) is not None
 

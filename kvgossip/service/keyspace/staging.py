@@ -65,11 +65,6 @@ def check_accepts_values(keyspace: Keyspace) -> None:
         raise rejection_error(keyspace.caller, Key(b""), rejection)
 
 
-def record_nx_write(keyspace: Keyspace, key: Key, written: Written, expires_ms: int = 0) -> None:
-    """Track a set-if-absent write, so that a conflict with another node can be detected."""
-    keyspace.uncommitted.nx_writes.append((key, written.dot, expires_ms))
-
-
 def record_replacement(keyspace: Keyspace, key: Key, stamp: Stamp) -> None:
     """Log a write, such as SET, that replaces any hash or set of the same name.
 

@@ -70,7 +70,7 @@ def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
     assert value is not None
     keyspace.cost += len(value.body) // BYTES_PER_COST
     if value.content_type == NX_CONTENT_TYPE:
-        staging.record_nx_write(keyspace, write.key, written, value.expires_ms)
+        keyspace.uncommitted.nx_writes.append((write.key, written.dot, value.expires_ms))
     else:
         staging.record_replacement(keyspace, write.key, written.stamp)
     if keyspace.is_incomplete and not written.created:

@@ -43,14 +43,17 @@ async def wait_for_replicas(
         if not keyspace.written_ranges:
             return sum(status.state == "alive" and status.member.replica in eligible for status in peers)
         if eligible:
-            confirmed |= await _ask_peers(
-                keyspace,
-                eligible,
-                replica_count,
-                ineligible_count=len(peers) - len(eligible),
-                round_s=round_s,
-                deadline_s=deadline_s,
-            )
+            # Even ``WAIT 0`` reports a count, so its round waits for one peer instead of ending at once.
+            awaited_count = min(max(replica_count, 1), len(eligible))
+            # An ``AckGoal`` counts the copies on all nodes, including this one and the ineligible peers.
+            copy_count = 1 + len(peers) - len(eligible) + awaited_count
+            up_to_date = set(eligible)
+            for writer, (first, last) in keyspace.written_ranges.items():
+                goal = AckGoal(copy_count, first_counter=first)
+                wait_ms = max(1, round(1_000 * min(round_s, deadline_s - loop.time())))
+                acks = await node.find_copies(Dot(writer, last), goal=goal, wait_ms=wait_ms)
+                up_to_date &= {ack.replica for ack in acks.members if ack.has_write}
+            confirmed |= up_to_date
         has_enough = len(confirmed) >= min(replica_count, len(eligible))
         if has_enough or loop.time() >= deadline_s:
             return len(confirmed)
@@ -58,27 +61,3 @@ async def wait_for_replicas(
         node.refresh()  # requests anti-entropy
         round_s = ROUND_S
         await asyncio.sleep(0.01)  # the round may have ended at once, because the members have changed
-
-
-async def _ask_peers(
-    keyspace: Keyspace,
-    eligible: set[ReplicaId],
-    replica_count: int,
-    *,
-    ineligible_count: int,
-    round_s: float,
-    deadline_s: float,
-) -> set[ReplicaId]:
-    """Run one round, and return the eligible peers that have all of the client's writes."""
-    loop = asyncio.get_running_loop()
-    # Even ``WAIT 0`` reports a count, so its round waits for one peer instead of ending before any ack.
-    awaited_count = min(max(replica_count, 1), len(eligible))
-    # An ``AckGoal`` counts the copies on all nodes, including this one and the ineligible peers.
-    copy_count = 1 + ineligible_count + awaited_count
-    up_to_date = set(eligible)
-    for writer, (first, last) in keyspace.written_ranges.items():
-        goal = AckGoal(copy_count, first_counter=first)
-        wait_ms = max(1, round(1_000 * min(round_s, deadline_s - loop.time())))
-        acks = await keyspace.caller.node.find_copies(Dot(writer, last), goal=goal, wait_ms=wait_ms)
-        up_to_date &= {ack.replica for ack in acks.members if ack.has_write}
-    return up_to_date
