@@ -11,7 +11,7 @@ unless ``--typed`` is given, because applications written for release 0.4.0 expe
 types, and ``diff`` accepts both forms.
 
 In reading order: ``parsed`` has the options, results and limits. ``detect`` is the entry point, and decodes
-the file with ``text_lines``. ``text_formats`` and ``flat_files`` choose one of the parsers, which are named
-``*_file``, and ``tree`` flattens its result into keys. ``kubernetes`` and ``spring_profiles`` interpret the
-documents of those two systems. The CLI also uses ``content_type`` and ``text`` on their own.
+the file with ``text_lines``. ``text_formats`` chooses one of the parsers, which are named ``*_file``, and
+``tree`` flattens its result into keys. ``kubernetes`` and ``spring_profiles`` interpret the documents of
+those two systems. The CLI also uses ``content_type`` and ``text`` on their own.
 """

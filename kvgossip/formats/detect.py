@@ -10,7 +10,6 @@ by ``kvgossip apply`` and by ``--input-format``.
 
 import json
 import re
-from functools import partial
 from io import SEEK_END
 from typing import IO
 
@@ -22,8 +21,6 @@ from kvgossip.formats.json_file import (
     problem_detail,
 )
 from kvgossip.formats.parsed import (
-    LINE_LIMIT,
-    SIZE_LIMIT,
     ImportFormatError,
     NativeFile,
     ParsedFile,
@@ -57,7 +54,7 @@ def parse_foreign_format(file: IO[bytes], name: str, options: ReadOptions) -> Pa
         return NativeFile([READ_AS_ONE_KEY] if may_be_misread else [])
     notices = []
     try:
-        text = read_text(file, name, partial(_check_size, options))
+        text = read_text(file, name, options)
     except NotUtf8Error as error:
         if file_format != "properties" or _NOT_LATIN_1.search(error.content):
             raise
@@ -65,11 +62,6 @@ def parse_foreign_format(file: IO[bytes], name: str, options: ReadOptions) -> Pa
         notices.append("the file is not valid UTF-8, so it is read as ISO 8859-1, as in Java")
     parsed = read_text_format(text, name, options)
     return parsed._replace(notices=[*notices, *parsed.notices])
-
-
-def _check_size(options: ReadOptions, byte_count: int, line_count: int) -> None:
-    SIZE_LIMIT.check(byte_count, options)
-    LINE_LIMIT.check(line_count, options)
 
 
 def _read_blank(file: IO[bytes], file_format: str | None) -> ParsedFile | NativeFile:

@@ -8,7 +8,6 @@ Source: the Kubernetes API reference, ConfigMap v1 and Secret v1.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from operator import mul
 from typing import NamedTuple
 
 from kvgossip.config import KEY_BYTES_MAX
@@ -40,6 +39,8 @@ class _Resource(NamedTuple):
     fields: Fields
     number: int
     """Its position among the resources of the file, from 1."""
+    prefix: str = ""
+    """What precedes the names of its keys."""
 
     def metadata(self, name: str) -> str:
         """Return a metadata field, or an empty string if it is missing or too long for a key."""
@@ -51,6 +52,10 @@ class _Resource(NamedTuple):
     @property
     def qualified_name(self) -> str:
         return f"{self.metadata('namespace') or 'default'}/{self.kind.lower()}/{self.metadata('name')}"
+
+    @property
+    def key_count(self) -> int:
+        return sum(map(len, _data(self)))
 
     def __str__(self) -> str:
         name = "/".join(filter(None, (self.metadata("namespace"), self.metadata("name"))))
@@ -79,11 +84,10 @@ def read_resources(documents: Sequence[object], options: ReadOptions) -> ParsedF
             " has none. To read its fields as settings, use --input-format"
         )
     is_single = len(importable) == 1 and any(document is importable[0].fields for document in documents)
-    prefixes = [_prefix(resource, options, is_single=is_single) for resource in importable]
-    key_counts = [sum(map(len, _data(resource))) for resource in importable]
-    KEY_LIMIT.check(sum(key_counts), options)
-    EXPANDED_LIMIT.check(sum(map(mul, key_counts, map(len, prefixes))), options)
-    keys, overridden = _merge(importable, prefixes, options)
+    importable = [item._replace(prefix=_prefix(item, options, is_single=is_single)) for item in importable]
+    KEY_LIMIT.check(sum(resource.key_count for resource in importable), options)
+    EXPANDED_LIMIT.check(sum(resource.key_count * len(resource.prefix) for resource in importable), options)
+    keys, overridden = _merge(importable, options)
     if options.qualify:
         format_name = "a Kubernetes manifest; its keys are prefixed with namespace, kind and name"
     elif is_single:
@@ -100,8 +104,8 @@ def read_resources(documents: Sequence[object], options: ReadOptions) -> ParsedF
             "skipped, because they have no data", (str(item) for item in importable if not any(_data(item)))
         ),
         *notice("skipped fields that Kubernetes does not define for the kind", _unknown_fields(importable)),
-        *notice(REPEATED, [*overridden, *_repeated(importable, prefixes)]),
-        *_shadowed_key_notices(importable, prefixes),
+        *notice(REPEATED, [*overridden, *_repeated(importable)]),
+        *_shadowed_key_notices(importable),
     ]
     return ParsedFile(format_name, keys, notices)
 
@@ -139,14 +143,15 @@ def _prefix(resource: _Resource, options: ReadOptions, *, is_single: bool) -> st
     return f"{resource.qualified_name if options.qualify else resource.metadata('name')}/"
 
 
-def _merge(
-    resources: Sequence[_Resource], prefixes: Sequence[str], options: ReadOptions
-) -> tuple[list[ParsedKey], list[str]]:
+def _merge(resources: Sequence[_Resource], options: ReadOptions) -> tuple[list[ParsedKey], list[str]]:
     """Return the distinct keys, and the names of those that a later resource overrode."""
     merged: dict[str, tuple[ParsedKey, _Resource]] = {}
     overridden: list[str] = []
-    for resource, prefix in zip(resources, prefixes, strict=True):
-        for name, key in _read_keys(resource, prefix):
+    for resource in resources:
+        encoded, texts = _data(resource)
+        for field, value in {**encoded, **texts}.items():  # Kubernetes lets stringData win, too
+            name = resource.prefix + field
+            key = _read_key(name, value, is_base64=field not in texts)
             earlier, owner = merged.get(name, (key, resource))
             if earlier.problem:
                 key = earlier
@@ -166,12 +171,6 @@ def _conflict(key: ParsedKey, first: _Resource, second: _Resource) -> ImportForm
         f"gives the {key.location} different values in {first} (resource {first.number}) and {second}"
         f" (resource {second.number}), so nothing was written: {remedy}"
     )
-
-
-def _read_keys(resource: _Resource, prefix: str) -> Iterator[tuple[str, ParsedKey]]:
-    encoded, texts = _data(resource)
-    for name, value in {**encoded, **texts}.items():  # Kubernetes lets stringData win, too
-        yield prefix + name, _read_key(prefix + name, value, is_base64=name not in texts)
 
 
 def _read_key(key: str, value: object, *, is_base64: bool) -> ParsedKey:
@@ -205,21 +204,21 @@ def _unknown_fields(resources: Sequence[_Resource]) -> Iterator[str]:
         yield from (f"{name[:100]} of {label}" for name in resource.fields if name not in known)
 
 
-def _repeated(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterator[str]:
+def _repeated(resources: Sequence[_Resource]) -> Iterator[str]:
     """Yield the keys that a single data field defines more than once with different values."""
-    for resource, prefix in zip(resources, prefixes, strict=True):
+    for resource in resources:
         encoded, texts = _data(resource)
-        yield from (prefix + name for name in (*encoded.repeated, *texts.repeated))
+        yield from (resource.prefix + name for name in (*encoded.repeated, *texts.repeated))
 
 
-def _shadowed_key_notices(resources: Sequence[_Resource], prefixes: Sequence[str]) -> Iterator[str]:
+def _shadowed_key_notices(resources: Sequence[_Resource]) -> Iterator[str]:
     """Name the keys that are in both data fields. The field with text wins, whichever comes first."""
     for kind, (encoded_field, text_field) in _DATA_FIELDS.items():
         names: list[str] = []
-        for resource, prefix in zip(resources, prefixes, strict=True):
+        for resource in resources:
             if resource.kind == kind:
                 encoded, texts = _data(resource)
-                names += [prefix + name for name in encoded if name in texts]
+                names += [resource.prefix + name for name in encoded if name in texts]
         yield from notice(
             f"in both {text_field} and {encoded_field}, and the value in {text_field} is used", names
         )

@@ -14,24 +14,27 @@ Rules 4 and 5 reject a file if two formats are equally plausible and give differ
 """
 
 import re
-from functools import partial
 
 from kvgossip.formats.env_file import (
     ENV_FORMAT_NAME,
+    EnvSurvey,
     has_shell_style,
     is_env_file,
     read_env_file,
     survey_env_file,
 )
-from kvgossip.formats.flat_files import try_read_as_env
 from kvgossip.formats.ini_file import comment_notices, detect_dialect, read_ini
 from kvgossip.formats.json_file import JsonSyntaxError, read_json
 from kvgossip.formats.parsed import (
     FORMATS,
+    JSON_TYPE,
+    REPEATED,
     SECTION_HEADER,
+    UNTYPED,
     ImportFormatError,
     NeedsFlagError,
     ParsedFile,
+    ParsedKey,
     ReadOptions,
     format_of_name,
     notice,
@@ -78,27 +81,27 @@ def read_text_format(text: str, name: str, options: ReadOptions) -> ParsedFile:
         except JsonSyntaxError:
             if file_format != "yaml" and not _FLOW_YAML.match(text):
                 raise
-        return _read_yaml(text, options)
+        return _read_as("yaml", text, options)
     if file_format == "ini" and options.ini_dialect is None and (dialect := detect_dialect(name, text)):
         return read_ini(text, options, detected_dialect=dialect)
     if options.explicit_format is not None:
         return _read_as(options.explicit_format, text, options)
-    if _is_yaml_manifest(text, first_line):
-        return _read_yaml(text, options)
+    if _YAML.match(first_line) and _KIND.search(text) and _KUBERNETES.search(text):
+        return _read_as("yaml", text, options)
     if file_format in (None, "ini") and options.ini_dialect is not None:
         return read_ini(text, options)
     if file_format in (None, "properties") and is_properties_with_profiles(text):
         return _read_as("properties", text, options)
     if extension_format is not None:
-        parsed = _read_by_extension(extension_format, text, first_line, options)
+        parsed = None
+        if not options.typed and is_env_file(text, first_line):
+            parsed = _try_read_as_env(text, extension_format, options)
+        if parsed is None:  # also if .env would misread the file, for example a YAML list
+            parsed = _read_as(_correct_extension(extension_format, text, first_line), text, options)
         if extension_format == "ini" and parsed.format_name == ENV_FORMAT_NAME:
             return parsed._replace(notices=[*parsed.notices, *comment_notices(parsed.keys)])
         return parsed
     return _read_by_content(text, name, first_line, options)
-
-
-def _is_yaml_manifest(text: str, first_line: str) -> bool:
-    return bool(_YAML.match(first_line) and _KIND.search(text) and _KUBERNETES.search(text))
 
 
 def _starts_like_json(text: str, first_line: str, file_format: str | None) -> bool:
@@ -113,19 +116,6 @@ def _starts_like_json(text: str, first_line: str, file_format: str | None) -> bo
     if file_format is None and first_line.startswith(("//", "/*")):  # probably JSON with comments
         return True
     return text.lstrip().startswith(("{", "["))
-
-
-def _read_by_extension(extension_format: str, text: str, first_line: str, options: ReadOptions) -> ParsedFile:
-    """Read a file in the format of its extension, or as .env if it has only simple assignments.
-
-    Release 0.4.0 read such files as .env, so ``port: 80`` in ``app.yaml`` gave the text ``80``. That result
-    is kept, unless the user wants numbers and booleans to keep their types (``options.typed``).
-    """
-    if not options.typed and is_env_file(text, first_line):
-        as_env = try_read_as_env(text, extension_format, options, partial(_read_as, extension_format, text))
-        if as_env is not None:  # otherwise .env would misread the file, for example a YAML list
-            return as_env
-    return _read_as(_correct_extension(extension_format, text, first_line), text, options)
 
 
 def _correct_extension(extension_format: str, text: str, first_line: str) -> str:
@@ -148,7 +138,9 @@ def _read_as(file_format: str, text: str, options: ReadOptions) -> ParsedFile:
         case "json":
             return read_json(text, options)
         case "yaml":
-            return _read_yaml(text, options)
+            from kvgossip.formats.yaml_file import read_yaml_config  # PyYAML takes 25 ms to import
+
+            return read_yaml_config(text, options)
         case "toml":
             return read_toml(text, options)
         case "properties":
@@ -165,7 +157,7 @@ def _read_by_content(text: str, name: str, first_line: str, options: ReadOptions
     survey = survey_env_file(text)
     is_env = is_env_file(text, first_line)
     if _YAML.match(first_line) and (survey.nesting or not is_env):
-        return _read_yaml(text, options)
+        return _read_as("yaml", text, options)
     if survey.section:
         try:
             return _read_ini_or_toml(text, options)
@@ -227,14 +219,82 @@ def _read_ini_or_toml(text: str, options: ReadOptions) -> ParsedFile:
     return toml
 
 
-def _read_yaml(text: str, options: ReadOptions) -> ParsedFile:
-    from kvgossip.formats.yaml_file import read_yaml_config  # PyYAML takes 25 ms to import
-
-    return read_yaml_config(text, options)
-
-
 def _ambiguous(location: str, first_format: str, second_format: str) -> ImportFormatError:
     return ImportFormatError(
         f"has an ambiguous format, because {first_format} and {second_format} files differ at {location}:"
         f" use --input-format {first_format} or --input-format {second_format}"
     )
+
+
+# -- flat files
+
+
+_LITERAL = re.compile(r"|true|false|[-+]?[0-9][\w.+-]*", re.IGNORECASE)
+"""Matches an empty value, a boolean or a number, in any spelling, such as ``True`` or ``1_000``."""
+_TIME = re.compile(r"(?:[0-9-]{10}[T ])?[0-9]{2}:[0-9:.Z+-]+", re.IGNORECASE)
+"""Matches a time, with or without a date, which the TOML parser may spell differently."""
+_TOML_COLLECTION = re.compile(r"^[^=#\n]++=[ \t]*+[\[{]", re.MULTILINE)
+
+
+def _try_read_as_env(text: str, file_format: str, options: ReadOptions) -> ParsedFile | None:
+    """Keep the result of release 0.4.0, which read a flat file as .env whatever its extension.
+
+    The file is parsed both ways, and the result is None if .env misreads ``file_format``::
+
+        app.yaml    port: 80     the text 80    both parsers find the same value
+        app.toml    A=x          the text x     invalid TOML, but a valid .env file
+        app.yaml    a: &b x      the text x     YAML's result, because .env would keep the anchor
+
+    ``--typed``, ``--input-format`` and ``apply`` (without ``--untyped``) are newer, and bypass this function.
+    """
+    try:
+        env = read_env_file(text, options)
+    except ImportFormatError:
+        return None
+    if any(key.problem for key in env.keys):
+        return None
+    survey = survey_env_file(text)
+    if survey.section:  # Compose skips a header, which is harmless unless sections share a name
+        has_repeated_name = any(message.startswith(REPEATED) for message in env.notices)
+        return env if file_format == "env" and not has_repeated_name else None
+    if file_format == "env" or (file_format == "ini" and not survey.non_assignment):
+        return env
+    try:
+        parsed = _read_as(file_format, text, options._replace(last_wins=True))
+    except NeedsFlagError:
+        raise
+    except ImportFormatError as error:
+        if _uses_syntax_of(file_format, text, survey) and not has_shell_style(text):
+            return None
+        return env._replace(notices=[f"read as .env, because the file {error}", *env.notices])
+    return _untyped(parsed, env)
+
+
+def _uses_syntax_of(file_format: str, text: str, survey: EnvSurvey) -> bool:
+    """Tell a damaged file of this format from a .env file with a misleading extension."""
+    signs = {
+        "yaml": survey.yaml_value,
+        "toml": survey.toml_value or _TOML_COLLECTION.search(text),
+        "properties": survey.properties_value,
+    }
+    return bool(survey.non_assignment or signs.get(file_format))
+
+
+def _untyped(parsed: ParsedFile, env: ParsedFile) -> ParsedFile | None:
+    """Return ``parsed`` with the keys of ``env``, or None if they differ in more than their types."""
+    texts = {key.fields["key"]: key.fields.get("value", "") for key in env.keys}
+    typed_keys = {key.fields.get("key", ""): key for key in parsed.keys}
+    if texts.keys() != typed_keys.keys():
+        return None
+    if not all(_is_same_scalar(typed_keys[name], text) for name, text in texts.items()):
+        return None
+    literals = [name for name, key in typed_keys.items() if key.fields["type"] == JSON_TYPE]
+    notices = [*parsed.notices, *notice(UNTYPED, literals)]
+    return ParsedFile(parsed.format_name, env.keys, notices, typed_keys=parsed.keys)
+
+
+def _is_same_scalar(key: ParsedKey, text: str) -> bool:
+    if key.fields["type"] == JSON_TYPE:
+        return _LITERAL.fullmatch(text) is not None
+    value = key.fields.get("value", "")
+    return value == text or bool(_TIME.fullmatch(value) and _TIME.fullmatch(text))

@@ -1,12 +1,13 @@
 """Reads text files in UTF-8 or UTF-16, with or without a BOM or gzip, and with any line ending."""
 
 from codecs import BOM_UTF8
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from gzip import BadGzipFile, GzipFile
 from io import TextIOWrapper
 from typing import IO, NamedTuple, cast
 from zlib import error as ZlibError  # noqa: N812
 
+from kvgossip.formats.parsed import LINE_LIMIT, SIZE_LIMIT, ReadOptions
 from kvgossip.store.backup_format import COMPRESSION_MAGIC, SIGNATURE
 
 LINE_BYTES_MAX = 8 << 20
@@ -59,16 +60,17 @@ def read_first_two_lines(file: IO[bytes], name: str) -> tuple[bytes, bytes]:
     return next(lines, b""), next(lines, b"")
 
 
-def read_text(file: IO[bytes], name: str, check_size: Callable[[int, int], None] | None = None) -> str:
+def read_text(file: IO[bytes], name: str, options: ReadOptions | None = None) -> str:
     """Return the entire text, for formats that are not line-based. Raises ``TextFileError``.
 
-    ``check_size`` gets the numbers of bytes and lines read so far, and raises to stop the reading.
+    With ``options``, the limits of a foreign file apply too, which raise ``ImportFormatError``.
     """
     text = bytearray()
     for line_count, piece in enumerate(_read_pieces(file, name), start=1):
         text += piece
-        if check_size is not None:
-            check_size(len(text), line_count)
+        if options is not None:
+            SIZE_LIMIT.check(len(text), options)
+            LINE_LIMIT.check(line_count, options)
         if len(text) > TEXT_BYTES_MAX:
             raise TextFileError(f"{name} exceeds the limit of {TEXT_BYTES_MAX:,} bytes; import it in parts")
     try:
