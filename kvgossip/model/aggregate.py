@@ -138,14 +138,10 @@ class Estimate:
             average=_ratio(mass.sums[index], mass.count),
             minimum=mass.least[index],
             maximum=mass.greatest[index],
-            error=self._error(index),
+            error=min(self._convergence_error(index) + self._membership_error(index), ERROR_MAX),
             epoch=self.epoch,
             age_ms=max(now_ms - self.read_ms, 0),
         )
-
-    def _error(self, index: int) -> float:
-        """Estimate the relative error of the metric ``METRICS[index]``."""
-        return min(self._convergence_error(index) + self._membership_error(index), ERROR_MAX)
 
     def _convergence_error(self, index: int) -> float:
         """Return twice the largest relative difference between a recent estimate and the final one."""

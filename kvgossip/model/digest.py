@@ -13,8 +13,7 @@ DIGEST_MASK = (1 << 128) - 1
 
 def key_hash(seed: int, key: Key) -> int:
     """Return the 64-bit hash that determines a key's position in the Merkle tree."""
-    hashed: int = xxh3_64_intdigest(key, seed)
-    return hashed
+    return xxh3_64_intdigest(key, seed)
 
 
 def entry_digest(seed: int, key: Key, data: bytes) -> int:
@@ -22,14 +21,12 @@ def entry_digest(seed: int, key: Key, data: bytes) -> int:
 
     The encoding includes the dots, the timestamps, the tombstone flag and the value.
     """
-    digest: int = xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)
-    return digest
+    return xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)
 
 
 def entry_version(seed: int, key: Key, data: bytes) -> str:
     """Return ``entry_digest`` as 32 hex digits, which clients see as the entry's version."""
-    version: str = xxh3_128_hexdigest(b"%d:%b%b" % (len(key), key, data), seed)
-    return version
+    return xxh3_128_hexdigest(b"%d:%b%b" % (len(key), key, data), seed)
 
 
 def format_digest(digest: int) -> str:
@@ -37,5 +34,4 @@ def format_digest(digest: int) -> str:
 
 
 def bytes_digest(seed: int, data: bytes) -> int:
-    digest: int = xxh3_128_intdigest(data, seed)
-    return digest
+    return xxh3_128_intdigest(data, seed)

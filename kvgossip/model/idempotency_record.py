@@ -6,9 +6,8 @@ node to which the record has replicated. Any other node applies the increment ag
 A record is an ordinary replicated row with a TTL, of the data type ``Kind.RECEIPT``.
 """
 
-from dataclasses import dataclass
 from hashlib import sha256
-from typing import Protocol
+from typing import NamedTuple
 
 import msgpack
 
@@ -20,26 +19,11 @@ IDEMPOTENCY_TTL_MS = 3_600_000
 _HASH_CHARS = 32
 
 
-class IncrementResult(Protocol):
-    @property
-    def dot(self) -> Dot: ...
-    @property
-    def stamp(self) -> Stamp: ...
-    @property
-    def etag(self) -> str: ...
-    @property
-    def created(self) -> bool: ...
-    @property
-    def counter_value(self) -> int | None: ...
-    @property
-    def expires_ms(self) -> int: ...
-
-
-@dataclass(frozen=True, slots=True)
-class IdempotencyRecord:
+class IdempotencyRecord(NamedTuple):
     """An increment by ``amount`` and its result. ``counter_value`` is the counter's value afterwards.
 
     The other fields reproduce the original response. ``created`` is True if this created the counter.
+    The order of the fields is that of the encoding.
     """
 
     amount: int
@@ -50,24 +34,9 @@ class IdempotencyRecord:
     created: bool
     expires_ms: int
 
-    @staticmethod
-    def from_result(amount: int, result: IncrementResult) -> "IdempotencyRecord":
-        counter_value = result.counter_value or 0
-        return IdempotencyRecord(
-            amount, counter_value, result.dot, result.stamp, result.etag, result.created, result.expires_ms
-        )
-
     def encode(self) -> bytes:
-        fields = (
-            self.amount,
-            self.counter_value,
-            *self.dot,
-            self.stamp,
-            self.etag,
-            self.created,
-            self.expires_ms,
-        )
-        packed: bytes = msgpack.packb(fields)
+        amount, counter_value, dot, *other_fields = self
+        packed: bytes = msgpack.packb((amount, counter_value, *dot, *other_fields))
         return packed
 
     @staticmethod

@@ -71,11 +71,7 @@ class Permission:
     def __str__(self) -> str:
         prefix = self.prefix
         is_bare = prefix.isprintable() and prefix == prefix.strip() and not prefix.startswith('"')
-        return (
-            f"{self.action} {prefix if is_bare else json.dumps(prefix)}".rstrip()
-            if prefix
-            else str(self.action)
-        )
+        return f"{self.action} {prefix if is_bare else json.dumps(prefix)}".rstrip()
 
 
 def _minimal_prefixes(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
@@ -108,17 +104,9 @@ class Permissions:
         actions = {permission.action for permission in self._permissions}
         self.may_operate = Action.OPERATE in actions
         self.may_observe = self.may_operate or Action.OBSERVE in actions
-        self.writable = _minimal_prefixes(
-            permission.prefix.encode()
-            for permission in self._permissions
-            if permission.action is Action.WRITE
-        )
+        self.writable = self._prefixes_for(Action.WRITE)
         """The prefixes of the keys that may be written, sorted, none of them within another."""
-        self.readable = _minimal_prefixes(
-            permission.prefix.encode()
-            for permission in self._permissions
-            if permission.action in _KEY_ACTIONS
-        )
+        self.readable = self._prefixes_for(Action.READ, Action.WRITE)
         """The prefixes of the keys that may be read, in the same form. ``(b"",)`` means all keys."""
         self._stored_writable = _with_binary_keys(self.writable)
         self._stored_readable = _with_binary_keys(self.readable)
@@ -148,6 +136,9 @@ class Permissions:
 
     def may_write(self, name: bytes) -> bool:
         return name.startswith(self._stored_writable)
+
+    def _prefixes_for(self, *actions: Action) -> tuple[bytes, ...]:
+        return _minimal_prefixes(granted.prefix.encode() for granted in self if granted.action in actions)
 
 
 ALL_PERMISSIONS = Permissions((Permission(Action.WRITE), Permission(Action.OPERATE)))

@@ -49,8 +49,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "tombstone-left-out-of-the-digest",
         "model/digest.py",
-        'digest: int = xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
-        'digest: int = 0 if data[1] == 1 else xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
+        'return xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
+        'return 0 if data[1] == 1 else xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         "NodeClockIsHonest",
     ),
     # -- durability, merging, clocks and identity

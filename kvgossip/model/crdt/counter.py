@@ -252,15 +252,6 @@ def as_counter(entry: Register | CounterEntry | None) -> CounterEntry:
     return entry if isinstance(entry, CounterEntry) else CounterEntry(entry, (), None)
 
 
-def merge_counters(
-    local: Register | CounterEntry, remote: Register | CounterEntry
-) -> Register | CounterEntry:
-    """Join two entries of which at least one is a counter. Return ``local`` itself if nothing changes."""
-    counter = as_counter(local)
-    merged = counter.merge(as_counter(remote))
-    return local if merged is counter else merged
-
-
 def _is_empty(register: Register | None) -> bool:
     return register is None or register.is_tombstone
 

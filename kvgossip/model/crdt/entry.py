@@ -22,8 +22,8 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import (
     CounterEntry,
     Register,
+    as_counter,
     is_integer_with_ttl,
-    merge_counters,
     with_shared_ttl,
 )
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
@@ -53,7 +53,9 @@ def merge_entries(local: Entry | None, remote: Entry) -> Entry:
         return local.merge(remote)
     assert not isinstance(remote, CollectionExpiry)
     # At least one side is a counter. The other may be a register.
-    return merge_counters(local, remote)
+    counter = as_counter(local)
+    merged = counter.merge(as_counter(remote))
+    return local if merged is counter else merged
 
 
 def sweep_entry(entry: Entry, expired_ms: int) -> Entry:

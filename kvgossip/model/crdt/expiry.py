@@ -166,10 +166,8 @@ class Expiry(NamedTuple):
 
 def merge_expiries(local: Expiry | None, remote: Expiry | None) -> Expiry | None:
     """Return the join. It is the object ``local`` if and only if ``remote`` adds nothing."""
-    if local is None:
-        return remote
-    if remote is None:
-        return local
+    if local is None or remote is None:
+        return local or remote
     return local.merge(remote)
 
 

@@ -144,10 +144,8 @@ def explicit_no_ttl(counter: CounterEntry, write: WriteEvent) -> Expiry | None:
     Here, the result has ``stamp`` 11:30, so B's touch covers 11:30-13:00, and the merged counter reads 10.
     Without it, the touch would cover only 12:30-13:00. The gap after 12:00 would drop A's 3.
     """
-    if not write.use_ttl_history:
-        return None
     register = counter.register
-    if not isinstance(register, LwwRegister):
+    if not write.use_ttl_history or not isinstance(register, LwwRegister):
         return None
     return Expiry(register.dot, register.stamp, at_ms=NO_TTL, permanent_cutoff=STAMP_ZERO)  # deletes nothing
 

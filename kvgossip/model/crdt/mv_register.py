@@ -19,7 +19,7 @@ Invariants: siblings are sorted by dot, and the version vector covers each sibli
 starts at 1. It keeps the dots of removed siblings, because a stale copy would otherwise resurrect them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
@@ -36,9 +36,8 @@ class Sibling:
     stamp: Stamp
     value: Value | None
 
-    def after_expiry(self, expired_ms: int) -> "Sibling":
-        is_expired = self.value is not None and self.value.is_expired(expired_ms)
-        return Sibling(self.dot, self.stamp, None) if is_expired else self
+    def is_expired(self, wall_ms: int) -> bool:
+        return self.value is not None and self.value.is_expired(wall_ms)
 
     def _rank(self) -> tuple[object, ...]:
         """Order two copies of one dot. At equal timestamps, a tombstone wins over the value."""
@@ -113,11 +112,7 @@ class MvRegister:
 
     def without_expired(self, wall_ms: int) -> "MvRegister":
         """Drop expired siblings to make room for a write. Unlike ``after_expiry``, leave no tombstones."""
-        kept = tuple(
-            sibling
-            for sibling in self.siblings
-            if sibling.value is None or not sibling.value.is_expired(wall_ms)
-        )
+        kept = tuple(sibling for sibling in self.siblings if not sibling.is_expired(wall_ms))
         return MvRegister(self.version_vector, kept)
 
     def after_expiry(self, expired_ms: int) -> "MvRegister":
@@ -125,20 +120,19 @@ class MvRegister:
 
         As in ``LwwRegister.after_expiry``, every node can create these tombstones independently.
         """
-        if not any(
-            sibling.value is not None and sibling.value.is_expired(expired_ms) for sibling in self.siblings
-        ):
-            return self
-        return MvRegister(
-            self.version_vector, tuple(sibling.after_expiry(expired_ms) for sibling in self.siblings)
-        )
+        expired = {sibling.dot for sibling in self.siblings if sibling.is_expired(expired_ms)}
+        return self.with_tombstones(expired) if expired else self
 
     def delete_before(self, cutoff: Stamp) -> "MvRegister":
         """Replace an element's values from before ``cutoff`` with tombstones, or else return ``self``."""
-        if not any(sibling.value is not None and sibling.stamp < cutoff for sibling in self.siblings):
-            return self
+        old = {
+            sibling.dot for sibling in self.siblings if sibling.value is not None and sibling.stamp < cutoff
+        }
+        return self.with_tombstones(old) if old else self
+
+    def with_tombstones(self, dots: Collection[Dot]) -> "MvRegister":
         siblings = (
-            Sibling(sibling.dot, sibling.stamp, None) if sibling.stamp < cutoff else sibling
+            Sibling(sibling.dot, sibling.stamp, None) if sibling.dot in dots else sibling
             for sibling in self.siblings
         )
         return MvRegister(self.version_vector, tuple(siblings))

@@ -4,19 +4,10 @@ Integers are big-endian and of fixed width, sequences are sorted, and the decode
 encoder can produce, so nothing needs normalizing. The first byte identifies the format.
 ``tests/model/encoding/test_golden.py`` pins these bytes.
 
-    kv      = format flags stamp dot [expires] [touch] type-length type body
-    touch   = stamp dot expires
-    mv      = 0x01 count dot* count sibling*
-            | 0x02 count dot* count (writer first last)* count sibling*    with a dot cloud
-    sibling = dot stamp flags [expires] type-length type body-length body
-    clock   = format count (writer count (first last)*)*
-    dot     = writer counter
+    clock = format count (writer count (first last)*)*
 
-``type`` is the content type, and ``count`` the length of the list that follows it.
-
-``flags``: bit 0 marks a tombstone (only a touch can follow), bit 1 an expiry time, and bit 2 a touch. The
-expiry time in a touch overrides the original one. Counters and collection expiry rows are defined in
-``counters.py``. Decoding is total: any input yields a value or raises ``EncodingError``.
+``count`` is the length of the list that follows it. ``registers``, ``mv_registers`` and ``counters`` give the
+layouts of entries. Decoding is total: any input yields a value or raises ``EncodingError``.
 """
 
 import struct
@@ -41,7 +32,7 @@ from kvgossip.model.encoding.counters import (
 from kvgossip.model.encoding.fields import is_ascending, require, require_format
 from kvgossip.model.encoding.mv_registers import decode_mv, encode_mv
 from kvgossip.model.encoding.registers import decode_kv, encode_kv
-from kvgossip.model.ids import Key, Kind, ReplicaId, is_collection_key
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, ReplicaId, is_collection_key
 
 CLOCK_FORMAT = 1
 
@@ -58,7 +49,7 @@ def encode_entry(entry: Entry) -> bytes:
     if isinstance(entry, LwwRegister):
         return encode_kv(entry)
     if isinstance(entry, CounterEntry):
-        return encode_counter(entry, _encode_register)
+        return encode_counter(entry, encode_entry)
     return encode_collection_expiry(entry) if isinstance(entry, CollectionExpiry) else encode_mv(entry)
 
 
@@ -114,47 +105,31 @@ def encode_clock(clock: NodeClock) -> bytes:
 def decode_clock(data: bytes) -> NodeClock:
     """Raises ``EncodingError`` if ``data`` is not a canonical clock."""
     try:
-        clock, end = _decode_clock(data)
+        require_format(data[0], CLOCK_FORMAT, "clock")
+        (count,) = _U32.unpack_from(data, 1)
+        end = 5  # after the format byte and the count
+        clock: dict[ReplicaId, Intervals] = {}
+        previous = 0
+        for _ in range(count):
+            replica, range_count = _REPLICA_RANGES.unpack_from(data, end)
+            end += _REPLICA_RANGES.size
+            require(replica > previous, "the clock is not sorted by replica ID, or contains replica ID 0")
+            require(1 <= range_count <= CLOCK_RANGES_MAX, "no ranges, or too many")
+            ranges = tuple(_RANGE.unpack_from(data, end + i * _RANGE.size) for i in range(range_count))
+            end += range_count * _RANGE.size
+            # With exclusive ends, the bounds strictly ascend only if the ranges are sorted and have gaps.
+            # Adjacent ranges, such as 1-3 and 4-6, are invalid because the encoder writes them as one.
+            bounds = [bound for first, last in ranges for bound in (first, last + 1)]
+            require(bounds[0] > 0 and is_ascending(bounds), "ranges overlap, touch or are reversed")
+            clock[ReplicaId(replica)] = ranges
+            previous = replica
     except (struct.error, IndexError) as error:
         raise EncodingError(f"the clock is truncated: {error}") from None
     require(end == len(data), "trailing bytes after the clock")
-    return clock
-
-
-def _encode_register(entry: Register) -> bytes:
-    return encode_kv(entry) if isinstance(entry, LwwRegister) else encode_mv(entry)
+    return NodeClock(clock)
 
 
 _REGISTER_DECODERS: dict[int, Callable[[bytes], Register]] = {
-    Kind.KV.value: decode_kv,
-    Kind.MV.value: decode_mv,
-    Kind.SET.value: decode_mv,
-    Kind.MAP.value: decode_mv,
-    Kind.RECEIPT.value: decode_kv,
-    Kind.RECORD.value: decode_kv,
-    Kind.POLICY.value: decode_kv,
-    Kind.PURGE.value: decode_kv,
+    kind.value: decode_mv if kind is Kind.MV or kind in COLLECTIONS else decode_kv for kind in Kind
 }
 """The register decoder for each kind, indexed by the first byte of the key."""
-
-
-def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
-    require_format(data[0], CLOCK_FORMAT, "clock")
-    (count,) = _U32.unpack_from(data, 1)
-    end = 5  # after the format byte and the count
-    clock: dict[ReplicaId, Intervals] = {}
-    previous = 0
-    for _ in range(count):
-        replica, range_count = _REPLICA_RANGES.unpack_from(data, end)
-        end += _REPLICA_RANGES.size
-        require(replica > previous, "the clock is not sorted by replica ID, or contains replica ID 0")
-        require(1 <= range_count <= CLOCK_RANGES_MAX, "no ranges, or too many")
-        ranges = tuple(_RANGE.unpack_from(data, end + i * _RANGE.size) for i in range(range_count))
-        end += range_count * _RANGE.size
-        # With exclusive ends, the bounds strictly ascend only if the ranges are sorted and have gaps between.
-        # Adjacent ranges, such as 1-3 and 4-6, are invalid because the encoder writes them as one.
-        bounds = [bound for first, last in ranges for bound in (first, last + 1)]
-        require(bounds[0] > 0 and is_ascending(bounds), "ranges overlap, touch or are reversed")
-        clock[ReplicaId(replica)] = ranges
-        previous = replica
-    return NodeClock(clock), end

@@ -12,6 +12,7 @@ constantly and are not persisted. Any input either decodes to a row or raises ``
 import struct
 
 from kvgossip.errors import EncodingError
+from kvgossip.model.encoding.fields import require, require_format
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import TAGS_MAX, Member, MemberClaim, MemberRow, MemberState
 
@@ -49,20 +50,17 @@ def decode_member(data: bytes) -> MemberRow:
 
 
 def _decode(data: bytes) -> MemberRow:
-    if data[0] != MEMBER_FORMAT:
-        raise EncodingError(f"member format {data[0]} is unknown: this version reads {MEMBER_FORMAT}")
+    require_format(data[0], MEMBER_FORMAT, "member")
     _, state, tag_count, replica, generation, version, incarnation, since, features = _HEADER.unpack_from(
         data
     )
-    if tag_count > TAGS_MAX:
-        raise EncodingError(f"{tag_count} tags: at most {TAGS_MAX} are allowed")
+    require(tag_count <= TAGS_MAX, f"{tag_count} tags: at most {TAGS_MAX} are allowed")
     end = _HEADER.size
     texts: list[str] = []
     for _ in range(_FIXED_TEXTS + 2 * tag_count):
         text, end = _decode_text(data, end)
         texts.append(text)
-    if end != len(data):
-        raise EncodingError("trailing bytes after the member record")
+    require(end == len(data), "trailing bytes after the member record")
     name, peer, api, software, zone, *tag_texts = texts
     member = Member(
         ReplicaId(replica),
@@ -90,6 +88,5 @@ def _encode_text(text: str) -> bytes:
 def _decode_text(data: bytes, start: int) -> tuple[str, int]:
     (length,) = _LENGTH.unpack_from(data, start)
     end = start + _LENGTH.size + length
-    if end > len(data):
-        raise EncodingError("a string is longer than the record")
+    require(end <= len(data), "a string is longer than the record")
     return data[start + _LENGTH.size : end].decode(), end

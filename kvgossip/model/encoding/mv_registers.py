@@ -107,9 +107,7 @@ def _decode_cloud(data: bytes, start: int, intervals: dict[ReplicaId, Intervals]
         earlier_intervals = intervals.get(writer, ())
         # An interval must leave a gap after the writer's previous one, or the encoder would have joined them.
         # For the same reason it cannot start at 1, which would make it part of the vector.
-        covered_until = 0
-        if earlier_intervals:
-            _, covered_until = earlier_intervals[-1]
+        covered_until = earlier_intervals[-1][1] if earlier_intervals else 0
         lacks_gap = first <= covered_until + 1
         is_writer_in_order = writer > 0 and writer >= previous_writer
         require(is_writer_in_order and not lacks_gap and first <= last, "the dot cloud is not sorted")

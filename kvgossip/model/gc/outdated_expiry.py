@@ -116,8 +116,7 @@ def revoke_outdated_expiry(local: Entry | None, remote: CounterEntry, gc_horizon
 
 def _was_collected(local: CounterEntry, ttl: Expiry, gc_horizon: GcHorizon) -> bool:
     """Return True if all members have applied ``ttl``, but ``local`` no longer has a trace of it."""
-    is_applied_but_missing = is_outdated(local.expiry, ttl, has_seen=gc_horizon.seen.covers)
-    if not is_applied_but_missing:
+    if not is_outdated(local.expiry, ttl, has_seen=gc_horizon.seen.covers):
         return False
     # A counter also has a register for its last PUT, which stores the TTL that came with that PUT.
     return local.register is None or ttl.dot not in local.register.dots()

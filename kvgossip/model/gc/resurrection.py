@@ -20,7 +20,7 @@ from kvgossip.model.crdt.counter import EMPTY_COUNTER, CounterEntry, Register, a
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
-from kvgossip.model.crdt.mv_register import MvRegister, Sibling
+from kvgossip.model.crdt.mv_register import MvRegister
 
 ROW_VALID = 0
 """The sender may keep its entry."""
@@ -53,11 +53,15 @@ def find_deleted_dots(
     # An increment turns a register into a counter, so the same key can be a register on one node and a
     # counter on the other. Viewing a register as a counter without shards covers every combination.
     local_counter, remote_counter = counter_or_empty(local), as_counter(remote)
-    in_shards = _deleted_shard_dots(
-        local_counter, remote_counter, has_seen, include_partly_deleted=include_partly_deleted
-    )
-    in_register = _deleted_register_dots(local_counter.register, remote_counter.register, has_seen)
-    return in_shards | in_register
+    deleted = set(_deleted_register_dots(local_counter.register, remote_counter.register, has_seen))
+    local_writers = {shard.writer for shard in local_counter.shards}
+    for shard in remote_counter.shards:
+        # A normal merge handles a writer whose shard is still stored here. A reset shard is a tombstone.
+        if shard.writer in local_writers or shard.is_reset:
+            continue
+        if has_seen(shard.dot) or (include_partly_deleted and has_seen(shard.first_dot)):
+            deleted.add(shard.dot)
+    return frozenset(deleted)
 
 
 def counter_or_empty(entry: Entry | None) -> CounterEntry:
@@ -93,25 +97,6 @@ def _deleted_register_dots(
     return frozenset(dot for dot in seen if not local.version_vector.covers(dot))
 
 
-def _deleted_shard_dots(
-    local: CounterEntry,
-    remote: CounterEntry,
-    has_seen: Callable[[Dot], bool],
-    *,
-    include_partly_deleted: bool,
-) -> frozenset[Dot]:
-    """Return the dots of the live remote shards that this node has seen but no longer stores."""
-    local_writers = {shard.writer for shard in local.shards}
-    deleted = set()
-    for shard in remote.shards:
-        # A normal merge handles a writer whose shard is still stored here. A reset shard is a tombstone.
-        if shard.writer in local_writers or shard.is_reset:
-            continue
-        if has_seen(shard.dot) or (include_partly_deleted and has_seen(shard.first_dot)):
-            deleted.add(shard.dot)
-    return frozenset(deleted)
-
-
 # -- taking them out
 
 
@@ -123,34 +108,22 @@ def without_deleted(entry: Register | CounterEntry, deleted: frozenset[Dot]) -> 
         # The version vector still covers the omitted siblings, so a merge removes the sender's copies.
         alive = tuple(sibling for sibling in entry.siblings if sibling.dot not in deleted)
         return MvRegister(entry.version_vector, alive) if alive else None
-    return _counter_without_deleted(entry, deleted)
+    if deleted and deleted.issuperset(entry.value_dots()):
+        return None  # at most a TTL is left
+    # The sender will merge the rest into its own copy, and would keep any shard that is merely absent.
+    return with_tombstones(entry, deleted)
 
 
 def with_tombstones(entry: Register | CounterEntry, deleted: Collection[Dot]) -> Entry:
     """Return ``entry`` with each write in ``deleted`` replaced by a tombstone."""
-    if isinstance(entry, CounterEntry):
-        return _counter_with_tombstones(entry, deleted)
-    return _register_with_tombstones(entry, deleted)
+    if not isinstance(entry, CounterEntry):
+        return _register_with_tombstones(entry, deleted)
+    register = None if entry.register is None else _register_with_tombstones(entry.register, deleted)
+    shards = tuple(shard.after_reset() if shard.dot in deleted else shard for shard in entry.shards)
+    return CounterEntry(register, shards, entry.expiry)
 
 
 def _register_with_tombstones(register: Register, deleted: Collection[Dot]) -> Register:
     if isinstance(register, LwwRegister):
         return register.without_value() if register.dot in deleted else register
-    siblings = (
-        Sibling(sibling.dot, sibling.stamp, None) if sibling.dot in deleted else sibling
-        for sibling in register.siblings
-    )
-    return MvRegister(register.version_vector, tuple(siblings))
-
-
-def _counter_with_tombstones(counter: CounterEntry, deleted: Collection[Dot]) -> CounterEntry:
-    register = None if counter.register is None else _register_with_tombstones(counter.register, deleted)
-    shards = tuple(shard.after_reset() if shard.dot in deleted else shard for shard in counter.shards)
-    return CounterEntry(register, shards, counter.expiry)
-
-
-def _counter_without_deleted(counter: CounterEntry, deleted: frozenset[Dot]) -> CounterEntry | None:
-    if deleted and deleted.issuperset(counter.value_dots()):
-        return None  # at most a TTL is left
-    # The sender will merge the rest into its own copy, and would keep any shard that is merely absent.
-    return _counter_with_tombstones(counter, deleted)
+    return register.with_tombstones(deleted)

@@ -251,13 +251,6 @@ def _read_before_snapshot(
 # -- trimmed repeats
 
 
-class _Gap(NamedTuple):
-    """The writes on both sides of some trimmed repeats: B1 and B4 in ``_bridge_trimmed_repeats``."""
-
-    previous: VersionId
-    repeat: Record
-
-
 def _bridge_trimmed_repeats(records: Mapping[VersionId, Record], until: Stamp) -> dict[VersionId, Record]:
     """Return a copy of ``records`` in which a read as of ``until`` finds no gap among repeats.
 
@@ -295,12 +288,12 @@ def _has_write_among_trimmed_repeats(records: Mapping[VersionId, Record], until:
     return any(previous < newest and until < repeat.id.stamp for previous, repeat in _find_gaps(records))
 
 
-def _find_gaps(records: Mapping[VersionId, Record]) -> Iterator[_Gap]:
-    """Pair each repeat that lacks a parent with the previous stored repeat, or else the series' start."""
+def _find_gaps(records: Mapping[VersionId, Record]) -> Iterator[tuple[VersionId, Record]]:
+    """Yield each repeat that lacks a parent (B4) after the previous stored one or the series' start (B1)."""
     last_of_series: dict[VersionId, VersionId] = {}
     for version, record in sorted(records.items()):
         first = record.repeat_of
         if first is not None:
             if any(parent.id not in records for parent in record.parents):
-                yield _Gap(previous=last_of_series.get(first, first), repeat=record)
+                yield last_of_series.get(first, first), record
             last_of_series[first] = version

@@ -49,10 +49,6 @@ class Policy(NamedTuple):
     versions that were already replaced still expire after a day.
     """
 
-    def is_complete(self, at_ms: int, wall_ms: int) -> bool:
-        """True if no version that was current at ``at_ms`` can have expired from the history."""
-        return at_ms >= self.complete_since_ms(wall_ms)
-
     def complete_since_ms(self, wall_ms: int) -> int:
         """Return the time since which the history is complete. Before it, history was off or has expired."""
         # Versions that were replaced before the extension still expire after the old, shorter period.

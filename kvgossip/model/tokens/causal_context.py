@@ -14,7 +14,6 @@ the client has not read. Such a context looks like any other, and is accepted.
 
 import struct
 from base64 import b64decode, urlsafe_b64encode
-from binascii import Error as Base64Error
 
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.dot import Dot
@@ -55,7 +54,7 @@ def decode_context(secret: ClusterSecret, key: Key, text: str) -> VersionVector:
         )
     try:
         raw = b64decode(text.encode("ascii"), altchars=b"-_", validate=True)
-    except (Base64Error, UnicodeEncodeError, ValueError):
+    except ValueError:
         raise ContextError(
             "the context is not valid base64; send the value of Kv-Context back unchanged"
         ) from None

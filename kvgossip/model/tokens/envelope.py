@@ -6,7 +6,6 @@ The MAC also covers a label that separates the types of token.
 """
 
 from base64 import b64decode, urlsafe_b64encode
-from binascii import Error as Base64Error
 
 from kvgossip.errors import TokenError
 from kvgossip.model.cluster_identity import ClusterSecret, mac, mac_is_valid
@@ -26,7 +25,7 @@ def unseal(secret: ClusterSecret, label: bytes, text: str) -> bytes:
         if len(text) > TOKEN_CHARS_MAX:
             raise ValueError
         raw = b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
-    except (Base64Error, ValueError):
+    except ValueError:
         raise TokenError("the token was not issued by a kvgossip node; send tokens back unchanged") from None
     body, signature = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
     if not any(mac_is_valid(mac_key, label + body, signature) for mac_key in secret.context_keys):

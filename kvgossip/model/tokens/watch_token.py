@@ -14,7 +14,6 @@ event has its own token, of the form ``<token for the start of the scan>.<last d
 """
 
 from base64 import b64decode, urlsafe_b64encode
-from binascii import Error as Base64Error
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -206,7 +205,7 @@ def _decode_key(text: str) -> bytes:
     """Raises ``TokenError``."""
     try:
         return b64decode(text.encode("ascii"), altchars=b"-_", validate=True)
-    except (Base64Error, ValueError):
+    except ValueError:
         raise TokenError("the token was truncated or modified; send it back unchanged") from None
 
 

@@ -164,7 +164,7 @@ def _check_history_was_on(caller: Caller, prefix: Key, at_ms: int) -> None:
 def _is_beyond_retention(caller: Caller, prefix: Key, at_ms: int) -> bool:
     """True if versions that were current at ``at_ms`` may have expired from the history."""
     policies = caller.node.replica.history_policies.overlapping(prefix)
-    return not all(policy.is_complete(at_ms, caller.wall_ms()) for policy in policies)
+    return any(at_ms < policy.complete_since_ms(caller.wall_ms()) for policy in policies)
 
 
 def _log_revert(

@@ -191,9 +191,8 @@ def test_longer_retention_does_not_apply_retroactively(node):
     node.ms += 10
     set_policy(node, b"\1config/", 24 * HOUR_MS)
     policy = node.replica.history_policies.find(KEY)
-    assert policy.is_complete(at_ms, at_ms + HOUR_MS)
-    assert not policy.is_complete(at_ms, at_ms + 2 * HOUR_MS)
-    assert policy.is_complete(at_ms + 5, at_ms + 2 * HOUR_MS)
+    assert policy.complete_since_ms(at_ms + HOUR_MS) <= at_ms
+    assert at_ms < policy.complete_since_ms(at_ms + 2 * HOUR_MS) <= at_ms + 5
 
 
 def test_a_write_before_a_gap_is_unknown_and_never_lost(node):

@@ -67,9 +67,16 @@ def stage_increment(
     if len(entry.shards) >= SHARDS_WARNING_COUNT and len(entry.shards) > _shard_count(state.entry):
         effects.log("counter-grown", key=repr(bytes(increment.key[:80])), parts=len(entry.shards))
     if idempotency_row is not None:
-        _stage_idempotency_record(
-            idempotency_row, IdempotencyRecord.from_result(increment.amount, written), now
+        record = IdempotencyRecord(
+            increment.amount,
+            total,
+            written.dot,
+            written.stamp,
+            written.etag,
+            written.created,
+            written.expires_ms,
         )
+        _stage_idempotency_record(idempotency_row, record, now)
     return written
 
 
