@@ -212,9 +212,7 @@ class EntryCensus:
                 self._partial_counts = _count_entry(self._partial_counts, row.key, entry)
         except (CorruptRowError, EncodingError) as error:
             self._finish(result=None)
-            self._effects.log_corrupt_row(
-                error if isinstance(error, CorruptRowError) else CorruptRowError(str(error))
-            )
+            self._effects.log_corrupt_row(error)
             return
         if rows:
             self._next_key = Key(rows[-1].key + b"\0")

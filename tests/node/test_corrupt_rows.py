@@ -12,6 +12,7 @@ from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.interface.effects import EffectQueue, Event, Notify
 from kvgossip.node.interface.results import Written
+from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages
@@ -25,6 +26,7 @@ class CorruptingStore(MemoryStore):
         super().__init__(SECRET.digest_seed)
         self.keys_to_corrupt: set[Key] = set()
         self.corrupt_keys: set[Key] = set()
+        self.error = CorruptRowError
 
     def publish(self, batch: Batch) -> None:
         super().publish(batch)
@@ -32,7 +34,7 @@ class CorruptingStore(MemoryStore):
 
     def get(self, key: Key) -> bytes | None:
         if key in self.corrupt_keys:
-            raise CorruptRowError(f"the row of {key!r} fails its checksum")
+            raise self.error(f"the row of {key!r} fails its checksum")
         return super().get(key)
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
@@ -50,6 +52,19 @@ def test_transient_read_failure_is_not_reported_as_corruption() -> None:
     assert effects.counters == {"reads_failed": 1, "corrupt_rows": 1}
     events = [effect.event for effect in effects.take() if isinstance(effect, Notify)]
     assert [event.name for event in events if isinstance(event, Event)] == ["read-failed", "row-corrupt"]
+
+
+def test_transient_read_failure_during_gc_is_not_reported_as_corruption() -> None:
+    store = CorruptingStore()
+    node = ManualReplica("n1", store=store)
+    store.keys_to_corrupt, store.error = {kv("a")}, ReadFailedError
+    node.begin(Write(kv("a"), Value(b"1", "", node.now.wall_ms + 1_000)))
+    node.commit()
+    for _ in range(20):
+        node.advance(600_000)
+        node.commit()
+    assert "read-failed" in [event.name for event in node.events]
+    assert logged_corruptions(node) == []
 
 
 def test_corrupt_rumor_row_is_logged_and_timers_keep_running() -> None:

@@ -155,7 +155,7 @@ class GcScanner:
                 if data is not None and summary is not None:
                     self._collect_row(key, data, summary, sweep_cutoff_ms, now)
             except (CorruptRowError, EncodingError) as error:
-                self._effects.log_corrupt_row(CorruptRowError(str(error)))
+                self._effects.log_corrupt_row(error)
         if len(rows) < STEP_ROWS:
             self._index_scans.pop(0)
         else:

@@ -238,5 +238,5 @@ class TombstoneCollector:
             else:
                 self._scanner.rebuild_index_step(self.sweeper.cutoff_ms)
         except (CorruptRowError, EncodingError) as error:  # anti-entropy or a repair will fix the row
-            self._effects.log_corrupt_row(CorruptRowError(str(error)))
+            self._effects.log_corrupt_row(error)
             self._next_step_ms = now.monotonic_ms + CORRUPT_ROW_PAUSE_MS

@@ -43,7 +43,7 @@ class PolicyTable:
             rows = group_commit.scan(*POLICY_ROWS) if group_commit.formats.has_history else ()
             self._update({key: decode_entry(key, data) for key, data in rows})
         except (CorruptRowError, EncodingError) as error:  # the policies apply again once repaired
-            effects.log_corrupt_row(CorruptRowError(str(error)))
+            effects.log_corrupt_row(error)
 
     def handle_committed(self, committed: PendingBatch) -> None:
         if self._group_commit.formats.has_history:
@@ -115,7 +115,7 @@ class PolicyTable:
             try:
                 policy = None if entry is None else decode_policy(key, as_register(entry))
             except EncodingError as error:
-                self._effects.log_corrupt_row(CorruptRowError(str(error)))
+                self._effects.log_corrupt_row(error)
                 continue
             if policy is not None:
                 policies.append(policy)

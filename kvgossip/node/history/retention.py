@@ -136,7 +136,7 @@ class HistoryCleaner:
             while self._key_cleaner.cost < STEP_COST and self._step(now):
                 pass
         except (CorruptRowError, EncodingError) as error:  # the next scan retries
-            self._effects.log_corrupt_row(CorruptRowError(str(error)))
+            self._effects.log_corrupt_row(error)
             if self._cursor is not None:
                 self._cursor = None  # skip the key that was being cleaned
             else:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import Enum, IntEnum
 from typing import NamedTuple
 
-from kvgossip.errors import CorruptRowError, ReadFailedError
+from kvgossip.errors import CorruptRowError, EncodingError, ReadFailedError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member, MemberClaim
@@ -150,7 +150,7 @@ class EffectQueue:
     def log(self, name: str, **fields: str | int) -> None:
         self._effects.append(Notify(Event(name, fields)))
 
-    def log_corrupt_row(self, error: CorruptRowError, **fields: str) -> None:
+    def log_corrupt_row(self, error: CorruptRowError | EncodingError, **fields: str) -> None:
         """Count and log a row that cannot be read, because the read failed or its content is corrupt."""
         if isinstance(error, ReadFailedError):
             self.count("reads_failed")

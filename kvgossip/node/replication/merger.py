@@ -583,7 +583,7 @@ class MergeHistory:
                 try:
                     self._backfill.on_replaced(key, entry, merged, now)
                 except (EncodingError, CorruptRowError) as error:
-                    self._effects.log_corrupt_row(CorruptRowError(str(error)))
+                    self._effects.log_corrupt_row(error)
 
     def _read_local(self, key: Key) -> Entry | None:
         try:
