@@ -37,7 +37,7 @@ WARM_UP_SHARE = 0.2
 
 
 def main(arguments: list[str]) -> None:
-    options = parse_options("workloads", arguments, runs=3, seconds=1.0, keys_min=KEYS_PER_USER)
+    options = parse_options("workloads", arguments, runs=3, seconds=3.0, keys_min=KEYS_PER_USER)
     others = choose_servers(f"{REDIS},{ETCD}")
     os.sched_setaffinity(0, {GENERATOR_CORE})
     runs = compare(others, options.keys, turns=options.runs, seconds=options.seconds)
