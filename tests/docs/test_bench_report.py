@@ -46,7 +46,7 @@ def test_page_matches_the_saved_results(page: Path) -> None:
     assert render_page(text, read_results()) == text, "run: python -m bench report"
 
 
-@pytest.mark.parametrize("name", COMPARISONS)
+@pytest.mark.parametrize("name", [*COMPARISONS, "workloads"])
 def test_published_ratios_come_from_several_runs_of_at_least_three_seconds(name: str) -> None:
     result = read_results()[name]
     assert result["parameters"]["seconds"] >= 3
