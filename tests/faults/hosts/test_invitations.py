@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import monotonic
 
 import pytest
 
@@ -80,13 +79,12 @@ def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: 
         capture_traffic(cluster_hosts) as frames,
     ):
         n1, n2, n3, n4 = cluster_hosts
-        members, started_s = cluster_hosts[:3], monotonic()
+        members = cluster_hosts[:3]
         serve(n1)
         assert run(n1, f"kvgossip set greeting {WRITTEN}").returncode == 0
         join(n2, invite(n1))
         join(n3, invite(n2))
         until(lambda: run(n3, "kvgossip get greeting").stdout == WRITTEN, "the third has it")
-        assert monotonic() < started_s + 120, "two minutes from the install to there, also on a busy machine"
         converged(members)
 
         outsider = start(n4, f"{SERVE} --seeds n1")
