@@ -103,7 +103,7 @@ def test_the_health_check_is_quick_and_turns_healthy(start: Start) -> None:
 
 
 def test_the_health_check_fails_for_a_node_that_is_frozen(start: Start) -> None:
-    container = start("--health-interval", "1s", "--health-timeout", "1s", "--health-retries", "1")
+    container = start("--health-interval", "1s", "--health-retries", "1")
     wait_until(lambda: _health(container) == "healthy", "the health check says healthy")
     run("kill", "-STOP", run("docker", "inspect", "--format", "{{.State.Pid}}", container).strip())
     wait_until(lambda: _health(container) == "unhealthy", "the health check says unhealthy")
