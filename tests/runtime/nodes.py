@@ -14,7 +14,7 @@ from kvgossip.node.interface.results import Written
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 FAST_TUNING = Tuning(
     exchange_interval_ms=1_000, probe_interval_ms=300, probe_timeout_ms=100, seed_interval_ms=500
@@ -119,7 +119,7 @@ async def start_cluster(stack: AsyncExitStack, count: int) -> list[LoopbackNode]
         node = LoopbackNode(f"n{index}", seeds=(nodes[0].peer,))
         await start_nodes(stack, node)
         nodes.append(node)
-    await until(lambda: all(alive_count(node) == count for node in nodes))
+    await until_async(lambda: all(alive_count(node) == count for node in nodes))
     return nodes
 
 
@@ -129,7 +129,7 @@ async def pair_on_disk(stack: AsyncExitStack, directory: Path) -> tuple[Loopback
     await start_nodes(stack, first)
     second = LoopbackNode("n2", seeds=(first.peer,), data_dir=directory)
     await second.start()
-    await until(lambda: alive_count(first) == alive_count(second) == 2)
+    await until_async(lambda: alive_count(first) == alive_count(second) == 2)
     return first, second
 
 

@@ -10,7 +10,8 @@ from random import Random
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import link, transport
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 
 def shell(command: str) -> None:
@@ -20,13 +21,12 @@ def shell(command: str) -> None:
 async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
     async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         shell("iptables -A OUTPUT -p tcp -j DROP")
         first.send(second, b"lost")
         second.send(first, b"lost")
-        await until(
+        await until_async(
             lambda: not first.transport.connected_peers() and not second.transport.connected_peers(),
-            timeout_s=3,
         )
         loop = asyncio.get_running_loop()
         end_s = loop.time() + 2  # long enough for TCP's backoff to double a few times
@@ -34,7 +34,7 @@ async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
             first.send(second, b"lost")
             await asyncio.sleep(0.1)
         shell("iptables -F")
-        await until(lambda: first.connected[second.address] == 2, timeout_s=2)
+        await until_async(lambda: first.connected[second.address] == 2)
         assert first.transport.counters()["links_silent"] == 1
         assert first.failed[second.address] > 0
 
@@ -42,12 +42,12 @@ async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
 async def check_slow_link_stays_open() -> None:
     async with LoopbackPeer() as first, LoopbackPeer() as second:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         shell("tc qdisc add dev lo root tbf rate 256kbit burst 16kb latency 400ms")
         first.send(
             second, Random(1).randbytes(96 << 10), is_bulk=True
         )  # three seconds' worth, incompressible
-        await until(lambda: len(second.frames) == 2, timeout_s=10)
+        await until_async(lambda: len(second.frames) == 2)
         shell("tc qdisc del dev lo root")
         assert first.transport.links()[second.address].is_compressed, "the link has proved to be slow"
         assert first.transport.counters()["links_silent"] == 0

@@ -32,7 +32,7 @@ from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 class StubReplica:
@@ -111,7 +111,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
             if stall_s:
                 time.sleep(stall_s)
                 remote.send(b"frame")
-            await until(lambda: "timer" in replica.calls)
+            await until_async(lambda: "timer" in replica.calls)
             engine._loop.remove_reader(local)
         assert replica.calls == calls
         await engine.stop(1.0)
@@ -193,15 +193,15 @@ def test_closed_loop_clients_converge_on_shared_commits(
                 node.begin_put(kv(key), Value(b"v"), reply)
 
             gate.set()
-            await until(lambda: engine.is_idle)
+            await until_async(lambda: engine.is_idle)
             gate.clear()
             for index in range(10):
                 put(f"first {index}", 6)
-            await until(lambda: engine._commits_in_flight > 0)
+            await until_async(lambda: engine._commits_in_flight > 0)
             for index in range(10):
                 put(f"later {index}", 5)
             gate.set()
-            await until(lambda: len(results) == 110)
+            await until_async(lambda: len(results) == 110)
             assert all(isinstance(result, Written) for result in results)
             rows = [size for size in sizes if size]
             assert rows == [10, 20, 20, 20, 20, 20]
@@ -217,7 +217,7 @@ def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPat
         async with AsyncExitStack() as stack:
             node = LoopbackNode("alone")
             await start_nodes(stack, node)
-            await until(lambda: node._require_engine().is_idle)
+            await until_async(lambda: node._require_engine().is_idle)
             write, staged, results = node.replica.write, [], []
             monkeypatch.setattr(
                 node.replica, "write", lambda writes, now: staged.append(len(writes)) or write(writes, now)
@@ -230,7 +230,7 @@ def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPat
 
             first = [Write(kv(f"{index}"), Value(b"v")) for index in range(10)]
             node.begin_writes(first, lambda _: put_one_per_iteration(6))
-            await until(lambda: len(results) == 6)
+            await until_async(lambda: len(results) == 6)
             assert staged == [10, 6]
 
     run(main())
@@ -284,7 +284,7 @@ def test_writes_are_rejected_when_a_hung_disk_fills_the_queue(monkeypatch: pytes
             )
             assert 10_000 - rejected_count <= 2_300, "what waits to be staged, and what is staged"
             gate.set()
-            await until(lambda: len(results) == 10_000)
+            await until_async(lambda: len(results) == 10_000)
             assert sum(isinstance(result, Written) for result in results) == 10_000 - rejected_count
             await node.write("later", "goes on")
 
@@ -312,7 +312,7 @@ def test_deferred_callback_runs_between_two_commits(monkeypatch: pytest.MonkeyPa
                 seen.append([name for name in ("first", "second") if node.read(name) is not None])
 
             first = asyncio.create_task(node.write("first", "v"))
-            await until(commit_started.is_set)
+            await until_async(commit_started.is_set)
             second = asyncio.create_task(node.write("second", "v"))
             engine = node._require_engine()
             engine.call_between_commits(record_visible_keys)
@@ -321,7 +321,7 @@ def test_deferred_callback_runs_between_two_commits(monkeypatch: pytest.MonkeyPa
             gate.set()
             await asyncio.gather(first, second)
             assert seen == [["first"]]
-            await until(lambda: not engine._commits_in_flight)
+            await until_async(lambda: not engine._commits_in_flight)
             engine.call_between_commits(record_visible_keys)
             assert seen == [["first"], ["first", "second"]]
 
@@ -338,9 +338,9 @@ def test_exception_in_an_input_is_counted_and_the_node_continues(monkeypatch: py
 
             with monkeypatch.context() as patch:
                 patch.setattr(first.replica, "receive", fail)
-                await until(lambda: first.counters()["internal_errors"] > 0)
+                await until_async(lambda: first.counters()["internal_errors"] > 0)
             await second.write("a", "v")
-            await until(lambda: first.root == second.root)
+            await until_async(lambda: first.root == second.root)
             assert "internal-error" in first.logged()
 
     run(main())

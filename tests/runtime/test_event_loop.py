@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.runtime import event_loop
 from kvgossip.runtime.event_loop import LARGE_COMMIT_ROWS, freeze_startup_objects, pause_gc_for_commit, run
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 @pytest.mark.long
@@ -31,7 +31,7 @@ def test_large_commit_pauses_gc_and_further_commits_do_not_extend_the_pause() ->
         assert gc.isenabled()
         pause_gc_for_commit(LARGE_COMMIT_ROWS)
         assert not gc.isenabled()
-        await until(has_resumed)
+        await until_async(has_resumed)
 
     try:
         run(main())
@@ -46,6 +46,6 @@ def test_full_collections_resume_after_a_large_write(monkeypatch: pytest.MonkeyP
     async def main() -> None:
         event_loop.FullCollections().postpone()
         assert gc.get_threshold()[:2] == thresholds[:2]
-        await until(lambda: gc.get_threshold() == thresholds)
+        await until_async(lambda: gc.get_threshold() == thresholds)
 
     run(main())

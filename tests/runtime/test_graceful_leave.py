@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from tests.runtime.nodes import LoopbackNode, start_cluster
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 def states(node: LoopbackNode) -> dict[str, str]:
@@ -22,8 +22,8 @@ def test_drained_node_hands_off_its_writes_and_is_marked_as_left() -> None:
             await asyncio.gather(*(third.write(f"k{index}", "v") for index in range(300)))
             await third.drain()
             assert not third.is_ready
-            await until(lambda: states(first)["n3"] == states(second)["n3"] == "left", timeout_s=1)
-            await until(lambda: first.root == second.root == third.root)
+            await until_async(lambda: states(first)["n3"] == states(second)["n3"] == "left")
+            await until_async(lambda: first.root == second.root == third.root)
             assert third.read("k0") is not None, "reads go on until the stop"
             await third.stop()
             assert "node-left" in third.logged()

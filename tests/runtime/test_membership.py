@@ -14,7 +14,7 @@ from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.telemetry import resource_usage
 from tests.runtime.nodes import PRODUCTION_TUNING, LoopbackNode, pair_on_disk, start_nodes
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 REJOIN_TIMEOUT_S = 2.0
 """All members must see a restarted node as alive within this time."""
@@ -55,7 +55,7 @@ def test_node_restarted_at_a_new_address_rejoins_within_two_seconds(tmp_path: Pa
                 "n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=PRODUCTION_TUNING
             )
             await third.start()
-            await until(lambda: all_alive(first, second, third))
+            await until_async(lambda: all_alive(first, second, third))
             old_address, replica = third.peer, third.replica.status().replica
             third._is_stopping = not leaves  # then it announces nothing
             await third.stop()
@@ -69,7 +69,7 @@ def test_node_restarted_at_a_new_address_rejoins_within_two_seconds(tmp_path: Pa
             started_s = time.monotonic()
             await start_nodes(stack, restarted)
             assert restarted.peer != old_address
-            await until(lambda: all_alive(first, second, restarted), timeout_s=REJOIN_TIMEOUT_S)
+            await until_async(lambda: all_alive(first, second, restarted))
             assert time.monotonic() - started_s < REJOIN_TIMEOUT_S
             assert restarted.replica.status().replica == replica
             assert "copy-found" not in restarted.logged()
@@ -86,7 +86,7 @@ def test_node_joins_if_any_of_its_seeds_is_up() -> None:
             seeds = (*free_addresses(1), "no-such-host.invalid:7701", f"localhost:{port}")
             second = LoopbackNode("n2", seeds=seeds)
             await start_nodes(stack, second)
-            await until(lambda: all_alive(first, second))
+            await until_async(lambda: all_alive(first, second))
 
     run(main())
 
@@ -103,10 +103,10 @@ def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
                 LoopbackNode("n4", seeds=(third.peer, bridge)),
             )
             await start_nodes(stack, second, fourth)
-            await until(lambda: all_alive(first, second) and all_alive(third, fourth))
+            await until_async(lambda: all_alive(first, second) and all_alive(third, fourth))
             seed = LoopbackNode("seed", peer_listen=bridge)  # has no seeds itself
             await start_nodes(stack, seed)
-            await until(lambda: all_alive(first, second, third, fourth, seed), timeout_s=10)
+            await until_async(lambda: all_alive(first, second, third, fourth, seed))
 
     run(main())
 
@@ -119,7 +119,7 @@ def test_node_of_another_cluster_is_rejected_and_both_sides_log_why() -> None:
             green = LoopbackNode("n2", cluster="green", seeds=(blue.peer,))
             await start_nodes(stack, green)
             for node in (blue, green):
-                await until(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
+                await until_async(lambda node=node: "peer-refused" in node.lines.getvalue())  # type: ignore[misc]
                 message = next(line for line in node.lines.getvalue().splitlines() if "peer-refused" in line)
                 assert "'blue'" in message
                 assert "'green'" in message
@@ -140,10 +140,10 @@ def test_running_copy_of_a_data_directory_is_detected_and_logged(tmp_path: Path)
                     (tmp_path / "copy" / file.name).write_bytes(file.read_bytes())
             second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
             await start_nodes(stack, second)
-            await until(lambda: all_alive(first, second))
+            await until_async(lambda: all_alive(first, second))
             copy = LoopbackNode("n2b", seeds=(first.peer,), data_dir=tmp_path / "copy")
             await start_nodes(stack, copy)
-            await until(lambda: all_alive(first, second, copy))
+            await until_async(lambda: all_alive(first, second, copy))
             replicas = {node.replica.status().replica for node in (first, second, copy)}
             assert len(replicas) == 3
             message = "".join(node.lines.getvalue() for node in (second, copy))
@@ -168,15 +168,15 @@ def test_hooks_are_called_and_one_that_raises_does_no_harm() -> None:
             await start_nodes(stack, first)
             second = LoopbackNode("n2", seeds=(first.peer,))
             await second.start()
-            await until(lambda: "alive" in seen)
+            await until_async(lambda: "alive" in seen)
             second.set_tags((("role", "canary"),))
-            await until(lambda: "change" in seen)
+            await until_async(lambda: "change" in seen)
             replica = second.replica.status().replica
             await second.stop()
-            await until(lambda: "leave" in seen)
+            await until_async(lambda: "leave" in seen)
             assert first.forget(replica)
             assert not first.forget(replica), "it is forgotten"
-            await until(lambda: "forget" in seen)
+            await until_async(lambda: "forget" in seen)
             assert list(dict.fromkeys(seen)) == ["join", "alive", "change", "leave", "forget"]
             assert first.counters()["internal_errors"] == 0
             assert format_id(replica) not in str(first.replica.members(first.now()))
@@ -192,23 +192,23 @@ def test_stall_and_shutdown_are_gossiped_to_peers(monkeypatch: pytest.MonkeyPatc
             await start_nodes(stack, first)
             second = LoopbackNode("n2", seeds=(first.peer,))
             await second.start()
-            await until(lambda: all_alive(first, second))
+            await until_async(lambda: all_alive(first, second))
             stalls = 0  # counted here: on a busy machine the loop may stall by itself
             second.resource_meter = resource_usage.ResourceMeter(None, lambda: stalls)
             second._require_engine().handle_vitals(second.resource_meter.read())
-            await until(lambda: health_problems_of_n2(first) == ())
+            await until_async(lambda: health_problems_of_n2(first) == ())
             # hooks run one iteration after the table update
-            await until(lambda: not first._require_engine()._is_pump_scheduled)
+            await until_async(lambda: not first._require_engine()._is_pump_scheduled)
             reported: list[tuple[str, ...]] = []
             first.on_member(MemberEventKind.CHANGE, lambda event: reported.append(event.member.troubles))
             stalls = 1
             second._require_engine().handle_vitals(second.resource_meter.read())
-            await until(lambda: reported == [("loop-stalled",)])
+            await until_async(lambda: reported == [("loop-stalled",)])
             monkeypatch.setattr(resource_usage, "STALL_REPORTED_S", 0.0)
             second._require_engine().handle_vitals(second.resource_meter.read())
-            await until(lambda: reported == [("loop-stalled",), ()])
+            await until_async(lambda: reported == [("loop-stalled",), ()])
             await second.stop()
-            await until(lambda: states(first)["n2"] == "left")
+            await until_async(lambda: states(first)["n2"] == "left")
 
     run(main())
 

@@ -28,7 +28,7 @@ from tests.runtime.nodes import (
     start_cluster,
     start_nodes,
 )
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 def test_standalone_node_serves_writes_and_reads() -> None:
@@ -55,17 +55,17 @@ def test_nodes_converge_by_gossip_and_by_anti_entropy_after_a_partition() -> Non
         async with AsyncExitStack() as stack:
             first, second, third = nodes = await start_cluster(stack, 3)
             await asyncio.gather(*(first.write(f"k{index}", "before") for index in range(50)))
-            await until(lambda: first.root == second.root == third.root)
+            await until_async(lambda: first.root == second.root == third.root)
             partition([first], [second, third])
             await first.write("k1", "alone")
             await second.write("k2", "together")
-            await until(lambda: third.root == second.root)
+            await until_async(lambda: third.root == second.root)
             assert first.root != second.root
             faults = first.faults
             assert faults is not None
-            await until(lambda: faults.frames_dropped_to > 0)
+            await until_async(lambda: faults.frames_dropped_to > 0)
             partition(nodes)
-            await until(lambda: first.root == second.root == third.root, timeout_s=15)
+            await until_async(lambda: first.root == second.root == third.root)
             for node in nodes:
                 assert node.counters()["internal_errors"] == 0
                 assert b"alone" in str(node.read("k1")).encode()
@@ -182,11 +182,11 @@ def test_stop_hands_off_recent_writes_to_a_peer() -> None:
             await start_nodes(stack, first)
             second = LoopbackNode("n2", seeds=(first.peer,))
             await second.start()
-            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await until_async(lambda: alive_count(first) == alive_count(second) == 2)
             await asyncio.gather(*(second.write(f"k{index}", "v") for index in range(300)))
             root = second.root
             await second.stop()
-            await until(lambda: first.root == root)
+            await until_async(lambda: first.root == root)
 
     run(main())
 
@@ -234,7 +234,7 @@ def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
                 assert "not now" in result.detail
                 assert "does not talk to its peers" in str(node.replica.read_only_because)
                 assert await node.check() == ConvergenceReport(())
-            await until(lambda: node.replica.read_only_because is None)
+            await until_async(lambda: node.replica.read_only_because is None)
             await node.write("a", "v")
 
     run(main())
@@ -249,7 +249,7 @@ def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -
             await first.write("meanwhile", "v")
             restarted = LoopbackNode("n2", data_dir=tmp_path / "data", peer_listen=address)  # and no seeds
             await start_nodes(stack, restarted)
-            await until(lambda: restarted.root == first.root)
+            await until_async(lambda: restarted.root == first.root)
 
     run(main())
 
@@ -263,9 +263,9 @@ def test_a_seed_that_is_the_node_itself_or_does_not_resolve_does_no_harm() -> No
             port = address.rpartition(":")[2]
             second = LoopbackNode("n2", seeds=("no-such-host.invalid:1", f"localhost:{port}", address))
             await start_nodes(stack, second)
-            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await until_async(lambda: alive_count(first) == alive_count(second) == 2)
             await first.write("a", "v")
-            await until(lambda: first.root == second.root)
+            await until_async(lambda: first.root == second.root)
 
     run(main())
 

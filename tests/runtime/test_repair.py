@@ -11,7 +11,7 @@ from kvgossip.store.rocks.repair import repair_directory
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import LoopbackNode, kv, pair_on_disk, start_nodes
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 ROWS = 400
 
@@ -59,7 +59,7 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             await asyncio.gather(
                 *(second.put(kv(f"k{index}"), Value(value_of(index))) for index in range(ROWS))
             )
-            await until(lambda: first.root == second.root)
+            await until_async(lambda: first.root == second.root)
             clock = second.replica.status().clock
             await second.stop()
             flip_bit_in_sst(tmp_path / "data", second.secret.digest_seed)
@@ -75,8 +75,8 @@ def test_corrupt_rows_are_reported_and_restored_from_a_peer_after_repair(tmp_pat
             assert {key[1:].decode() for key in repaired.lost} == {f"k{index}" for index in corrupt}
             second = LoopbackNode("n2", seeds=(first.peer,), data_dir=tmp_path / "data")
             await start_nodes(stack, second)
-            await until(lambda: first.root == second.root)
-            await until(lambda: second.replica.status().clock.ranges == clock.ranges)
+            await until_async(lambda: first.root == second.root)
+            await until_async(lambda: second.replica.status().clock.ranges == clock.ranges)
             assert read_all(second) == (set(range(ROWS)), set())
             assert second.replica.status().entry_count == ROWS
 

@@ -112,16 +112,16 @@ def test_remote_lookup_requires_the_cluster_secret() -> None:
 
 def test_links_are_reopened_after_an_address_change() -> None:
     async def main() -> None:
-        from tests.runtime.peers import until
+        from tests.waiting import until_async
 
         async with LoopbackPeer() as first, LoopbackPeer() as second:
             first.send(second)
-            await until(lambda: len(second.received) == 1)
+            await until_async(lambda: len(second.received) == 1)
             moved = Address(f"localhost:{first.port}")
             first.transport.change_address(moved)
-            await until(lambda: not second.transport.connected_peers())
+            await until_async(lambda: not second.transport.connected_peers())
             first.send(second)
-            await until(lambda: len(second.received) == 2)
+            await until_async(lambda: len(second.received) == 2)
             assert second.received[-1][0] == moved
 
     run(main())

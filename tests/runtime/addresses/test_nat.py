@@ -11,7 +11,7 @@ from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 PRIVATE_ADDRESS = Address("192.0.2.10:7701")
 
@@ -43,8 +43,8 @@ def test_nodes_with_the_same_private_address_connect_through_their_seeds(
             public = free_addresses(3)
             nodes = [NodeBehindNat(address, seeds=tuple(public), peer_listen=address) for address in public]
             await start_nodes(stack, *nodes)
-            await until(lambda: all(alive_count(node) == 3 for node in nodes), timeout_s=30)
+            await until_async(lambda: all(alive_count(node) == 3 for node in nodes))
             await nodes[0].write("a", "1")
-            await until(lambda: len({node.root for node in nodes}) == 1)
+            await until_async(lambda: len({node.root for node in nodes}) == 1)
 
     run(main())

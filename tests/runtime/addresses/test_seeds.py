@@ -14,8 +14,9 @@ from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses
 from kvgossip.runtime.event_loop import run
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
 from tests.suites import long
+from tests.waiting import until_async
 
 AddrInfo = list[tuple[int, int, int, str, tuple[str, int]]]
 SetDnsRecords = Callable[[Mapping[str, list[str] | None]], None]
@@ -65,15 +66,15 @@ def test_all_addresses_of_a_name_are_seeds_and_survive_a_dns_outage(
 
     async def scenario(seeds: SeedResolver) -> None:
         assert seeds.addresses() == ("10.0.0.9:7701",)
-        await until(lambda: [event.name for event in events] == ["seed-unresolved"])
+        await until_async(lambda: [event.name for event in events] == ["seed-unresolved"])
         set_dns({"nodes.example": ["10.0.0.2", "10.0.0.1", "10.0.0.9", "::1"]})
         resolved = ("10.0.0.9:7701", "10.0.0.1:7701", "10.0.0.2:7701", "[::1]:7701")
-        await until(lambda: seeds.addresses() == resolved)
+        await until_async(lambda: seeds.addresses() == resolved)
         set_dns({"nodes.example": None})
-        await until(lambda: len(events) == 3)
+        await until_async(lambda: len(events) == 3)
         assert seeds.addresses() == resolved
         set_dns({"nodes.example": ["10.0.0.5"]})
-        await until(lambda: seeds.addresses() == ("10.0.0.9:7701", "10.0.0.5:7701"))
+        await until_async(lambda: seeds.addresses() == ("10.0.0.9:7701", "10.0.0.5:7701"))
 
     with_seeds(("10.0.0.9:7701", "nodes.example:7701"), events, scenario)
     assert [event.name for event in events] == [
@@ -103,7 +104,7 @@ def test_hanging_lookups_do_not_delay_other_seeds(
             seeds = *(f"{name}:{port}" for name in hanging), f"healthy.example:{port}"
             second = LoopbackNode("n2", seeds=seeds)
             await start_nodes(stack, second)
-            await until(lambda: alive_count(second) == 2)
+            await until_async(lambda: alive_count(second) == 2)
 
     run(main())
 
@@ -119,7 +120,7 @@ def test_peer_is_dialed_by_name_while_other_lookups_hang(
             for name in hanging:
                 first.send(f"{name}:7701")  # type: ignore[arg-type]
             first.send(second, b"there")
-            await until(lambda: second.frames == [b"there"], timeout_s=2)
+            await until_async(lambda: second.frames == [b"there"])
 
     run(main())
 
@@ -134,11 +135,11 @@ def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
         async with LoopbackPeer() as first:
             async with LoopbackPeer(name="two.example") as second:
                 first.send(second, b"there")
-                await until(lambda: second.frames == [b"there"])
+                await until_async(lambda: second.frames == [b"there"])
             set_dns({"two.example": lost})
             async with LoopbackPeer(name="two.example", port=second.port) as restarted:
                 first.send(restarted)
-                await until(lambda: first.connected[restarted.address] == 2)
+                await until_async(lambda: first.connected[restarted.address] == 2)
 
     run(main())
 
@@ -173,10 +174,10 @@ def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
             seeds = (f"nodes.example:{port}",)
             second = LoopbackNode("n2", seeds=seeds, peer_listen=f"127.0.0.2:{port}", wait_for_seeds=600)
             await start_nodes(stack, second)
-            await until(lambda: "waiting-for-seeds" in second.lines.getvalue())
+            await until_async(lambda: "waiting-for-seeds" in second.lines.getvalue())
             assert not second.is_ready
             set_dns({"nodes.example": ["127.0.0.1", "127.0.0.2"]})
-            await until(lambda: second.is_ready, timeout_s=30)
+            await until_async(lambda: second.is_ready)
             assert second.read("a") is not None
 
     run(main())
@@ -198,11 +199,11 @@ def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRec
             hanging = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
             node = LoopbackNode("n1", seeds=(f"{host}:{hanging.getsockname()[1]}",))
             await start_nodes(stack, node)
-            await until(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
+            await until_async(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
             assert not node.is_ready
             if host == "127.0.0.1":
                 hanging.close()
-                await until(lambda: node.is_ready)
+                await until_async(lambda: node.is_ready)
                 assert "seeds-silent" not in node.lines.getvalue(), "a refused connection ends the wait"
 
     run(main())

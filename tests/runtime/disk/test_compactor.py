@@ -15,8 +15,8 @@ from kvgossip.runtime.disk import compactor
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.store import CompactionResult, RocksStore
-from tests.runtime.peers import until
 from tests.store.rows import SEED
+from tests.waiting import until_async
 
 
 @asynccontextmanager
@@ -83,7 +83,7 @@ def test_each_failure_doubles_the_backoff(tmp_path: Path, monkeypatch: pytest.Mo
         monkeypatch.setattr(store, "compact", compact)
         monkeypatch.setattr(store, "needs_compaction", lambda *, quiet_s: True)
         async with running_compactor(store):
-            await until(lambda: len(attempt_times_s) == 4)
+            await until_async(lambda: len(attempt_times_s) == 4)
         for number, pause_s in enumerate((0.05, 0.1, 0.2)):
             assert attempt_times_s[number + 1] - attempt_times_s[number] >= pause_s
 
@@ -106,10 +106,10 @@ def test_request_during_a_compaction_schedules_another(
         monkeypatch.setattr(store, "compact", compact)
         async with running_compactor(store) as (compactor, _):
             assert compactor.request() == 1
-            await until(lambda: compactor.is_running)
+            await until_async(lambda: compactor.is_running)
             assert compactor.request() == compactor.request() == 2
             gate.set()
-            await until(lambda: has_finished(compactor, 2))
+            await until_async(lambda: has_finished(compactor, 2))
             await asyncio.sleep(0.05)
             assert not compactor.is_running
             assert compactor.counters() == {"compactions": 2, "compaction_freed_bytes": 2}

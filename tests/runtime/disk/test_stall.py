@@ -25,13 +25,11 @@ from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
-from tests.api.server import TIMEOUT_S
 from tests.client.conftest import connect, loop  # noqa: F401
-from tests.faults.calls import until
 from tests.resp.port import cluster, encode, redis_port
 from tests.resp.test_slices import Gate
-from tests.runtime import peers
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, alive_count, kv, start_nodes
+from tests.waiting import DEADLINE_S, until, until_async
 
 NO_TIMEOUT = Tuning(commit_timeout_ms=0)
 """The tests decide when the time is up, so that a busy machine cannot cause a stall."""
@@ -48,14 +46,14 @@ class HungDisk:
         def blocking_write(batch):
             if batch.changes:
                 self.is_blocking.set()
-                self._is_released.wait(60)
+                self._is_released.wait(DEADLINE_S)
             write(batch)
 
         node._store.write = blocking_write
 
     def time_out(self):
         """Run the writer's timer, from any thread."""
-        assert self.is_blocking.wait(TIMEOUT_S)
+        assert self.is_blocking.wait(DEADLINE_S)
         self.engine._loop.call_soon_threadsafe(self.engine._writer._check_for_stall, inf)
 
     def release(self):
@@ -159,10 +157,10 @@ def test_a_transaction_that_the_stall_interrupts_stays_atomic(port, gate):
     first, second = port.connect(), port.connect()
     with hung_disk(port.node) as disk:
         first.sock.sendall(encode("set", "waiting", 1))
-        assert disk.is_blocking.wait(TIMEOUT_S)
+        assert disk.is_blocking.wait(DEADLINE_S)
         second.pipeline("multi", "incr a", "gate", "incr b")
         second.sock.sendall(encode("exec"))
-        assert gate.is_reached.wait(TIMEOUT_S)
+        assert gate.is_reached.wait(DEADLINE_S)
         disk.time_out()
         assert first.read().startswith("ERR outcome unknown")
         gate.is_open = True
@@ -178,7 +176,7 @@ def test_a_long_read_only_transaction_fails_only_if_the_stalled_commit_ends(port
         stall(port, disk)
         client.pipeline("multi", "gate waiting waiting")
         client.sock.sendall(encode("exec"))
-        assert gate.is_reached.wait(TIMEOUT_S)
+        assert gate.is_reached.wait(DEADLINE_S)
         if recovers:
             disk.release()
             assert client.read().startswith("READONLY")
@@ -242,16 +240,16 @@ def test_every_waiting_write_is_answered_and_no_dot_is_reused():
             disk = stack.enter_context(hung_disk(node))
             names = [f"k{index}" for index in range(STAGED_WRITES_MAX + 5)]
             puts = [asyncio.create_task(node.put(kv(names[0]), Value(b"v")))]
-            await peers.until(disk.is_blocking.is_set)
+            await until_async(disk.is_blocking.is_set)
             puts += [asyncio.create_task(node.put(kv(name), Value(b"v"))) for name in names[1:]]
-            await peers.until(lambda: len(disk.engine._batcher.queue) == 5)
+            await until_async(lambda: len(disk.engine._batcher.queue) == 5)
             disk.time_out()
             reasons = [result.reason for result in await asyncio.gather(*puts)]
             unknown = [RejectReason.OUTCOME_UNKNOWN] * STAGED_WRITES_MAX
             assert reasons == unknown + [RejectReason.DISK_STALLED] * 5
             node.replica.check_invariants()
             disk.release()
-            await peers.until(lambda: node.replica.commit_stall is None)
+            await until_async(lambda: node.replica.commit_stall is None)
             later = await node.write("later", "v")
             entries = [node.read(name) for name in names]
             assert entries[STAGED_WRITES_MAX:] == [None] * 5
@@ -278,18 +276,18 @@ def test_a_stalled_gateway_is_replaced_and_stays_a_member():
                 zone_map = read_zone_map(remote.replica._peers.membership.table)
                 return alive_count(remote) == 3 and zone_map.gateway_of("a").address == node.peer
 
-            await peers.until(lambda: has_gateway(gateway) and all(node.is_ready for node in zone))
+            await until_async(lambda: has_gateway(gateway) and all(node.is_ready for node in zone))
             disk = stack.enter_context(hung_disk(gateway))
             waiting = asyncio.create_task(gateway.put(kv("waiting"), Value(b"v")))
-            await peers.until(disk.is_blocking.is_set)
+            await until_async(disk.is_blocking.is_set)
             disk.time_out()
             await waiting
-            await peers.until(lambda: has_gateway(neighbor))
+            await until_async(lambda: has_gateway(neighbor))
             await remote.write("in", "v")
             await neighbor.write("out", "v")
-            await peers.until(lambda: remote.read("out") is not None and neighbor.read("in") is not None)
+            await until_async(lambda: remote.read("out") is not None and neighbor.read("in") is not None)
             disk.release()
-            await peers.until(lambda: has_gateway(gateway) and gateway.root == neighbor.root == remote.root)
+            await until_async(lambda: has_gateway(gateway) and gateway.root == neighbor.root == remote.root)
             assert remote.read("waiting") is not None
 
     run(main())
@@ -301,7 +299,7 @@ def test_an_embedded_node_raises_the_errors_of_the_client():
             await node.set("old", "1")
             with hung_disk(node._node) as disk:
                 waiting = asyncio.create_task(node.set("waiting", "2"))
-                await peers.until(disk.is_blocking.is_set)
+                await until_async(disk.is_blocking.is_set)
                 disk.time_out()
                 with pytest.raises(kvgossip.OutcomeUnknown):
                     await waiting
@@ -315,7 +313,9 @@ def test_an_embedded_node_raises_the_errors_of_the_client():
 
 def test_a_node_whose_first_commit_stalls_finishes_starting(monkeypatch):
     released, write = threading.Event(), MemoryStore.write
-    monkeypatch.setattr(MemoryStore, "write", lambda store, batch: released.wait(60) and write(store, batch))
+    monkeypatch.setattr(
+        MemoryStore, "write", lambda store, batch: released.wait(DEADLINE_S) and write(store, batch)
+    )
 
     async def main():
         async with AsyncExitStack() as stack:
@@ -324,7 +324,7 @@ def test_a_node_whose_first_commit_stalls_finishes_starting(monkeypatch):
             stack.callback(released.set)
             assert node.replica.troubles == ("disk-stalled",)
             released.set()
-            await peers.until(lambda: not node.replica.troubles)
+            await until_async(lambda: not node.replica.troubles)
 
     run(main())
 

@@ -15,7 +15,7 @@ from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.unreachable_log import UnreachableLog
 from tests.protocol.swim.tables import member
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 ADDRESS = Address("10.0.0.2:7701")
 FAILED = Event("peer-unreachable", {"peer": ADDRESS, "reason": "is a firewall in the way?"})
@@ -59,7 +59,7 @@ def logged(tracker: FakeJoinTracker, *, later: FakeJoinTracker | Event | None = 
             log.handle_event(later)
         elif later is not None:
             vars(tracker).update(vars(later))
-        await until(lambda: not log._timers)
+        await until_async(lambda: not log._timers)
         return [event.name for event in events]
 
     return asyncio.run(main())
@@ -112,7 +112,7 @@ def test_the_warning_about_a_live_member_with_a_host_name_waits_for_the_dns_cach
     async def main() -> None:
         log = UnreachableLog(events.append, cast(JoinTracker, FakeJoinTracker()), members)
         log.handle_event(Event(WARNING, {"peer": named.member.peer, "reason": "no answer"}))
-        await until(lambda: bool(events))
+        await until_async(lambda: bool(events))
 
     asyncio.run(main())
     assert checks == [0] * check_count
@@ -126,10 +126,10 @@ def test_a_node_that_left_causes_no_warning() -> None:
             await start_nodes(stack, first)
             second = LoopbackNode("n2", seeds=(first.peer,))
             await second.start()
-            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await until_async(lambda: alive_count(first) == alive_count(second) == 2)
             address = second.peer
             await second.stop()
-            await until(lambda: bool(first.links()[address].last_error))
+            await until_async(lambda: bool(first.links()[address].last_error))
         assert INFO in first.logged()
         assert WARNING not in first.logged()
 

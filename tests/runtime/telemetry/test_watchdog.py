@@ -9,7 +9,7 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog
 from kvgossip.runtime.telemetry.metrics import DURATION_BOUNDS_S, Histogram
 from kvgossip.runtime.telemetry.watchdog import Watchdog
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 def hold_the_loop_until_noticed(watchdog: Watchdog, stalls: int) -> None:
@@ -31,10 +31,10 @@ def test_each_stall_is_counted_and_logged_once_with_its_stack(
     async def main() -> None:
         watchdog = Watchdog(events.append, lag)
         watchdog.start()
-        await until(lambda: lag.cumulative_buckets()[-1][1] > 1)
+        await until_async(lambda: lag.cumulative_buckets()[-1][1] > 1)
         for stalls in (1, 2):
             hold_the_loop_until_noticed(watchdog, stalls)
-            await until(lambda: len(events) == 2 * stalls)  # noqa: B023
+            await until_async(lambda: len(events) == 2 * stalls)  # noqa: B023
         watchdog.stop()
 
     run(main())

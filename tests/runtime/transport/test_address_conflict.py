@@ -7,7 +7,8 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport.peer_state import ERROR_REPEATS_TO_LOG, PeerState
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
-from tests.runtime.peers import LoopbackPeer, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.waiting import until_async
 
 
 @pytest.mark.parametrize(
@@ -22,12 +23,14 @@ def test_address_conflict_keeps_one_node_and_rejects_the_other(address: str, rem
             for node in (first, second):
                 node.transport.change_address(Address(address))
             first.send(hub)
-            await until(lambda: first.connected[hub.address] == 1)
+            await until_async(lambda: first.connected[hub.address] == 1)
             second.send(hub)
-            await until(lambda: second.connected[hub.address] == 1)
-            await until(lambda: not first.transport.connected_peers())
+            await until_async(lambda: second.connected[hub.address] == 1)
+            await until_async(lambda: not first.transport.connected_peers())
             first.send(hub)
-            await until(lambda: "peer-refused" in first.event_names() and "peer-refused" in hub.event_names())
+            await until_async(
+                lambda: "peer-refused" in first.event_names() and "peer-refused" in hub.event_names()
+            )
             reason = first.transport.links()[hub.address].last_error
             assert f"two nodes advertise {address}" in reason
             assert remedy in reason
@@ -44,7 +47,7 @@ def test_released_address_can_be_used_by_another_node() -> None:
         first.transport.change_address(first.bound_address)
         second.transport.change_address(name)
         second.send(first, b"mine now")
-        await until(lambda: first.received == [(name, b"mine now")])
+        await until_async(lambda: first.received == [(name, b"mine now")])
         assert not second.failed
 
     run_with_two(main)
@@ -77,14 +80,14 @@ def test_replaced_node_reconnects_under_its_dialed_address() -> None:
             for node in (first, second):
                 node.transport.change_address(shared)
             hub.send(first)
-            await until(lambda: hub.transport.connected_peers() == [shared] and bool(first.received))
+            await until_async(lambda: hub.transport.connected_peers() == [shared] and bool(first.received))
             second.send(hub)
-            await until(lambda: hub.connected[shared] == 2)
+            await until_async(lambda: hub.connected[shared] == 2)
             first.transport.change_address(first.bound_address)
             first.send(hub)
-            await until(lambda: hub.transport.connected_peers() == [shared, first.bound_address])
+            await until_async(lambda: hub.transport.connected_peers() == [shared, first.bound_address])
             second.send(hub, b"still there")
-            await until(lambda: (shared, b"still there") in hub.received)
+            await until_async(lambda: (shared, b"still there") in hub.received)
             assert "peer-refused" not in hub.event_names()
 
     run(main())

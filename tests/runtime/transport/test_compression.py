@@ -20,7 +20,8 @@ from kvgossip.runtime.transport.compression import MARKER, Compression, compress
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
 from tests.runtime.nodes import LoopbackNode, start_nodes
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 TEXT = b'{"user": "ada", "plan": "trial"}' * 1_000
 ALWAYS = LinkPolicy(compression=Compression.ALWAYS)
@@ -93,7 +94,7 @@ def test_the_modes_of_both_ends_decide_for_both_directions(
         async with peer(dialer) as first, peer(acceptor) as second:
             for sender, receiver in ((first, second), (second, first)):
                 sender.send(receiver, TEXT)
-                await until(lambda receiver=receiver: receiver.frames == [TEXT])
+                await until_async(lambda receiver=receiver: receiver.frames == [TEXT])
                 received = receiver.transport.counters()["frame_bytes_received"]
                 assert (received < len(TEXT)) == is_compressed
                 assert sender.transport.counters()["frame_bytes_saved"] == len(TEXT) - received
@@ -111,8 +112,8 @@ def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
     async def main() -> None:
         async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
             first.send(second, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
-            await until(lambda: second.transport.counters()["frames_malformed"] == 1)
-            await until(lambda: first.connected[second.address] == 2)
+            await until_async(lambda: second.transport.counters()["frames_malformed"] == 1)
+            await until_async(lambda: first.connected[second.address] == 2)
             assert not second.frames
 
     run(main())
@@ -138,7 +139,7 @@ def test_compression_yields_to_other_tasks_between_large_frames() -> None:
     async def main() -> None:
         async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:
             first.send(second)
-            await until(lambda: len(second.frames) == 1)
+            await until_async(lambda: len(second.frames) == 1)
             for index in range(5):  # the send queue drops a copy of a frame that is still waiting
                 first.send(second, TEXT + b"%d" % index, is_bulk=True)
             seen = set()
@@ -161,14 +162,14 @@ def test_nodes_compress_between_zones_and_not_within_one() -> None:
             other_zone = LoopbackNode("b1", zone="b", seeds=(first.peer,))
             opted_out = LoopbackNode("b2", zone="b", seeds=(first.peer,), peer_compression="never")
             await start_nodes(stack, same_zone, other_zone, opted_out)
-            await until(lambda: len(first.replica.members(first.now())) == 4)
-            await until(lambda: first.links()[other_zone.peer].is_compressed)
-            await until(lambda: other_zone.links()[first.peer].is_compressed)
+            await until_async(lambda: len(first.replica.members(first.now())) == 4)
+            await until_async(lambda: first.links()[other_zone.peer].is_compressed)
+            await until_async(lambda: other_zone.links()[first.peer].is_compressed)
             for other in (same_zone, opted_out):
                 assert first.links()[other.peer].is_open
                 assert not first.links()[other.peer].is_compressed
             await first.write("key", TEXT.decode())
-            await until(lambda: other_zone.root == opted_out.root == first.root)
+            await until_async(lambda: other_zone.root == opted_out.root == first.root)
 
     run(main())
 

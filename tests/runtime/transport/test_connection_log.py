@@ -12,7 +12,8 @@ from kvgossip.runtime.transport import connection_log
 from kvgossip.runtime.transport.connection_log import DECISION_DELAY_S, SecretMismatchDetector
 from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.runtime.transport.rejection_messages import SECRETS_DIFFER, SECRETS_DIFFER_OR_INTERCEPTED
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 ADDRESSES = [Address(f"10.0.0.{index}:7701") for index in range(1, 5)]
 OLD, NEW = b"the old secret of all", b"the new secret of all"
@@ -95,7 +96,7 @@ def test_node_without_a_secret_logs_how_to_join(monkeypatch: pytest.MonkeyPatch)
     async def main() -> None:
         async with LoopbackPeer(secret=NEW) as member, LoopbackPeer() as outsider:
             outsider.send(member)
-            await until(lambda: outsider.event_names() == ["secret-differs"])
+            await until_async(lambda: outsider.event_names() == ["secret-differs"])
             assert (
                 "this node has none; join a new node with the command that `kvgossip invite` prints"
                 in str(outsider.transport.rejection_reason)
@@ -123,7 +124,7 @@ def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
                     if other is not member:
                         member.send(other)
                 outdated.send(member)
-            await until(lambda: bool(outdated.events) and all(member.events for member in members))
+            await until_async(lambda: bool(outdated.events) and all(member.events for member in members))
             await asyncio.sleep(0.3)  # there could be more
             assert outdated.event_names() == ["secret-differs"]
             reason = outdated.transport.rejection_reason
@@ -142,9 +143,9 @@ def test_node_that_missed_one_rotation_step_connects_and_both_sides_warn() -> No
     async def main() -> None:
         async with LoopbackPeer(secret=OLD) as late, LoopbackPeer(secret=NEW, other_secrets=(OLD,)) as member:
             late.send(member)
-            await until(lambda: bool(late.failed))
+            await until_async(lambda: bool(late.failed))
             member.send(late)
-            await until(lambda: len(late.frames) == 1)
+            await until_async(lambda: len(late.frames) == 1)
             for peer in (late, member):
                 assert peer.event_names()[0] == "peer-refused"
                 assert peer.transport.connected_peers()

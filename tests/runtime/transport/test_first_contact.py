@@ -15,7 +15,8 @@ from kvgossip.runtime.transport import connector, link_opener, peer_state, trans
 from kvgossip.runtime.transport.connector import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.handshake import Handshake, PeerHello, TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.waiting import until_async
 
 HELLO, PROOF, WELCOME, REFUSE = b"\x01", b"\x03", b"\x04", b"\x05"
 
@@ -34,7 +35,7 @@ def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def wait_ten_ticks(peer: LoopbackPeer) -> None:
     count = peer.transport._tick_count
-    await until(lambda: peer.transport._tick_count >= count + 10)
+    await until_async(lambda: peer.transport._tick_count >= count + 10)
 
 
 @pytest.mark.parametrize("is_header_ignored", [False, True], ids=["present release", "older acceptor"])
@@ -54,7 +55,7 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"x")
-        await until(lambda: second.frames == [b"x"])
+        await until_async(lambda: second.frames == [b"x"])
         assert kinds == [HELLO] * is_header_ignored + [PROOF, b"x"]
 
     run_with_two(main)
@@ -120,9 +121,9 @@ def test_overlapping_dials_result_in_one_link(
             monkeypatch.setattr(dialer, "connect", through_partition)
             first.send(second.bound_address)
             state = first.transport._peers[second.bound_address]
-            await until(lambda: bool(first.connected) and not state.is_dialing)
+            await until_async(lambda: bool(first.connected) and not state.is_dialing)
             first.send(second.bound_address, b"after")
-            await until(lambda: second.frames == [b"after"])
+            await until_async(lambda: second.frames == [b"after"])
             assert second.connected == {first.address: 1}
             assert first.connected == {second.address: 1, second.bound_address: 1}
             assert first.transport.last_dial_result(second.bound_address).state.value == "reached"
@@ -142,7 +143,7 @@ def test_concurrent_dials_to_one_peer_are_bounded(
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         hang_dials(first)
         first.send(second)
-        await until(lambda: first.transport.counters()["dials"] >= count)
+        await until_async(lambda: first.transport.counters()["dials"] >= count)
         await wait_ten_ticks(first)
         assert first.transport.counters()["dials"] == count
 
@@ -160,7 +161,7 @@ def test_overlapping_dials_are_rate_limited_across_peers(monkeypatch: pytest.Mon
             started_s = loop.time()
             for port in range(1, 21):
                 first.send(Address(f"127.0.0.1:{port}"))
-            await until(lambda: first.transport.counters()["dials"] >= 22)
+            await until_async(lambda: first.transport.counters()["dials"] >= 22)
             assert first.transport.counters()["dials"] <= 21 + (loop.time() - started_s) / OVERLAP_SPACING_S
 
     run(main())

@@ -18,8 +18,9 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.websocket import DialedSocket
-from tests.runtime.peers import LoopbackPeer, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, run_with_two
 from tests.suites import long
+from tests.waiting import until_async
 
 ROOT = Path(__file__).parents[3]
 
@@ -35,19 +36,19 @@ def quick_silence(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         first.faults.replace(to=[second.address], from_=[second.address])
         second.faults.replace(to=[first.address], from_=[first.address])
         first.send(second, b"lost")
-        await until(lambda: not first.transport.connected_peers())
+        await until_async(lambda: not first.transport.connected_peers())
         assert first.transport.counters()["links_silent"] == 1
         first.send(second, b"lost too")
         assert not first.transport.connected_peers()
         first.faults.replace(to=[], from_=[])
         second.faults.replace(to=[], from_=[])
-        await until(lambda: first.connected[second.address] == 2, timeout_s=3)
+        await until_async(lambda: first.connected[second.address] == 2)
         first.send(second, b"found")
-        await until(lambda: second.frames == [b"hello", b"found"])
+        await until_async(lambda: second.frames == [b"hello", b"found"])
 
     run_with_two(main)
 
@@ -72,10 +73,10 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         loop = asyncio.get_running_loop()
         end_s = loop.time() + 1.2
-        await until(lambda: loop.time() > end_s)
+        await until_async(lambda: loop.time() > end_s)
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.connected_peers() == [second.address]
         assert (pings > 0) == (acknowledged_s == 0)
@@ -101,14 +102,14 @@ def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
             address = Address((await process.stdout.readline()).decode().strip())
             async with LoopbackPeer() as first:
                 first.send(address)
-                await until(lambda: first.frames == [b"hello"])
+                await until_async(lambda: first.frames == [b"hello"])
                 process.send_signal(signal.SIGSTOP)
                 for index in range(frames):
                     first.send(address, b"%d" % index + b"x" * 100_000, is_bulk=True)
-                await until(lambda: not first.transport.connected_peers(), timeout_s=3)
+                await until_async(lambda: not first.transport.connected_peers())
                 assert first.transport.counters()["links_silent"] == 1
                 process.send_signal(signal.SIGCONT)
-                await until(lambda: first.connected[address] == 2, timeout_s=6)
+                await until_async(lambda: first.connected[address] == 2)
         finally:
             process.kill()
             await process.wait()
@@ -120,10 +121,10 @@ def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
 def test_local_stall_does_not_abort_links() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         time.sleep(0.9)  # blocks the entire process, like SIGSTOP
         first.send(second, b"awake")
-        await until(lambda: second.frames[-1] == b"awake")
+        await until_async(lambda: second.frames[-1] == b"awake")
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.counters()["dials"] == 1
 
@@ -134,15 +135,15 @@ def test_local_stall_does_not_abort_links() -> None:
 def test_injected_fault_drops_and_counts_frames_in_one_direction(direction: str) -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"before")
-        await until(lambda: second.frames == [b"before"])
+        await until_async(lambda: second.frames == [b"before"])
         if direction == "to":
             first.faults.replace(to=[second.address], from_=[])
         else:
             second.faults.replace(to=[], from_=[first.address])
         first.send(second, b"cut")
         second.send(first, b"other way")
-        await until(lambda: first.frames == [b"other way"])
-        await until(lambda: first.faults.frames_dropped_to + second.faults.frames_dropped_from >= 1)
+        await until_async(lambda: first.frames == [b"other way"])
+        await until_async(lambda: first.faults.frames_dropped_to + second.faults.frames_dropped_from >= 1)
         assert second.frames == [b"before"]
         assert not first.failed
 
@@ -154,7 +155,7 @@ def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         iterations = 0
         handled_at: list[int] = []
 
@@ -182,7 +183,7 @@ def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatc
         async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
             for sender in (first, second):
                 sender.send(receiver)
-            await until(lambda: len(receiver.frames) == 2)
+            await until_async(lambda: len(receiver.frames) == 2)
             iterations = 0
             handled_at: list[int] = []
 
@@ -206,12 +207,12 @@ def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatc
 def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"x" * FRAME_BYTES_MAX, is_bulk=True)
-        await until(lambda: len(second.received) == 1)
+        await until_async(lambda: len(second.received) == 1)
         first.send(second, b"x" * (FRAME_BYTES_MAX + 1), is_bulk=True)
-        await until(lambda: second.transport.counters()["frames_malformed"] == 1)
-        await until(lambda: first.connected[second.address] == 2)
+        await until_async(lambda: second.transport.counters()["frames_malformed"] == 1)
+        await until_async(lambda: first.connected[second.address] == 2)
         first.send(second, b"after")
-        await until(lambda: second.frames[-1] == b"after")
+        await until_async(lambda: second.frames[-1] == b"after")
         assert len(second.frames) == 2
 
     run_with_two(main)
@@ -237,15 +238,15 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"are you there?")
-        await until(lambda: len(first.frames) == 1)
+        await until_async(lambda: len(first.frames) == 1)
         pings.clear()
         first.send(second, bytes(link_module.REPLY_BYTES_MAX + (not is_reply)))
-        await until(lambda: len(second.frames) == 2)
+        await until_async(lambda: len(second.frames) == 2)
         link = first.transport._peers.link_to(second.address)
         assert link is not None
-        await until(lambda: not link.keepalive.is_awaiting_response)
+        await until_async(lambda: not link.keepalive.is_awaiting_response)
         assert bool(pings) != is_reply
 
     run_with_two(main)
@@ -260,11 +261,11 @@ def test_idle_link_is_closed_gracefully(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: len(second.frames) == 1)
+        await until_async(lambda: len(second.frames) == 1)
         second.send(first, b"a reply")
         link = second.transport._peers.link_to(first.address)
         assert link is not None
-        await until(lambda: second.transport._peers.link_to(first.address) is not link)
+        await until_async(lambda: second.transport._peers.link_to(first.address) is not link)
         assert not link.is_lost
 
     run_with_two(main)
@@ -297,10 +298,10 @@ def test_kernel_backlog_defers_bulk_data_but_not_writes(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"bulk", is_bulk=True)
-        await until(lambda: len(polls) >= 2)
+        await until_async(lambda: len(polls) >= 2)
         first.transport.send(second.address, b"write", Lane.WRITES)
-        await until(lambda: second.frames == [b"write"])
+        await until_async(lambda: second.frames == [b"write"])
         unsent_s[0] = 0.0
-        await until(lambda: second.frames == [b"write", b"bulk"])
+        await until_async(lambda: second.frames == [b"write", b"bulk"])
 
     run_with_two(main)

@@ -10,7 +10,8 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import link_opener, peer_state
 from kvgossip.runtime.transport.link_opener import LinkOpener
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.waiting import until_async
 
 
 @pytest.mark.sampled(1)
@@ -25,11 +26,11 @@ def test_simultaneous_connects_keep_one_link_and_lose_no_frames(seed: int) -> No
                 if delay_s:
                     await asyncio.sleep(delay_s)
                 second.send(first, b"b")
-                await until(lambda: first.frames == [b"b"] and second.frames == [b"a"])
+                await until_async(lambda: first.frames == [b"b"] and second.frames == [b"a"])
                 for index in range(20):
                     first.send(second, b"%d" % index)
                     second.send(first, b"%d" % index)
-                await until(lambda: len(first.frames) == len(second.frames) == 21)
+                await until_async(lambda: len(first.frames) == len(second.frames) == 21)
                 assert first.connected == {second.address: 1}
                 assert second.connected == {first.address: 1}
                 assert not first.failed
@@ -46,8 +47,8 @@ def test_dialing_two_names_of_one_peer_opens_one_link() -> None:
         async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
             first.send(second.address, b"a")
             first.send(second.bound_address, b"b")
-            await until(lambda: sorted(second.frames) == [b"a", b"b"])
-            await until(lambda: set(first.connected) == {second.address, second.bound_address})
+            await until_async(lambda: sorted(second.frames) == [b"a", b"b"])
+            await until_async(lambda: set(first.connected) == {second.address, second.bound_address})
             assert second.connected == {first.address: 1}
 
     run(main())
@@ -66,7 +67,7 @@ def test_a_link_needs_the_same_certificate_on_both_sides(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"there")
-        await until(lambda: bool(second.frames or first.failed))
+        await until_async(lambda: bool(second.frames or first.failed))
         assert bool(first.failed) == is_intercepted
         if is_intercepted:
             assert (
@@ -82,12 +83,12 @@ def test_link_from_a_restarted_peer_replaces_the_old_one() -> None:
             second = LoopbackPeer()
             async with second:
                 first.send(second)
-                await until(lambda: len(second.frames) == 1)
+                await until_async(lambda: len(second.frames) == 1)
             async with LoopbackPeer(port=second.port) as restarted:
                 restarted.send(first, b"new start")
-                await until(lambda: first.frames == [b"new start"])
+                await until_async(lambda: first.frames == [b"new start"])
                 first.send(restarted, b"seen")
-                await until(lambda: restarted.frames == [b"seen"])
+                await until_async(lambda: restarted.frames == [b"seen"])
 
     run(main())
 
@@ -106,8 +107,8 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
         lower.send(higher, b"down")
         assert lower.transport.counters()["dials"] == 1
         higher.send(lower, b"up")
-        await until(lambda: lower.frames == [b"up"] and higher.frames == [b"down"])
-        await until(lambda: not lower.transport._peers[higher.address].is_dialing)
+        await until_async(lambda: lower.frames == [b"up"] and higher.frames == [b"down"])
+        await until_async(lambda: not lower.transport._peers[higher.address].is_dialing)
         assert not lower.failed
         assert not higher.failed
 
@@ -124,19 +125,19 @@ def test_handshake_hangs_during_a_partition_and_then_completes(
         started_s = time.monotonic()
         second.faults.replace(to=[first.address], from_=[first.address])
         first.send(second)
-        await until(lambda: bool(first.failed), timeout_s=4)
+        await until_async(lambda: bool(first.failed))
         assert first.event_names() == ["peer-unreachable"]
         assert not second.connected
         first.send(second, b"lost")
-        await until(lambda: first.failed[second.address] == 2)
-        await until(lambda: time.monotonic() > started_s + 3)
+        await until_async(lambda: first.failed[second.address] == 2)
+        await until_async(lambda: time.monotonic() > started_s + 3)
         second.faults.replace(to=[], from_=[])
-        await until(lambda: first.connected[second.address] == 1, timeout_s=4)
+        await until_async(lambda: first.connected[second.address] == 1)
         assert first.transport.counters()["dials"] == 1, (
             "a frame waits for two seconds, the handshake for ten"
         )
         first.send(second, b"there")
-        await until(lambda: second.frames == [b"there"])
+        await until_async(lambda: second.frames == [b"there"])
         assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
     run_with_two(main)

@@ -16,8 +16,9 @@ from kvgossip.security.tls.contexts import PortTls, ReloadableTls
 from kvgossip.security.tls.self_signed import make_self_signed
 from tests.middleboxes import Alerter, Blackhole, Decrypter, Denier, Resetter, Stripper, Tap, TlsBlocker
 from tests.runtime.nodes import LoopbackNode, alive_count, start_cluster, start_nodes
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import until_async
 
 SECRET = b"a secret for these tests"
 
@@ -54,7 +55,7 @@ def test_self_signed_certificate_gives_an_encrypted_link(
         ):
             dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
             dialer.send(acceptor, b"there")
-            await until(lambda: acceptor.frames == [b"there"])
+            await until_async(lambda: acceptor.frames == [b"there"])
             assert acceptor.transport.links()[dialer.address].is_encrypted
             assert dialer.transport.links()[acceptor.address].is_encrypted
             assert not self_signed.events
@@ -85,7 +86,7 @@ def test_unencrypted_link_is_logged_with_the_fix(
         ):
             dialer, acceptor = (self_signed, second) if dials_first else (second, self_signed)
             dialer.send(acceptor, b"there")
-            await until(lambda: acceptor.frames == [b"there"])
+            await until_async(lambda: acceptor.frames == [b"there"])
             assert not dialer.transport.links()[acceptor.address].is_encrypted
             assert self_signed.event_names() == ["peer-without-tls"]
             assert reasons(self_signed).endswith(advice)
@@ -102,7 +103,7 @@ def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
             LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
         ):
             self_signed.send(strict)
-            await until(lambda: bool(self_signed.events and strict.events))
+            await until_async(lambda: bool(self_signed.events and strict.events))
             assert "it accepts only certificates that its --tls-ca has signed: give this node" in reasons(
                 self_signed
             )
@@ -114,7 +115,7 @@ def test_ca_requirement_is_logged_on_both_sides(tmp_path: Path) -> None:
             LoopbackPeer(secret=SECRET, tls=tls("ca-require", tmp_path)) as strict,
         ):
             strict.send(self_signed)
-            await until(lambda: bool(strict.events))
+            await until_async(lambda: bool(strict.events))
             assert "give it one that this node's --tls-ca has signed" in reasons(strict)
             assert not self_signed.connected
 
@@ -130,7 +131,7 @@ def test_nodes_with_a_secret_use_tls_without_certificate_warnings(tmp_path: Path
             await start_nodes(stack, first)
             second = LoopbackNode("n2", secret_file=tmp_path / "secret", seeds=(first.peer,))
             await start_nodes(stack, second)
-            await until(lambda: alive_count(first) == alive_count(second) == 2)
+            await until_async(lambda: alive_count(first) == alive_count(second) == 2)
             assert first.links()[second.peer].is_encrypted
             assert second.links()[first.peer].is_encrypted
             assert first.certificate_terms() == []
@@ -163,7 +164,7 @@ def test_tls_downgrade_is_rejected_and_logged_on_both_sides(
             kind(second.address) as relay,
         ):
             first.send(relay.address, b"a value")
-            await until(lambda: bool(first.events and second.events))
+            await until_async(lambda: bool(first.events and second.events))
             assert TLS_DOWNGRADED in reasons(first)
             assert TLS_DOWNGRADED in reasons(second)
             assert not first.connected
@@ -181,7 +182,7 @@ def test_decrypting_relay_is_rejected_and_logged_on_both_sides(tmp_path: Path) -
             Decrypter(second.address) as relay,
         ):
             first.send(relay.address, b"a value")
-            await until(lambda: bool(first.events and second.events))
+            await until_async(lambda: bool(first.events and second.events))
             for peer in (first, second):
                 assert re.search("something between .* decrypts .* let them connect directly", reasons(peer))
             assert not first.connected
@@ -202,7 +203,7 @@ def test_dropped_tls_traffic_opens_no_link_and_suggests_a_firewall(
             Blackhole(second.address) as relay,
         ):
             first.send(relay.address, b"a value")
-            await until(lambda: "does the firewall allow the port" in reasons(first))
+            await until_async(lambda: "does the firewall allow the port" in reasons(first))
             assert not first.connected
             assert not second.connected
 

@@ -9,7 +9,8 @@ from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.telemetry.watchdog import LoopLag
 from kvgossip.runtime.transport import peer_state
 from kvgossip.runtime.transport.connector import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.waiting import until_async
 
 
 def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
@@ -22,16 +23,16 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
         first.transport._dial_scheduler._budget.take = lambda now_s: False  # type: ignore[method-assign]
         first.send(second)
         first.send(second)
-        await until(lambda: first.failed[second.address] == 1)
+        await until_async(lambda: first.failed[second.address] == 1)
         assert first.transport.counters()["frames_dropped"] == 2
         first.send(second)
         assert first.transport.counters()["frames_dropped"] == 3
-        await until(lambda: first.failed[second.address] == 2)
+        await until_async(lambda: first.failed[second.address] == 2)
         assert first.transport.counters()["dials"] == 0
         first.transport._dial_scheduler._budget.take = take  # type: ignore[method-assign]
-        await until(lambda: first.connected[second.address] == 1)
+        await until_async(lambda: first.connected[second.address] == 1)
         first.send(second, b"there")
-        await until(lambda: second.frames == [b"there"])
+        await until_async(lambda: second.frames == [b"there"])
         assert first.failed[second.address] == 2
         assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
@@ -47,7 +48,7 @@ def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> 
         first.send(second)
         time.sleep(0.6)  # stalls the loop
         stall_end_s = time.monotonic()
-        await until(lambda: first.failed[second.address] == 1)
+        await until_async(lambda: first.failed[second.address] == 1)
         assert time.monotonic() - stall_end_s > 0.5
 
     run_with_two(main)
@@ -64,14 +65,14 @@ def test_old_hung_dial_does_not_shorten_the_queue_timeout(
         hang_dials(higher)
         higher.send(lower, b"first")
         lower.send(higher)  # connects in the direction that does not hang
-        await until(lambda: lower.frames == [b"first"])
-        await until(lambda: time.monotonic() > started_s + 1)
+        await until_async(lambda: lower.frames == [b"first"])
+        await until_async(lambda: time.monotonic() > started_s + 1)
         hang_dials(lower)
         await higher.transport._peers[lower.address].link.close()  # type: ignore[union-attr]
-        await until(lambda: not higher.transport.connected_peers())
+        await until_async(lambda: not higher.transport.connected_peers())
         sent_s = time.monotonic()
         higher.send(lower, b"second")
-        await until(lambda: bool(higher.failed))
+        await until_async(lambda: bool(higher.failed))
         assert time.monotonic() - sent_s > 0.7
 
     started_s = time.monotonic()
@@ -85,13 +86,13 @@ def test_frames_left_by_a_graceful_close_time_out_normally(
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
-        await until(lambda: second.frames == [b"hello"])
+        await until_async(lambda: second.frames == [b"hello"])
         hang_dials(first)
         closing = asyncio.create_task(first.transport._peers[second.address].link.close())  # type: ignore[union-attr]
         await asyncio.sleep(0)
         first.transport._peers[second.address].queue.push(b"left", Lane.CONTROL)
         await closing
-        await until(lambda: first.failed[second.address] == 1)
+        await until_async(lambda: first.failed[second.address] == 1)
 
     run_with_two(main)
 

@@ -15,7 +15,8 @@ from kvgossip.runtime.startup import warn_without_secret
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport import link_opener, remote_lookup
 from kvgossip.runtime.transport.websocket import _ResolverAdapter
-from tests.runtime.peers import LoopbackPeer, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.waiting import until_async
 
 
 @pytest.mark.parametrize(
@@ -84,7 +85,9 @@ def test_public_peer_is_rejected_and_logged_on_both_sides(
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         (first if is_dialer else second).transport._connector._opener._rejects_public_peers = True
         first.send(second, b"secret")
-        await until(lambda: "peer-refused" in first.event_names() and "peer-refused" in second.event_names())
+        await until_async(
+            lambda: "peer-refused" in first.event_names() and "peer-refused" in second.event_names()
+        )
         for node in (first, second):
             assert "cluster has no secret: give all nodes the same --secret-file" in str(
                 node.events[0].fields["reason"]

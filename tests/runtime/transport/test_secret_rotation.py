@@ -9,8 +9,8 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.runtime.peers import until
 from tests.suites import long
+from tests.waiting import until_async
 
 OLD, NEW = "the old secret of all", "the new secret of all"
 NONE = "no-secret"
@@ -60,7 +60,7 @@ def test_three_step_rotation_keeps_the_merkle_tree(
                 nodes.append(node)
             for index in range(50):
                 await nodes[index % 3].write(f"k{index}", "v")
-            await until(lambda: len({node.root for node in nodes}) == 1)
+            await until_async(lambda: len({node.root for node in nodes}) == 1)
             root = nodes[0].root
             reseeded.clear()
             for step in (1, 2, 3):
@@ -68,8 +68,8 @@ def test_three_step_rotation_keeps_the_merkle_tree(
                     await stacks[index].aclose()
                     nodes[index] = new_node(index, step)
                     await start_nodes(stacks[index], nodes[index])
-                    await until(lambda: all(alive_count(node) >= 3 for node in nodes))
-                    await until(lambda: {node.root for node in nodes} == {root})
+                    await until_async(lambda: all(alive_count(node) >= 3 for node in nodes))
+                    await until_async(lambda: {node.root for node in nodes} == {root})
                     assert "refused" not in "".join(node.lines.getvalue() for node in nodes)
 
     run(main())

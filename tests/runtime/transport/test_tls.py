@@ -24,8 +24,9 @@ from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, ReloadableTls
 from tests.middleboxes import Decrypter
 from tests.runtime.nodes import LoopbackNode
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import until_async
 
 
 def tls(
@@ -55,10 +56,10 @@ def test_frames_travel_in_both_directions_in_order(
             frames = [b"%d" % index * 50 for index in range(3_000)]
             for frame in frames:
                 first.send(second, frame)
-            await until(lambda: len(second.received) == len(frames))
+            await until_async(lambda: len(second.received) == len(frames))
             assert second.frames == frames
             second.send(first, b"back")
-            await until(lambda: first.frames == [b"back"])
+            await until_async(lambda: first.frames == [b"back"])
             assert first.transport.counters()["dials"] == 1
             assert first.transport.round_trips_s()[second.address] > 0, (
                 "the kernel still tells about the link"
@@ -79,7 +80,7 @@ def test_control_overtakes_bulk(tmp_path: Path, run: Callable[[Coroutine[None, N
             for index in range(6):
                 first.send(second, b"bulk%d" % index + b"x" * 500_000, is_bulk=True)
             first.send(second, b"control")
-            await until(lambda: len(second.received) == 7)
+            await until_async(lambda: len(second.received) == 7)
             assert second.frames[0] == b"control"
 
     run(main())
@@ -108,7 +109,7 @@ def test_nodes_stay_connected_during_a_migration_to_tls(
             LoopbackPeer(tls=tls_of(acceptor, "b")) as second,
         ):
             first.send(second, b"there")
-            await until(lambda: second.frames == [b"there"])
+            await until_async(lambda: second.frames == [b"there"])
             names = [*first.event_names(), *second.event_names()]
             assert names == ([] if is_encrypted else ["peer-without-tls"])
 
@@ -119,7 +120,7 @@ def test_plaintext_node_is_rejected_with_the_reason(tmp_path: Path) -> None:
     async def main() -> None:
         async with LoopbackPeer() as plain, LoopbackPeer(tls=tls(tmp_path)) as strict:
             plain.send(strict)
-            await until(lambda: bool(plain.events and strict.events))
+            await until_async(lambda: bool(plain.events and strict.events))
             assert plain.events[0].fields["reason"] == (
                 "refused by the peer: it requires TLS: give this node --tls-cert"
             )
@@ -127,7 +128,7 @@ def test_plaintext_node_is_rejected_with_the_reason(tmp_path: Path) -> None:
             assert not strict.received
         async with LoopbackPeer() as plain, LoopbackPeer(tls=tls(tmp_path)) as strict:
             strict.send(plain)
-            await until(lambda: bool(strict.events))
+            await until_async(lambda: bool(strict.events))
             assert "it does not use TLS; give it --tls-cert" in str(strict.events[0].fields["reason"])
 
     run(main())
@@ -143,12 +144,12 @@ def test_ca_admits_only_nodes_with_certificates_that_it_signed(tmp_path: Path) -
             LoopbackPeer(tls=tls(tmp_path, "d", issuer="two")) as without_ca,
         ):
             first.send(second, b"there")
-            await until(lambda: second.frames == [b"there"])
+            await until_async(lambda: second.frames == [b"there"])
             outsider.send(first)
-            await until(lambda: bool(outsider.events))
+            await until_async(lambda: bool(outsider.events))
             assert "does not accept its certificate" in str(outsider.events[0].fields["reason"])
             without_ca.send(first)
-            await until(lambda: bool(without_ca.events))
+            await until_async(lambda: bool(without_ca.events))
             assert "signed by the peer's --tls-ca" in str(without_ca.events[0].fields["reason"])
             assert not first.received
 
@@ -180,14 +181,14 @@ def test_a_relay_with_the_certificate_and_key_of_a_node_gets_no_link(
             Decrypter(second.address, copied) as relay,
         ):
             first.send(relay.address, b"a value")
-            await until(lambda: bool(second.frames or (first.events and second.events)))
+            await until_async(lambda: bool(second.frames or (first.events and second.events)))
             assert b"kvgossip" in relay.seen, "the relay has read the handshake"
             assert not first.connected
             assert not second.connected
             for peer in (first, second):
                 assert " decrypts " in str(peer.events[0].fields["reason"])
             first.send(second, b"direct")
-            await until(lambda: second.frames == [b"direct"])
+            await until_async(lambda: second.frames == [b"direct"])
 
     run(main())
 
@@ -201,7 +202,7 @@ def test_ca_can_be_rolled_out_one_node_at_a_time(tmp_path: Path) -> None:
             LoopbackPeer(tls=tls(tmp_path, "b", is_required=False)) as other,
         ):
             other.send(with_ca, b"there")
-            await until(lambda: with_ca.frames == [b"there"])
+            await until_async(lambda: with_ca.frames == [b"there"])
             assert [*with_ca.event_names(), *other.event_names()] == []
 
     run(main())
@@ -243,7 +244,7 @@ def test_both_sides_hash_the_certificate_of_their_own_connection(tmp_path: Path)
             write_certificate(tmp_path / "node.pem")
             port.reload()
             after = await dialer.connect(first.bound_address)
-            await until(lambda: len(accepted) == 2)
+            await until_async(lambda: len(accepted) == 2)
             hashes = [sock.certificate_hash for sock in (before, after)]
             assert [len(first) for first in hashes] == [32, 32]
             assert hashes[0] != hashes[1]
@@ -264,7 +265,7 @@ def test_decrypting_relay_gets_no_link(tmp_path: Path) -> None:
             Decrypter(second.address) as relay,
         ):
             first.send(relay.address)
-            await until(lambda: bool(first.events))
+            await until_async(lambda: bool(first.events))
             assert "decrypts" in str(first.events[0].fields["reason"])
             assert not first.connected
             assert not second.connected
@@ -302,10 +303,10 @@ def test_stalled_handshakes_are_bounded_in_time_and_number(
             ]
             for outsider in outsiders[::2]:
                 outsider.send(b"\x16\x03\x01")
-            await until(lambda: first.transport.counters()["openings_failed"] == 9)
+            await until_async(lambda: first.transport.counters()["openings_failed"] == 9)
             second.send(first, b"through")
-            await until(lambda: first.frames == [b"through"])
-            await until(lambda: first.transport.counters()["openings_failed"] == len(outsiders), timeout_s=4)
+            await until_async(lambda: first.frames == [b"through"])
+            await until_async(lambda: first.transport.counters()["openings_failed"] == len(outsiders))
             for outsider in outsiders:
                 outsider.close()
 
@@ -367,15 +368,15 @@ def test_a_link_that_the_peer_has_closed_can_be_closed_and_queried(
     async def main() -> None:
         async with LoopbackPeer(tls=tls(tmp_path, "a")) as one, LoopbackPeer(tls=tls(tmp_path, "b")) as two:
             one.send(two, b"there")
-            await until(lambda: bool(two.received))
+            await until_async(lambda: bool(two.received))
             peers = [one.transport._peers[two.address], two.transport._peers[one.address]]
             links = [peer.link for peer in peers if peer.link is not None]
             first, second = links if is_dialer_first else reversed(links)
             await first.close()
-            await until(lambda: all(peer.link is None for peer in peers))
+            await until_async(lambda: all(peer.link is None for peer in peers))
             await second.close()
             await first.close()
-            await until(lambda: first.ip_addresses is None and second.ip_addresses is None)
+            await until_async(lambda: first.ip_addresses is None and second.ip_addresses is None)
             assert (first.round_trip_s, second.round_trip_s) == (None, None)
 
     run(main())

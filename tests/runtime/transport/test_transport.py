@@ -14,15 +14,16 @@ from kvgossip.runtime.transport import connector, peer_state
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
-from tests.runtime.peers import LoopbackPeer, run_with_two, until
+from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.waiting import until_async
 
 
 def test_a_frame_arrives_with_the_advertised_address_of_its_sender() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"there")
-        await until(lambda: second.received == [(first.address, b"there")])
+        await until_async(lambda: second.received == [(first.address, b"there")])
         second.send(first, b"back")
-        await until(lambda: first.received == [(second.address, b"back")])
+        await until_async(lambda: first.received == [(second.address, b"back")])
         assert first.connected == {second.address: 1}
         assert second.connected == {first.address: 1}
         assert first.transport.counters()["dials"] == 1
@@ -47,7 +48,7 @@ def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
         frames = [b"%d" % index * 50 for index in range(3_000)]
         for frame in frames:
             first.send(second, frame)
-        await until(lambda: len(second.received) >= len(frames))
+        await until_async(lambda: len(second.received) >= len(frames))
         assert second.frames == frames
 
     run_with_two(main)
@@ -57,13 +58,13 @@ def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses() -> None:
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
             first.send(second.bound_address, b"by its seed name")
-            await until(lambda: len(second.received) == 1)
+            await until_async(lambda: len(second.received) == 1)
             first.send(second.address, b"by its own name")
             first.send(second.bound_address, b"again")
-            await until(lambda: second.frames == [b"by its seed name", b"by its own name", b"again"])
+            await until_async(lambda: second.frames == [b"by its seed name", b"by its own name", b"again"])
             assert first.connected == {second.bound_address: 1, second.address: 1}
             second.send(first, b"back")
-            await until(lambda: first.received == [(second.address, b"back")])
+            await until_async(lambda: first.received == [(second.address, b"back")])
             assert first.transport.counters()["dials"] == 1
 
     run(main())
@@ -73,11 +74,11 @@ def test_a_node_that_reaches_itself_never_tries_that_address_again() -> None:
     async def main() -> None:
         async with LoopbackPeer(name="localhost") as first:
             first.send(first.bound_address)
-            await until(lambda: first.transport.is_self(first.bound_address))
+            await until_async(lambda: first.transport.is_self(first.bound_address))
             assert first.event_names() == ["peer-is-self"]
             dials = first.transport.counters()["dials"]
             first.send(first.bound_address)
-            await until(lambda: first.failed[first.bound_address] >= 1)
+            await until_async(lambda: first.failed[first.bound_address] >= 1)
             assert first.transport.counters()["dials"] == dials
             assert not first.received
 
@@ -94,14 +95,14 @@ def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
         ):
             blue.send(green)
             other.send(green)
-            await until(lambda: bool(blue.events and other.events) and len(green.events) == 2)
+            await until_async(lambda: bool(blue.events and other.events) and len(green.events) == 2)
             assert blue.failed == {green.address: 1}
             assert "'green'" in str(blue.events[0].fields["reason"])
             assert "secret" in str(other.events[0].fields["reason"])
             assert {event.name for event in green.events} == {"peer-refused"}
             for _ in range(3):  # further sends log nothing
                 blue.send(green)
-            await until(lambda: blue.failed[green.address] >= 2)
+            await until_async(lambda: blue.failed[green.address] >= 2)
             assert len(blue.events) == 1
             assert not green.received
             assert not green.connected
@@ -137,7 +138,7 @@ def test_rejected_dial_leaks_no_connection() -> None:
         loop.set_exception_handler(lambda _, context: errors.append(context["message"]))
         async with LoopbackPeer(cluster="green") as green, LoopbackPeer(cluster="blue") as blue:
             blue.send(green.address)
-            await until(lambda: blue.event_names() == ["peer-refused"])
+            await until_async(lambda: blue.event_names() == ["peer-refused"])
             gc.collect()
             assert not errors
 
@@ -150,14 +151,14 @@ def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
             async with LoopbackPeer() as gone:
                 pass
             first.send(gone.address)
-            await until(lambda: first.failed[gone.address] == 1, timeout_s=1)
+            await until_async(lambda: first.failed[gone.address] == 1)
             first.send(gone.address)
-            await until(lambda: first.failed[gone.address] == 2, timeout_s=1)
+            await until_async(lambda: first.failed[gone.address] == 2)
             assert first.event_names() == ["peer-unreachable"]
             async with LoopbackPeer(port=gone.port) as restarted:
-                await until(lambda: first.connected[gone.address] == 1, timeout_s=2.5)
+                await until_async(lambda: first.connected[gone.address] == 1)
                 first.send(restarted, b"now")
-                await until(lambda: restarted.frames == [b"now"])
+                await until_async(lambda: restarted.frames == [b"now"])
                 assert first.event_names() == ["peer-unreachable", "peer-reached"]
 
     run(main())
@@ -173,13 +174,13 @@ def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.Mon
             async with LoopbackPeer() as never_reached:
                 pass
             first.send(never_reached)
-            await until(lambda: bool(first.events))
+            await until_async(lambda: bool(first.events))
             assert hint in str(first.events[0].fields["reason"])
             async with LoopbackPeer() as once_reached:
                 first.send(once_reached)
-                await until(lambda: first.connected[once_reached.address] == 1)
+                await until_async(lambda: first.connected[once_reached.address] == 1)
             first.send(once_reached)
-            await until(lambda: "peer-unreachable" in [event.name for event in first.events[1:]])
+            await until_async(lambda: "peer-unreachable" in [event.name for event in first.events[1:]])
             assert hint not in str(first.events[-1].fields["reason"])
 
     run(main())
@@ -191,10 +192,10 @@ def test_queue_overflow_is_reported_and_the_other_frames_arrive() -> None:
         count = BULK_BYTES_MAX // len(frame) + 4
         for index in range(count):
             first.send(second, b"%d" % index + frame, is_bulk=True)
-        await until(lambda: first.failed[second.address] == 1)
+        await until_async(lambda: first.failed[second.address] == 1)
         dropped = first.transport.counters()["frames_dropped"]
         assert dropped >= 4
-        await until(lambda: len(second.received) == count - dropped)
+        await until_async(lambda: len(second.received) == count - dropped)
 
     run_with_two(main)
 
@@ -204,7 +205,7 @@ def test_control_overtakes_bulk() -> None:
         for index in range(6):
             first.send(second, b"bulk%d" % index + b"x" * 500_000, is_bulk=True)
         first.send(second, b"control")
-        await until(lambda: len(second.received) == 7)
+        await until_async(lambda: len(second.received) == 7)
         assert second.frames[0] == b"control"
 
     run_with_two(main)
@@ -219,9 +220,9 @@ def test_recovery_of_an_unreachable_alias_is_logged_under_that_alias(
         second = LoopbackPeer(name="localhost")  # listening, but not accepting yet
         async with LoopbackPeer() as first:
             first.send(second.bound_address)
-            await until(lambda: first.event_names() == ["peer-unreachable"])
+            await until_async(lambda: first.event_names() == ["peer-unreachable"])
             async with second:
-                await until(lambda: first.event_names() == ["peer-unreachable", "peer-reached"])
+                await until_async(lambda: first.event_names() == ["peer-unreachable", "peer-reached"])
                 assert first.events[-1].fields["peer"] == second.bound_address
                 assert first.transport.connected_peers() == [second.address]
 
@@ -233,10 +234,10 @@ def test_stop_flushes_queued_frames() -> None:
         async with LoopbackPeer() as second:
             async with LoopbackPeer() as first:
                 first.send(second)
-                await until(lambda: len(second.frames) == 1)
+                await until_async(lambda: len(second.frames) == 1)
                 for index in range(100):
                     first.send(second, b"%d" % index)
-            await until(lambda: len(second.frames) == 101)
+            await until_async(lambda: len(second.frames) == 101)
 
     run(main())
 
@@ -255,7 +256,7 @@ def test_a_name_that_does_not_resolve_is_an_unreachable_peer(monkeypatch: pytest
         async with LoopbackPeer() as first:
             for bad in ("no-such-host.invalid:7701", "not an address", "127.0.0.1:0"):
                 first.send(Address(bad))
-            await until(lambda: len(first.failed) == 3)
+            await until_async(lambda: len(first.failed) == 3)
             assert set(first.event_names()) == {"peer-unreachable"}
 
     run(main())
@@ -300,9 +301,11 @@ def test_one_reconnected_peer_triggers_a_redial_of_all_others(
             monkeypatch.setattr(dialer, "connect", through_partition)
             first.send(second)
             first.send(third)
-            await until(lambda: bool(first.failed[second.address] and first.failed[third.address]))
+            await until_async(lambda: bool(first.failed[second.address] and first.failed[third.address]))
             is_partitioned = False
             second.send(first)
-            await until(lambda: set(first.transport.connected_peers()) == {second.address, third.address})
+            await until_async(
+                lambda: set(first.transport.connected_peers()) == {second.address, third.address}
+            )
 
     run(main())

@@ -11,7 +11,8 @@ from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.transport.tcp import PathSample
 from kvgossip.runtime.transport.wan import tuning
 from kvgossip.runtime.transport.wan.tuning import SLOW_HOLD_S, CongestionControl, LinkPolicy, SlowPathDetector
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, has_unsent=False, sending_s=0.0)
 
@@ -82,7 +83,7 @@ def test_open_link_adapts_when_its_path_changes(
             async def state_after_a_frame() -> tuple[bool, str | None, str]:
                 second.received.clear()
                 first.send(second, bytes(1_000))
-                await until(lambda: second.frames == [bytes(1_000)])
+                await until_async(lambda: second.frames == [bytes(1_000)])
                 link = first.transport.links()[second.address]
                 return link.is_compressed, link.congestion_control, link.bbr_error
 

@@ -11,7 +11,8 @@ from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import websocket
 from kvgossip.runtime.transport.websocket import PEER_PATH, PENDING_CONNECTIONS_MAX
-from tests.runtime.peers import LoopbackPeer, until
+from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 
 def test_garbage_instead_of_a_handshake_closes_the_connection(
@@ -34,7 +35,7 @@ def test_garbage_instead_of_a_handshake_closes_the_connection(
                 assert (await outsider.receive()).type in (WSMsgType.CLOSE, WSMsgType.BINARY)
             async with session.get(url) as http_response:
                 assert http_response.status == 404
-            await until(lambda: first.transport.counters()["openings_failed"] >= 5, timeout_s=4)
+            await until_async(lambda: first.transport.counters()["openings_failed"] >= 5)
             assert not first.received
 
     run(main())
@@ -96,10 +97,10 @@ def test_pending_connections_are_bounded(run: Callable[[Coroutine[None, None, No
             ]
             for outsider in outsiders:
                 outsider.setblocking(False)
-            await until(lambda: first.transport.counters()["openings_failed"] >= 36)
-            await until(lambda: sum(map(is_closed, outsiders)) == 36)
+            await until_async(lambda: first.transport.counters()["openings_failed"] >= 36)
+            await until_async(lambda: sum(map(is_closed, outsiders)) == 36)
             second.send(first, b"through")
-            await until(lambda: first.frames == [b"through"])
+            await until_async(lambda: first.frames == [b"through"])
             for outsider in outsiders:
                 outsider.close()
 

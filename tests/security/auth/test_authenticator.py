@@ -14,6 +14,7 @@ from kvgossip.security.auth.authenticator import AuthenticationError, Authentica
 from kvgossip.security.auth.password_hash import PasswordHash
 from kvgossip.security.auth.password_verifier import FREE_ATTEMPTS
 from tests.security.accounts import basic, password, token, write_accounts
+from tests.waiting import until_async
 
 CLIENT_IP = "192.0.2.1"
 OTHER_IP = "192.0.2.2"
@@ -372,12 +373,6 @@ def test_full_queue_does_not_reveal_a_cached_password(
 # -- reloading
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 def run_with_reloading(
     authenticator: Authenticator, scenario: Callable[[], Coroutine[Any, Any, None]]
 ) -> None:
@@ -404,7 +399,7 @@ def test_reload_applies_changes_and_logs_them_in_one_event(
         assert authenticator.is_allowed(ci, Permission(Action.OPERATE))
         lines = path.read_text().replace("write app/", "read app/").partition("account ci")[0]
         path.write_text(lines + "account eve\n")
-        await until(lambda: changed)
+        await until_async(lambda: changed)
         assert not authenticator.is_allowed(ada, Permission(Action.WRITE, "app/x"))
         assert authenticator.is_allowed(ada, Permission(Action.READ, "app/x"))
         assert not authenticator.is_allowed(ci, Permission(Action.OPERATE))
@@ -426,7 +421,7 @@ def test_password_change_invalidates_cached_credentials(authenticator: Authentic
         ada = await authenticator.authenticate(basic("ada", "open sesame"), CLIENT_IP)
         await expect_failure(authenticator, basic("ada", "another one"))
         write_accounts(path, ada=[password("another one"), "write app/"])
-        await until(lambda: changed)
+        await until_async(lambda: changed)
         assert not authenticator.is_allowed(ada, Permission(Action.READ, "app/x"))
         assert authenticator.authenticate_cached(basic("ada", "open sesame"), CLIENT_IP) is None
         assert authenticator.is_allowed(
@@ -448,13 +443,13 @@ def test_invalid_file_keeps_the_previous_accounts(
             path.unlink()
         else:
             path.write_text("nonsense" if problem == "broken" else "")
-        await until(lambda: env.events)
+        await until_async(lambda: env.events)
         seen = len(env.sleeps)
-        await until(lambda: len(env.sleeps) > seen + 20)
+        await until_async(lambda: len(env.sleeps) > seen + 20)
         assert authenticator.authenticate_cached("Bearer secret-token", CLIENT_IP) is not None
         assert authenticator.has_reload_failed
         path.write_text(good)
-        await until(lambda: len(env.events) > 1)
+        await until_async(lambda: len(env.events) > 1)
         assert not authenticator.has_reload_failed
 
     run_with_reloading(authenticator, scenario)
@@ -470,10 +465,10 @@ def test_truncated_file_grants_no_additional_permissions(
         ada = await authenticator.authenticate(basic("ada", "open sesame"), CLIENT_IP)
         truncated = path.read_text().partition("write app/")[0] + last_line
         path.write_text(truncated)
-        await until(lambda: env.events)
+        await until_async(lambda: env.events)
         assert not authenticator.is_allowed(ada, Permission(Action.WRITE, "apple"))
         path.write_text(truncated + "\n")
-        await until(lambda: len(env.events) > 1)
+        await until_async(lambda: len(env.events) > 1)
         assert authenticator.is_allowed(ada, Permission(Action.WRITE, "apple")) == "apple".startswith(
             last_line[6:]
         )
@@ -490,7 +485,7 @@ def test_missing_final_newline_is_otherwise_accepted(
 ) -> None:
     async def scenario() -> None:
         path.write_text(f"account ada\n{password('another one')}\n{last_line}")
-        await until(lambda: env.events)
+        await until_async(lambda: env.events)
 
     run_with_reloading(authenticator, scenario)
     assert [name for name, _ in env.events] == ["accounts-changed"]
@@ -508,7 +503,7 @@ def test_failing_hook_does_not_stop_reloading(authenticator: Authenticator, path
     async def scenario() -> None:
         for count in (1, 3):
             write_accounts(path, **{f"a{index}": [] for index in range(count)})
-            await until(lambda: changed and changed[-1] == count)  # noqa: B023
+            await until_async(lambda: changed and changed[-1] == count)  # noqa: B023
 
     run_with_reloading(authenticator, scenario)
 

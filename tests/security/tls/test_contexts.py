@@ -10,8 +10,8 @@ import pytest
 from kvgossip.security.tls import contexts
 from kvgossip.security.tls.certificate import CertificateFiles
 from kvgossip.security.tls.contexts import ReloadableTls
-from tests.runtime.peers import until
 from tests.security.certificates import write_certificate, write_pair
+from tests.waiting import until_async
 
 
 class EventRecorder:
@@ -40,12 +40,12 @@ def test_certificate_is_reloaded_only_once_its_key_matches(
     async def main() -> None:
         reloading = asyncio.create_task(tls.reload_on_change())
         new_cert.replace(cert)
-        await until(lambda: recorder.names == ["certificate-refused"])
+        await until_async(lambda: recorder.names == ["certificate-refused"])
         assert "the last valid certificate stays in effect" in recorder.events[0][1]
         assert tls.server_context is first
         assert tls.has_reload_failed
         new_key.replace(key)
-        await until(lambda: recorder.names == ["certificate-refused", "certificate-renewed"])
+        await until_async(lambda: recorder.names == ["certificate-refused", "certificate-renewed"])
         assert tls.server_context is not first
         assert not tls.has_reload_failed
         reloading.cancel()
