@@ -15,9 +15,9 @@ from threading import Event, Thread
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client, Response
 from tests.releases.history import Stamp, Write, find_violation
-from tests.releases.nodes import wait_until
 from tests.releases.typed_load import TypedClient
 from tests.releases.visible_state import siblings, target
+from tests.waiting import DEADLINE_S, until
 
 CLIENTS = 3
 PAUSE_S = 0.02
@@ -129,21 +129,21 @@ class Load:
         finally:
             stopped.set()
             for thread in threads:
-                thread.join(30.0)
+                thread.join(DEADLINE_S)
         assert not any(thread.is_alive() for thread in threads), "a client of the load hangs"
 
     def wait_acknowledged(self, nodes: Sequence[NodeProcess], count: int) -> None:
         """Wait until each node has acknowledged ``count`` more writes, and one more of each type."""
         before = [(client, node, client.acknowledged_by(node)) for client in self._typed for node in nodes]
         targets = [self._acknowledged_count(node) + count for node in nodes]
-        wait_until(
+        until(
             lambda: all(
                 self._acknowledged_count(node) >= minimum
                 for node, minimum in zip(nodes, targets, strict=True)
             ),
             f"each node has acknowledged {count} more writes",
         )
-        wait_until(
+        until(
             lambda: all(len(client.acknowledged_by(node) - old) == len(old) for client, node, old in before),
             "each node has acknowledged a write of each type",
         )

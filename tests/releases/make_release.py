@@ -25,15 +25,7 @@ from unittest.mock import patch
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, members, status
-from tests.releases.nodes import (
-    DEADLINE_S,
-    GC_INTERVAL_VARIABLE,
-    Code,
-    MixedCluster,
-    alive,
-    wait_tombstones_collected,
-    wait_until,
-)
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, alive, wait_tombstones_collected
 from tests.releases.redis_values import (
     check_redis_databases,
     check_redis_values,
@@ -42,7 +34,7 @@ from tests.releases.redis_values import (
     write_redis_values,
 )
 from tests.releases.release import RELEASES, Release
-from tests.releases.test_mirror import DESTINATION, PREFIX, STATE_FILE
+from tests.releases.test_data_directory import DESTINATION, PREFIX, STATE_FILE
 from tests.releases.visible_state import (
     KINDS,
     Contents,
@@ -54,6 +46,7 @@ from tests.releases.visible_state import (
     take_reading,
     target,
 )
+from tests.waiting import DEADLINE_S, until
 
 PEER_PORT = 17_701
 TEN_YEARS_S = 315_360_000
@@ -273,7 +266,7 @@ def write_touched(writer: Writer, cluster: MixedCluster) -> None:
     for path, ttl in ttls.items():
         send(two, "POST", f"{path}?ttl={ttl}")
     cluster.wait_converged()
-    wait_until(lambda: call(one, "GET", "/v1/kv/shortened").status == 404, "the last short TTL has passed")
+    until(lambda: call(one, "GET", "/v1/kv/shortened").status == 404, "the last short TTL has passed")
     writer.targets += ttls
 
 
@@ -339,7 +332,7 @@ def write_ttl_histories(writer: Writer, cluster: MixedCluster, code: Code) -> No
     cluster.wait_converged()
     cluster.stop(three)
     touch(one, 1)
-    wait_until(lambda: call(one, "GET", f"{fields}?field=total").status == 404, "the last TTL has passed")
+    until(lambda: call(one, "GET", f"{fields}?field=total").status == 404, "the last TTL has passed")
     add(one, 2)
     touch(one, SOON_S)
     for node in (one, two):
@@ -432,9 +425,9 @@ def write_data(release: Release, directory: Path) -> Contents:
                 write(writer, cluster)
         cluster.stop(gone)
         cluster.nodes.remove(gone)
-        wait_until(lambda: all("gone" not in alive(node) for node in cluster.nodes), "a node has left")
+        until(lambda: all("gone" not in alive(node) for node in cluster.nodes), "a node has left")
         assert call(stopped, "POST", "/v1/cluster/forget/gone").status == 200
-        wait_until(lambda: all("gone" not in members(node) for node in cluster.nodes), "it is forgotten")
+        until(lambda: all("gone" not in members(node) for node in cluster.nodes), "it is forgotten")
         directories = {"stopped": writer.capture(stopped)}
         cluster.stop(stopped)
         write_last(writer, killed)

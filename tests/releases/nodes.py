@@ -2,15 +2,14 @@
 
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
-from tests.faults.calls import call, status, until
+from tests.faults.calls import call, status
+from tests.waiting import DEADLINE_S, until
 
-DEADLINE_S = 60.0
-"""The timeout of every wait. It is generous, because CI machines can be slow."""
 GC_INTERVAL_VARIABLE = f"{TUNING_PREFIX}FRONTIER_INTERVAL_MS"
 """The environment variable that sets the interval of tombstone GC."""
 ERROR_COUNTERS = ("frames_refused", "entries_refused", "internal_errors")
@@ -80,15 +79,15 @@ class MixedCluster:
     def stop(self, node: NodeProcess) -> None:
         """Check a node for errors, and stop it gracefully."""
         check_no_errors([node])
-        assert node.stop() == 0, f"{node.name} did not stop in order; see {node.log}"
+        stop(node)
 
     def wait_converged(self) -> None:
         """Wait until all nodes are ready, know each other's current generation, and report convergence."""
         for node in self.nodes:
             node.wait_ready(DEADLINE_S)
         try:
-            wait_until(lambda: know_each_other(self.nodes), "all nodes know each other")
-            wait_until(lambda: all(reports_converged(node) for node in self.nodes), "all nodes agree")
+            until(lambda: know_each_other(self.nodes), "all nodes know each other")
+            until(lambda: all(reports_converged(node) for node in self.nodes), "all nodes agree")
         finally:  # a rejected message would explain a timeout
             check_no_errors(self.nodes)
 
@@ -103,13 +102,14 @@ class MixedCluster:
             process.wait()
 
 
-def wait_until(condition: Callable[[], object], description: str) -> None:
-    """Wait until ``condition`` is true. Raises ``AssertionError`` on a timeout."""
-    until(condition, description, DEADLINE_S)
+def stop(node: NodeProcess) -> None:
+    """Stop a node gracefully, however long that takes."""
+    node.process.terminate()
+    assert node.process.wait(DEADLINE_S) == 0, f"{node.name} did not stop in order; see {node.log}"
 
 
 def wait_tombstones_collected(nodes: Sequence[NodeProcess]) -> None:
-    wait_until(
+    until(
         lambda: not any(status(node)["retirement"]["waiting"] for node in nodes), "deleted keys are forgotten"
     )
 

@@ -3,7 +3,7 @@
 from redis import Redis
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
-from tests.releases.nodes import DEADLINE_S
+from tests.waiting import DEADLINE_S
 
 BINARY = bytes(range(256))
 NOT_UTF_8 = b"\xff\x00name"

@@ -12,7 +12,7 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
-from tests.releases.nodes import DEADLINE_S, MixedCluster
+from tests.releases.nodes import MixedCluster
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
 from tests.releases.release import CURRENT, FIRST, RELEASES, SECOND, Release, unpack
 from tests.releases.visible_state import (
@@ -27,6 +27,7 @@ from tests.releases.visible_state import (
     take_reading,
     target,
 )
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 

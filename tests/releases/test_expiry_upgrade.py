@@ -9,9 +9,10 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import call, status
-from tests.releases.nodes import DEADLINE_S, GC_INTERVAL_VARIABLE, MixedCluster, know_each_other, wait_until
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, know_each_other, stop
 from tests.releases.redis_values import EXPIRES_MS, connect, redis_flags
 from tests.releases.release import CURRENT, FOURTH
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -44,7 +45,7 @@ def for_each_type(node: NodeProcess, command: str, name: str, *arguments: int) -
 
 def let_expire(node: NodeProcess, name: str) -> None:
     assert all(for_each_type(node, "PEXPIRE", name, BRIEF_MS))
-    wait_until(lambda: not any(totals(node, name)), f"{name} has expired")
+    until(lambda: not any(totals(node, name)), f"{name} has expired")
 
 
 def renew(node: NodeProcess, name: str) -> None:
@@ -140,7 +141,7 @@ def test_a_new_site_keeps_the_old_format_until_it_reaches_its_old_seed(shared: P
         )
         for node in (one, two):
             node.wait_ready(DEADLINE_S)
-        wait_until(lambda: know_each_other([one, two]), "the new nodes know each other")
+        until(lambda: know_each_other([one, two]), "the new nodes know each other")
         add(two, "logins", 1)
         renew(two, "logins")
         cluster.start(old, released, redis_flags())
@@ -175,12 +176,10 @@ def test_0_4_0_serves_neither_a_cluster_nor_a_backup_in_the_new_format(shared: P
         check(cluster, "logins", 1, EXPIRES_MS)
 
         late = cluster.add("late", released)
-        wait_until(lambda: "member-outdated" in one.log.read_text(), "the old member is logged")
-        wait_until(
-            lambda: status(late)["counters"].get("entries_refused", 0) > 2 * len(TYPES), "it has retried"
-        )
+        until(lambda: "member-outdated" in one.log.read_text(), "the old member is logged")
+        until(lambda: status(late)["counters"].get("entries_refused", 0) > 2 * len(TYPES), "it has retried")
         assert call(late, "GET", "/readyz").status == 503
         assert call(late, "GET", "/v1/kv/logins:counter").status == 503
-        assert late.stop() == 0
+        stop(late)
         restart(cluster, late)
         check(cluster, "logins", 1, EXPIRES_MS)

@@ -3,8 +3,9 @@
 import pytest
 
 from kvgossip import Client, Conflict
-from tests.releases.nodes import DEADLINE_S, MixedCluster
+from tests.releases.nodes import MixedCluster
 from tests.releases.release import CURRENT, LAST, THIRD
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 

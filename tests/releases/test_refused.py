@@ -7,9 +7,10 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.runtime.transport.rejection_messages import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
-from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
+from tests.releases.nodes import MixedCluster, alive
 from tests.releases.release import CURRENT, FIRST, SECOND, THIRD, Release
 from tests.releases.test_replaced_node import names
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -31,10 +32,10 @@ def test_old_and_current_nodes_reject_each_other_and_keep_serving(
         nodes = {name: cluster.add(name, codes[name]) for name in (first, dials)}
         for node in nodes.values():
             node.wait_ready(DEADLINE_S)
-        wait_until(lambda: all(rejection_lines(node) for node in nodes.values()), "both logs have the reason")
+        until(lambda: all(rejection_lines(node) for node in nodes.values()), "both logs have the reason")
         counter = "dials" if dials == "new" else "openings_failed"
         attempts = status(nodes["new"])["counters"][counter]
-        wait_until(lambda: status(nodes["new"])["counters"][counter] > attempts + 1, "it is tried again")
+        until(lambda: status(nodes["new"])["counters"][counter] > attempts + 1, "it is tried again")
         assert (
             len(rejection_lines(nodes["new"])) == len(rejection_lines(nodes["new"], "release-refused")) == 1
         )
@@ -58,12 +59,12 @@ def test_leftover_0_2_0_member_does_not_harm_a_current_node(shared: Path, tmp_pa
         cluster.wait_converged()
         new = cluster.add("new", CURRENT)
         new.wait_ready(DEADLINE_S)
-        wait_until(lambda: rejection_lines(new), "the log of the new node names the remedy")
-        wait_until(lambda: call(new, "GET", "/v1/kv/deleted").status == 200, "the new node has the data")
-        wait_until(lambda: "old" in names(new), "the new node has heard of the old one")
+        until(lambda: rejection_lines(new), "the log of the new node names the remedy")
+        until(lambda: call(new, "GET", "/v1/kv/deleted").status == 200, "the new node has the data")
+        until(lambda: "old" in names(new), "the new node has heard of the old one")
         assert call(new, "DELETE", "/v1/kv/deleted").status == 204
         assert call(new, "POST", "/v1/kv/visits?add=1").problem == "old-member"
-        wait_until(lambda: call(old, "GET", "/v1/kv/deleted").status == 404, "0.3.0 has passed the delete on")
+        until(lambda: call(old, "GET", "/v1/kv/deleted").status == 404, "0.3.0 has passed the delete on")
 
         for node in (old, between):
             cluster.stop(node)

@@ -9,8 +9,9 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import WriteLoad, call, check_writes_survive
-from tests.releases.nodes import Code, MixedCluster, wait_until
+from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import CURRENT
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -39,8 +40,8 @@ def test_old_identities_of_a_wiped_node_are_removed_automatically(
                 shutil.rmtree(web.data_dir)
                 cluster.start(web, CURRENT)
                 web.wait_ready()
-            wait_until(lambda: names(new).count("web") > 1, "the predecessors are still known")
-            wait_until(
+            until(lambda: names(new).count("web") > 1, "the predecessors are still known")
+            until(
                 lambda: all(names(node) == ["new", "old", "web"] for node in cluster.nodes),
                 "only the node that is there is a member",
             )
@@ -51,7 +52,7 @@ def test_old_identities_of_a_wiped_node_are_removed_automatically(
 
         web.kill()
         capfd.readouterr()
-        wait_until(lambda: "web has been down" in check_summary(new, capfd), "it is given up")
+        until(lambda: "web has been down" in check_summary(new, capfd), "it is given up")
         assert check_summary(new, capfd) == (
             "not converged: the 2 nodes that responded hold the same data; web has been down for less than 2"
             " minutes: retry, or allow more time with --wait"

@@ -9,17 +9,12 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from tests.faults.calls import call, status
 from tests.releases.load import Load
-from tests.releases.nodes import (
-    DEADLINE_S,
-    GC_INTERVAL_VARIABLE,
-    Code,
-    MixedCluster,
-    wait_tombstones_collected,
-)
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, wait_tombstones_collected
 from tests.releases.redis_values import check_redis_databases, check_redis_values, connect, redis_flags
 from tests.releases.release import CURRENT, FOURTH, LAST, Release, unpack
 from tests.releases.test_data_directory import check_readings, check_rows
 from tests.releases.typed_load import ALL_KINDS, KINDS_WITHOUT_SHARED_TTL
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 

@@ -7,9 +7,10 @@ import pytest
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.faults.calls import put, status
 from tests.middleboxes import Decrypter, running
-from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
+from tests.releases.nodes import Code, MixedCluster, know_each_other
 from tests.releases.release import CURRENT, THIRD, Release
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -91,7 +92,7 @@ def test_a_link_with_0_3_0_is_bound_to_the_certificate_alone(
         with running([relay]), MixedCluster("tls", tmp_path, tmp_path / "secret") as other:
             second = other.add("b", dialer, flags=("--seeds", relay.address))
             second.wait_ready(DEADLINE_S)
-            wait_until(lambda: know_each_other([first, second]), "they have met through the relay")
+            until(lambda: know_each_other([first, second]), "they have met through the relay")
             assert b"kvgossip" in relay.seen
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.faults.calls import call, has_key, members, put, status
-from tests.releases.nodes import MixedCluster, wait_until
+from tests.releases.nodes import MixedCluster
 from tests.releases.release import CURRENT, RELEASES
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -46,7 +47,7 @@ def test_writes_of_either_version_reach_every_zone(
         keys_of_b = [key for node in b for key in write(node, "partitioned", BULK_KEYS)]
         wait_replicated(a, keys_of_a)
         wait_replicated(b, keys_of_b)
-        wait_until(lambda: are_down(a, b) and are_down(b, a), "the zones declare each other down")
+        until(lambda: are_down(a, b) and are_down(b, a), "the zones declare each other down")
         assert not has_key(a[0], keys_of_b[0])
         assert not has_key(b[0], keys_of_a[0])
 
@@ -65,9 +66,7 @@ def write(node: NodeProcess, phase: str, count: int) -> list[str]:
 
 
 def wait_replicated(nodes: Sequence[NodeProcess], keys: Sequence[str]) -> None:
-    wait_until(
-        lambda: all(has_key(node, key) for key in keys for node in nodes), f"all have {keys[0]} and others"
-    )
+    until(lambda: all(has_key(node, key) for key in keys for node in nodes), f"all have {keys[0]} and others")
 
 
 def partition(some: Sequence[NodeProcess], others: Sequence[NodeProcess]) -> None:
