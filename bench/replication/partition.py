@@ -203,6 +203,7 @@ class _Containers(_Processes):
     @asynccontextmanager
     async def open(self, progress: Progress) -> AsyncIterator[Cluster]:
         from tests.docker import cluster, engine
+        from tests.waiting import until
 
         progress.begin(f"Starting {self.node_count} containers")
         variables = {f"{TUNING_PREFIX}{name.upper()}": value for name, value in self.tuning.items()}
@@ -214,7 +215,7 @@ class _Containers(_Processes):
             cleanup.callback(containers.down)
             apis = containers.up_count(self.node_count)
             for api in apis.values():
-                cluster.wait_until(api.is_ready, "every container is ready")
+                until(api.is_ready, "every container is ready")
             nodes = clients_of(Nodes(",".join(api.address for api in apis.values())))
             cleanup.callback(close_all, nodes)
             partition = _PacketFilter(

@@ -1,8 +1,7 @@
 """Runs the cluster of docker/compose.yaml as a separate Compose project, and waits for its states."""
 
 import os
-import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -10,30 +9,14 @@ from typing import Final
 from kvgossip.cli.local_cluster import free_addresses
 from tests.docker.api import Api, NoResponse
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run
+from tests.waiting import until
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
 PROJECT_PREFIX: Final = "kvgossiptest"
-WAIT_S = 60.0
-_POLL_S = 0.05
-
-
-def wait_until(
-    condition: Callable[[], bool], description: str, timeout_s: float = WAIT_S, *, poll_s: float = _POLL_S
-) -> float:
-    """Poll until ``condition`` is true, treating no response as false. Return the elapsed seconds."""
-    started_s = time.monotonic()
-    while True:
-        try:
-            if condition():
-                return time.monotonic() - started_s
-        except NoResponse:
-            pass
-        assert time.monotonic() - started_s < timeout_s, f"{description}: not within {timeout_s:g} s"
-        time.sleep(poll_s)
 
 
 def wait_value(api: Api, key: str, value: str) -> None:
-    wait_until(lambda: api.value(key) == value, f"{key} reads as {value!r}")
+    until(lambda: api.value(key) == value, f"{key} reads as {value!r}", ignoring=NoResponse)
 
 
 def is_converged(apis: Sequence[Api]) -> bool:
@@ -140,24 +123,30 @@ class Cluster:
 
     def wait_ready(self, *names: str) -> None:
         for name in names or NODES:
-            wait_until(self.api(name).is_ready, f"{name} is ready")
+            until(self.api(name).is_ready, f"{name} is ready")
 
-    def wait_converged(self, *, extra: int = 0) -> float:
+    def wait_converged(self, *, extra: int = 0) -> None:
         """Wait until all nodes see each other as alive and have the same data."""
         apis = [*self.apis().values(), *(self.extra_apis() if extra else ())]
-        return wait_until(
-            lambda: is_formed_and_converged(apis), f"{len(apis)} nodes are one cluster and hold the same"
+        until(
+            lambda: is_formed_and_converged(apis),
+            f"{len(apis)} nodes are one cluster and hold the same",
+            ignoring=NoResponse,
         )
 
     def wait_state(self, name: str, state: str, *, seen_by: Iterable[str]) -> None:
         for other in seen_by:
             api = self.api(other)
-            wait_until(partial(_has_name, api, name, state), f"{other} sees that {name} is {state}")
+            until(
+                partial(_has_name, api, name, state),
+                f"{other} sees that {name} is {state}",
+                ignoring=NoResponse,
+            )
 
     def wait_healthy(self, name: str) -> None:
         """Wait until the container's health check passes."""
         command = ("docker", "inspect", "--format", "{{.State.Health.Status}}", self.container(name))
-        wait_until(lambda: run(*command).strip() == "healthy", f"{name} is healthy")
+        until(lambda: run(*command).strip() == "healthy", f"{name} is healthy", pause_s=0.5)
 
     def recover(self) -> None:
         """Undo the previous test's faults: start all nodes, heal partitions, and wait for convergence."""

@@ -11,10 +11,11 @@ from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
+from tests.waiting import DEADLINE_S
+
 ROOT = Path(__file__).parents[2]
 DOCKER = ROOT / "docker"
 IMAGE = "kvgossip-tested"
-COMMAND_TIMEOUT_S = 120.0
 BUILD_TIMEOUT_S = 600.0
 
 
@@ -33,7 +34,7 @@ def need_engine() -> None:
     if shutil.which("docker") is None:
         cannot_run("docker is not installed")
     result = subprocess.run(
-        ["docker", "info"], capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+        ["docker", "info"], capture_output=True, text=True, timeout=DEADLINE_S, check=False
     )
     if result.returncode:
         cannot_run(f"no Docker engine answers: {result.stderr.strip()}")
@@ -54,9 +55,7 @@ def find_compose() -> tuple[str, ...] | None:
     for command in candidates:
         if shutil.which(command[0]) is None:
             continue
-        result = subprocess.run(
-            [*command, "version"], capture_output=True, timeout=COMMAND_TIMEOUT_S, check=False
-        )
+        result = subprocess.run([*command, "version"], capture_output=True, timeout=DEADLINE_S, check=False)
         if result.returncode == 0:
             return command
     return None
@@ -65,7 +64,7 @@ def find_compose() -> tuple[str, ...] | None:
 def run(
     *command: object,
     env: Mapping[str, str] | None = None,
-    timeout_s: float = COMMAND_TIMEOUT_S,
+    timeout_s: float = DEADLINE_S,
 ) -> str:
     """The stdout of a command that must end with 0."""
     result = attempt(*command, env=env, timeout_s=timeout_s)
@@ -76,7 +75,7 @@ def run(
 def attempt(
     *command: object,
     env: Mapping[str, str] | None = None,
-    timeout_s: float = COMMAND_TIMEOUT_S,
+    timeout_s: float = DEADLINE_S,
 ) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [str(part) for part in command],

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from tests.docker.api import Api, NoResponse
-from tests.docker.cluster import wait_until
+from tests.waiting import DEADLINE_S, until
 
 WRITERS = 4
 _RETRY_S = 5.0
@@ -31,7 +31,7 @@ class Load:
     def wait_writes(self, more: int) -> None:
         """Wait until ``more`` additional writes are acknowledged."""
         count = self.writes + more
-        wait_until(lambda: self.writes >= count, f"{more} more writes are acknowledged")
+        until(lambda: self.writes >= count, f"{more} more writes are acknowledged")
 
     def expect(self, key: str, found: str | None) -> None:
         """Raise unless ``found`` was acknowledged last, or came later and may have taken effect."""
@@ -56,7 +56,7 @@ def load(apis: Sequence[Api], prefix: str, *, retries: bool = True) -> Iterator[
     finally:
         state.stop.set()
         for thread in threads:
-            thread.join(30.0)
+            thread.join(DEADLINE_S)
 
 
 def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.cluster import wait_until
 from tests.docker.engine import attempt, run
+from tests.waiting import until
 
 pytestmark = pytest.mark.docker
 
@@ -56,7 +56,7 @@ def test_volume_that_is_read_only_is_reported(image: str, tmp_path: Path) -> Non
 
 def test_port_that_is_taken_is_reported(image: str, cleanup: ExitStack) -> None:
     first = _start(image, cleanup)
-    wait_until(lambda: _responds(first), "the first node answers")
+    until(lambda: _responds(first), "the first node answers")
     for variable, message in (
         ("KVGOSSIP_PEER_LISTEN=:7702", "listen :7700 cannot be used: Address already in use"),
         ("KVGOSSIP_LISTEN=:7703", "peer-listen :7701 cannot be used: Address already in use"),
@@ -72,11 +72,11 @@ def test_a_seed_that_cannot_be_reached_is_waited_for(image: str, cleanup: ExitSt
     run("docker", "network", "create", "--internal", network)
     cleanup.callback(run, "docker", "network", "rm", network)
     early = _start(image, cleanup, "--network", network, "--env", "KVGOSSIP_SEEDS=late:7701")
-    wait_until(lambda: _responds(early), "a node without its seed answers")
-    wait_until(lambda: "seed-unresolved" in _log(early), "it says that the seed does not resolve")
+    until(lambda: _responds(early), "a node without its seed answers")
+    until(lambda: "seed-unresolved" in _log(early), "it says that the seed does not resolve")
     late = _start(image, cleanup, "--network", network, "--network-alias", "late")
-    wait_until(lambda: len(_members(early)) == 2, "the early node knows the late one")
-    wait_until(lambda: len(_members(late)) == 2, "and the late one the early one")
+    until(lambda: len(_members(early)) == 2, "the early node knows the late one")
+    until(lambda: len(_members(late)) == 2, "and the late one the early one")
     assert _log(early).count("seed-unresolved") == 1
 
 

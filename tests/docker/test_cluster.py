@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.api import TIMEOUT_S
-from tests.docker.cluster import NODES, Cluster, is_formed_and_converged, wait_until, wait_value
+from tests.docker.api import NoResponse
+from tests.docker.cluster import NODES, Cluster, is_formed_and_converged, wait_value
 from tests.docker.engine import DOCKER, attempt, inspect, run
 from tests.resp.port import Client
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.docker
 
@@ -24,7 +25,7 @@ def test_write_to_any_node_is_readable_on_all(cluster: Cluster) -> None:
 
 def test_redis_write_is_readable_on_all_nodes(cluster: Cluster) -> None:
     def call(name: str, command: str) -> object:
-        connection = socket.create_connection(("127.0.0.1", cluster.redis_ports[name]), TIMEOUT_S)
+        connection = socket.create_connection(("127.0.0.1", cluster.redis_ports[name]), DEADLINE_S)
         with closing(Client(connection)) as client:
             return client(command)
 
@@ -94,7 +95,7 @@ def test_nodes_that_share_a_secret_are_a_cluster_of_their_own(image: str, tmp_pa
     try:
         with_secret.up("n1", "n2")
         apis = [with_secret.api("n1"), with_secret.api("n2")]
-        wait_until(lambda: is_formed_and_converged(apis), "both are one cluster")
+        until(lambda: is_formed_and_converged(apis), "both are one cluster", ignoring=NoResponse)
         log = attempt("docker", "logs", with_secret.container("n1")).stderr
         assert "node-started" in log
         assert "secret-is-default" not in log
@@ -102,7 +103,7 @@ def test_nodes_that_share_a_secret_are_a_cluster_of_their_own(image: str, tmp_pa
         outsider = run(
             *("docker", "run", "--detach", "--network", network, "--network-alias", "peers", *joining, image)
         ).strip()
-        wait_until(lambda: "secret-differs" in attempt("docker", "logs", outsider).stderr, "it is refused")
+        until(lambda: "secret-differs" in attempt("docker", "logs", outsider).stderr, "it is refused")
         assert is_formed_and_converged(apis)
     finally:
         if outsider:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.docker.cluster import wait_until
 from tests.docker.engine import ROOT, attempt, base_image, image_bytes, inspect, memory_mib, run
+from tests.waiting import until
 
 pytestmark = pytest.mark.docker
 
@@ -55,7 +55,7 @@ def test_the_image_can_import_from_redis(image: str) -> None:
 
 def test_a_hardened_container_runs_lua_scripts(start: Start) -> None:
     container = start("--env", "KVGOSSIP_REDIS_LISTEN=127.0.0.1:6379")
-    wait_until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers")
     program = "import redis; print(redis.Redis('127.0.0.1').eval('return 6 * 7', 0))"
     assert run("docker", "exec", container, "python", "-c", program).strip() == "42"
 
@@ -79,7 +79,7 @@ def test_image_metadata_is_complete(image: str) -> None:
 
 def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> None:
     container = start()
-    wait_until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers")
     status = run("docker", "exec", container, "cat", "/proc/1/status")
     assert "Uid:\t10001\t10001\t10001\t10001" in status
     assert "CapEff:\t0000000000000000" in status
@@ -90,7 +90,7 @@ def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> N
 
 def test_the_health_check_is_quick_and_turns_healthy(start: Start) -> None:
     container = start("--health-interval", "1s")
-    wait_until(lambda: _health(container) == "healthy", "the health check says healthy")
+    until(lambda: _health(container) == "healthy", "the health check says healthy")
     started_s = time.monotonic()
     run("docker", "exec", container, "kvgossip", "status", "-o", "plain")
     assert time.monotonic() - started_s < HEALTH_S_MAX
@@ -104,20 +104,20 @@ def test_the_health_check_is_quick_and_turns_healthy(start: Start) -> None:
 
 def test_the_health_check_fails_for_a_node_that_is_frozen(start: Start) -> None:
     container = start("--health-interval", "1s", "--health-retries", "1")
-    wait_until(lambda: _health(container) == "healthy", "the health check says healthy")
+    until(lambda: _health(container) == "healthy", "the health check says healthy")
     run("kill", "-STOP", run("docker", "inspect", "--format", "{{.State.Pid}}", container).strip())
-    wait_until(lambda: _health(container) == "unhealthy", "the health check says unhealthy")
+    until(lambda: _health(container) == "unhealthy", "the health check says unhealthy")
 
 
 def test_an_idle_container_holds_at_most_70_mib(start: Start) -> None:
     container = start()
-    wait_until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers")
     assert memory_mib(container) <= IDLE_MIB_MAX
 
 
 def test_sigterm_stops_a_node_gracefully(start: Start) -> None:
     container = start()
-    wait_until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers")
     started_s = time.monotonic()
     run("docker", "stop", "--time", "30", container)
     assert time.monotonic() - started_s < STOP_S_MAX

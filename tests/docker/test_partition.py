@@ -7,9 +7,10 @@ from itertools import cycle
 import pytest
 
 from tests.docker.api import Api
-from tests.docker.cluster import NODES, Cluster, wait_until, wait_value
+from tests.docker.cluster import NODES, Cluster, wait_value
 from tests.docker.engine import DOCKER, attempt, run
 from tests.docker.load import load
+from tests.waiting import until
 
 pytestmark = pytest.mark.docker
 
@@ -79,7 +80,7 @@ def test_one_way_partition_does_not_stop_replication(cluster: Cluster) -> None:
         cluster.api("n2").put(f"one-way/back/{number}", "to n1")
     wait_value(cluster.api("n2"), "one-way/19", "to n2")
     wait_value(cluster.api("n1"), "one-way/back/19", "to n1")
-    wait_until(lambda: "(0 packets" not in cluster.partition("status"), "packets were dropped")
+    until(lambda: "(0 packets" not in cluster.partition("status"), "packets were dropped")
     (dropping,) = (line for line in cluster.partition("status").splitlines() if "drops packets from" in line)
     assert dropping.startswith("n2: drops packets from n1 (")
 

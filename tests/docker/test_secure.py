@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.api import TIMEOUT_S
-from tests.docker.cluster import Cluster, wait_until
+from tests.docker.cluster import Cluster
 from tests.docker.engine import attempt, run
 from tests.resp.port import Client
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.docker
 
@@ -31,7 +31,7 @@ def secure(image: str) -> Iterator[Cluster]:
         cluster.api("n1").put("older", "kept")
         cluster.variant = ""
         cluster.compose("up", "-d", "--no-build", *NODES)
-        wait_until(lambda: _is_converged(cluster), "all nodes are one cluster")
+        until(lambda: _is_converged(cluster), "all nodes are one cluster")
         yield cluster
     finally:
         cluster.down()
@@ -78,9 +78,9 @@ def test_data_from_before_security_was_enabled_is_kept(secure: Cluster, curl: Cu
 
 def test_curl_on_this_machine_and_commands_in_a_container_see_the_same(secure: Cluster, curl: Curl) -> None:
     assert curl("n1", "/v1/kv/greeting", "-X", "PUT", "-d", "hello") == (201, "")
-    wait_until(lambda: _exec(secure, "n2", "kvgossip get greeting").strip() == "hello", "n2 has it")
+    until(lambda: _exec(secure, "n2", "kvgossip get greeting").strip() == "hello", "n2 has it")
     _exec(secure, "n2", "kvgossip set greeting goodbye")
-    wait_until(lambda: curl("n3", "/v1/kv/greeting") == (200, "goodbye"), "n3 has it")
+    until(lambda: curl("n3", "/v1/kv/greeting") == (200, "goodbye"), "n3 has it")
 
 
 def test_requests_without_a_token_or_tls_are_rejected(secure: Cluster, curl: Curl) -> None:
@@ -94,7 +94,7 @@ def test_requests_without_a_token_or_tls_are_rejected(secure: Cluster, curl: Cur
 
 def test_the_redis_port_uses_the_same_certificate_and_accounts(secure: Cluster, curl: Curl) -> None:
     tls = ssl.create_default_context(cadata=_exec(secure, "n1", "cat /etc/kvgossip/ca.pem"))
-    connection = socket.create_connection(("127.0.0.1", secure.redis_ports["n2"]), TIMEOUT_S)
+    connection = socket.create_connection(("127.0.0.1", secure.redis_ports["n2"]), DEADLINE_S)
     with closing(Client(tls.wrap_socket(connection, server_hostname="127.0.0.1"))) as client:
         assert client("GET older").startswith("NOAUTH")
         assert client("AUTH", curl.token) == "OK"
@@ -107,13 +107,13 @@ def test_new_account_has_its_permissions_on_every_node(secure: Cluster, curl: Cu
     )
     token = output.split()[-1]
     for node in NODES:
-        wait_until(lambda node=node: curl(node, "/v1/kv/app/x", token=token)[0] == 404, f"{node} knows it")
+        until(lambda node=node: curl(node, "/v1/kv/app/x", token=token)[0] == 404, f"{node} knows it")
         assert curl(node, "/v1/kv/older", token=token)[0] == 403
 
 
 def test_a_further_node_joins_with_the_same_certificate(secure: Cluster, curl: Curl) -> None:
     secure.compose("--profile", "scale", "up", "-d", "--no-build", "--no-recreate", "node")
-    wait_until(lambda: _is_converged(secure, extra=1), "it is a member")
+    until(lambda: _is_converged(secure, extra=1), "it is a member")
     assert _exec(secure, "node", "kvgossip get older").strip() == "kept"
 
 

@@ -11,8 +11,8 @@ from typing import Any
 from urllib.parse import quote
 
 from kvgossip.cli.local_cluster import NodeProcess
+from tests.waiting import DEADLINE_S
 
-CALL_TIMEOUT_S = 10.0
 ACKNOWLEDGED = (201, 204)
 
 
@@ -34,7 +34,7 @@ class Response:
 class Client:
     """A keep-alive connection to a node. Raises ``OSError`` or ``HTTPException`` if it is down."""
 
-    def __init__(self, node: NodeProcess, timeout_s: float = CALL_TIMEOUT_S) -> None:
+    def __init__(self, node: NodeProcess, timeout_s: float = DEADLINE_S) -> None:
         self._connection = HTTPConnection(node.api, timeout=timeout_s)
 
     def call(
@@ -166,11 +166,10 @@ class WriteLoad:
         self._stopped.set()
         self.join()
 
-    def join(self, timeout_s: float = 30.0) -> None:
+    def join(self) -> None:
         """Wait until the threads end: when the block is left, or when the node no longer answers."""
-        deadline_s = time.monotonic() + timeout_s
         for worker in self._workers:
-            worker.join(max(0.0, deadline_s - time.monotonic()))
+            worker.join(DEADLINE_S)
             assert not worker.is_alive(), "a client of the load hangs"
 
     def _work(self, worker: int) -> None:

@@ -7,10 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.faults.calls import until
 from tests.faults.virtual_hosts import Machine
-
-COMMAND_TIMEOUT_S = 90.0
+from tests.waiting import DEADLINE_S, until
 
 
 @dataclass(slots=True)
@@ -24,7 +22,7 @@ class BackgroundCommand:
     def output(self) -> str:
         return self.log.read_text(errors="replace")
 
-    def wait_for(self, text: str, timeout_s: float = 60.0) -> None:
+    def wait_for(self, text: str) -> None:
         """Wait until it has printed ``text``. Fails if it ends without that."""
 
         def has_printed() -> bool:
@@ -32,12 +30,12 @@ class BackgroundCommand:
             assert text in self.output or not has_ended, f"it ended without {text!r}:\n{self.output}"
             return text in self.output
 
-        until(has_printed, f"{text!r} is printed in {self.log}", timeout_s)
+        until(has_printed, f"{text!r} is printed in {self.log}")
 
     def terminate(self) -> int:
         """SIGTERM, and wait. Returns the exit code."""
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(COMMAND_TIMEOUT_S)
+        return self.process.wait(DEADLINE_S)
 
 
 def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
@@ -48,7 +46,7 @@ def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
         env=machine.environment,
         capture_output=True,
         text=True,
-        timeout=COMMAND_TIMEOUT_S,
+        timeout=DEADLINE_S,
     )
 
 

@@ -6,8 +6,9 @@ from random import Random
 from threading import Event, Thread
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, Client, Response, until
+from tests.faults.calls import ACKNOWLEDGED, Client, Response
 from tests.releases.visible_state import siblings
+from tests.waiting import DEADLINE_S, until
 
 TRIES_MAX = 200
 """The maximum number of attempts per request, each on a random node."""
@@ -40,7 +41,7 @@ class FailoverLoad:
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
         for worker in self._workers:
-            worker.join(30.0)
+            worker.join(DEADLINE_S)
             assert not worker.is_alive(), "a client of the load hangs"
 
     def wait_for_writes(self, count: int) -> None:

@@ -37,6 +37,7 @@ from tests.faults.hostile_frames import (
 from tests.faults.memory import MemoryWatch
 from tests.faults.raw_peer import RawPeer, cluster_secret
 from tests.hypothesis_inputs import seeded_examples
+from tests.waiting import DEADLINE_S
 
 READ_S_MAX = 5.0
 GROWN_BYTES_MAX = 64 << 20
@@ -208,7 +209,7 @@ def main() -> None:
     with LocalCluster(1) as cluster:
         node = cluster.nodes[0]
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         fuzzer = fuzz(
             node, seconds=arguments.seconds, examples=arguments.examples, rng_seed=arguments.rng_seed
         )

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.conftest import cannot_run, need
+from tests.waiting import DEADLINE_S
 
 WRITES = "write,pwrite64,writev,sendto,sendmsg"
 SYNCS = "fdatasync,fsync,sync_file_range"
@@ -59,7 +60,7 @@ def injecting(node: NodeProcess, fault: str) -> Iterator[None]:
         yield
     finally:
         tracer.terminate()  # detaches from the node
-        tracer.communicate(timeout=10)
+        tracer.communicate(timeout=DEADLINE_S)
 
 
 @dataclass(frozen=True, slots=True)

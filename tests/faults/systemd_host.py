@@ -16,11 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.docs.markdown import ROOT
-from tests.faults.calls import until
 from tests.faults.conftest import cannot_run, need
+from tests.waiting import DEADLINE_S, until
 
-BOOT_S = 120.0
-COMMAND_S = 180.0
 ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root")
 PROGRAM_PATHS = (str(ROOT), sys.prefix, sys.base_prefix)
 """The checkout and its Python. A machine has them at the same paths, wherever they are."""
@@ -108,7 +106,7 @@ class SystemdHost:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=COMMAND_S,
+            timeout=DEADLINE_S,
             check=False,
         )
 
@@ -201,6 +199,6 @@ def _wait_booted(name: str, outer: subprocess.Popen[bytes], console: Path) -> Sy
 
     machines: list[SystemdHost] = []
     with suppress(AssertionError):
-        until(has_booted, "systemd has started", BOOT_S)
+        until(has_booted, "systemd has started")
         return machines[0]
     raise AssertionError(f"systemd did not start:\n{console.read_text()}")

@@ -12,6 +12,7 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.faults
 
@@ -97,7 +98,7 @@ def node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> NodeProc
     )  # else silent clients stay for two minutes
     node = make_cluster(1).nodes[0]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     assert put(node, "k", "v").status == 201
     assert put(node, "big", "v" * 100_000).status == 201
     return node

@@ -18,6 +18,7 @@ from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from kvgossip.runtime.memory_limit import memory_groups, read_memory_limit
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.resp.port import Client
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.faults
 
@@ -26,7 +27,6 @@ MB = 1_000_000
 WATCHERS = 1_000
 WARM_VALUES, WARM_VALUE_BYTES = 1_600, 100_000
 """More than the largest block cache that a node chooses."""
-TIMEOUT_S = 120
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def many_files() -> Iterator[None]:
 
 
 def send_request(node: NodeProcess, method: str, target: str, body: bytes | None = None) -> bytes:
-    with closing(HTTPConnection(node.api, timeout=TIMEOUT_S)) as connection:
+    with closing(HTTPConnection(node.api, timeout=DEADLINE_S)) as connection:
         connection.request(method, target, body)
         response = connection.getresponse()
         assert response.status < 300
@@ -71,7 +71,7 @@ def send_request(node: NodeProcess, method: str, target: str, body: bytes | None
 
 def send(node: NodeProcess, request_line: str, rest: bytes = b"\r\n") -> socket.socket:
     host, _, port = node.api.rpartition(":")
-    client = socket.create_connection((host, int(port)), timeout=TIMEOUT_S)
+    client = socket.create_connection((host, int(port)), timeout=DEADLINE_S)
     client.sendall(f"{request_line} HTTP/1.1\r\nHost: {node.api}\r\n".encode() + rest)
     return client
 
@@ -90,7 +90,7 @@ def read_values(clients: list[socket.socket]) -> None:
         for client in clients:
             selector.register(client, selectors.EVENT_READ, [0])
         while selector.get_map():
-            ready = selector.select(TIMEOUT_S)
+            ready = selector.select(DEADLINE_S)
             assert ready, "the watchers get nothing more"
             for key, _ in ready:
                 data = os.read(key.fd, 1 << 20)
@@ -106,7 +106,7 @@ def test_a_node_of_256_mb_survives_a_thousand_watchers_and_broken_uploads(
     (node,) = make_cluster(1).nodes
     node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
     node.start()
-    node.wait_ready(TIMEOUT_S)
+    node.wait_ready(DEADLINE_S)
     assert read_memory_limit(Path(f"/proc/{node.process.pid}")) == pytest.approx(LIMIT_BYTES, abs=1 << 16)
     for number in range(WARM_VALUES):
         send_request(node, "PUT", f"/v1/kv/warm/{number}", os.urandom(WARM_VALUE_BYTES))
@@ -133,10 +133,10 @@ def test_a_node_of_256_mb_serves_large_redis_reads_and_transactions(
     node.command[:0] = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(cgroup / "cgroup.procs")]
     node.command += ["--redis-listen", address]
     node.start()
-    node.wait_ready(TIMEOUT_S)
+    node.wait_ready(DEADLINE_S)
 
     def last_reply(commands: list) -> list:
-        with closing(Client(socket.create_connection((host, int(port)), timeout=TIMEOUT_S))) as client:
+        with closing(Client(socket.create_connection((host, int(port)), timeout=DEADLINE_S))) as client:
             return client.pipeline(*commands)[-1]
 
     for first in range(0, 500, 20):

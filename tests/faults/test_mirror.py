@@ -15,13 +15,12 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.remote.current_values import read_range
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.model.ids import CLIENT_KINDS
-from tests.faults.calls import call, converged, until
+from tests.faults.calls import call, converged
 from tests.faults.conftest import MakeCluster
 from tests.middleboxes import CHUNK_BYTES, Tap, running
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
-
-TIMEOUT_S = 120
 
 
 class Link(Tap):
@@ -73,7 +72,6 @@ class Workload:
         until(
             lambda: call(alive(self.destinations)[0], "GET", marker).status == 200,
             "the write is mirrored",
-            TIMEOUT_S,
         )
 
     def is_mirrored(self) -> bool:
@@ -101,12 +99,11 @@ def contents(node: NodeProcess, prefix: str) -> dict[bytes, object]:
 def wait_until_formed(nodes: Sequence[NodeProcess]) -> None:
     """Replicate a first write. Until then, a ready node may still bootstrap or change its cluster ID."""
     for node in nodes:
-        node.wait_ready(TIMEOUT_S)
-    until(lambda: call(nodes[0], "DELETE", "/v1/kv/first").status == 204, "a write is accepted", TIMEOUT_S)
+        node.wait_ready(DEADLINE_S)
+    until(lambda: call(nodes[0], "DELETE", "/v1/kv/first").status == 204, "a write is accepted")
     until(
         lambda: converged(nodes) and all(call(node, "GET", "/readyz").body == b"ok\n" for node in nodes),
         "the cluster has formed",
-        TIMEOUT_S,
     )
 
 
@@ -148,16 +145,16 @@ def test_prefixes_end_equal_after_crashes_and_a_cut_link(make_cluster: MakeClust
                 workload.write_burst()
                 workload.wait_for_progress()
                 node.start()
-                node.wait_ready(TIMEOUT_S)
+                node.wait_ready(DEADLINE_S)
 
             for link in links:
                 link.is_cut = True
             workload.write_burst()
-            until(lambda: all(link.dropped_count for link in links), "both links were tried", TIMEOUT_S)
+            until(lambda: all(link.dropped_count for link in links), "both links were tried")
             assert not workload.is_mirrored()
             for link in links:
                 link.is_cut = False
-            until(workload.is_mirrored, "the prefixes are equal", TIMEOUT_S)
+            until(workload.is_mirrored, "the prefixes are equal")
     for node in destination.nodes:
         for counter in ("kv/app/total", "map/app/m?field=total"):
             assert int(call(node, "GET", f"/v1/{counter}").body) == workload.total

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvgossip.cli.local_cluster import _environment
-from tests.faults.calls import until
 from tests.faults.conftest import cannot_run, need
+from tests.waiting import DEADLINE_S, until
 
 _HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
 HOME_NAT = ("192.168.1.10",) * 3
@@ -67,7 +67,7 @@ class Machine:
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run a command here, as a person on this machine would."""
         return subprocess.run(
-            self.command(*arguments), capture_output=True, text=True, env=self.environment, timeout=30
+            self.command(*arguments), capture_output=True, text=True, env=self.environment, timeout=DEADLINE_S
         )
 
     def events(self, name: str) -> list[dict[str, str]]:
@@ -117,7 +117,7 @@ def converged(virtual_hosts: Sequence[Machine]) -> None:
             assert machine.process.poll() is None, (machine.directory / "log").read_text()[-1_000:]
             return not {expected, expected_of_release}.isdisjoint(machine.run("check").stdout.splitlines())
 
-        until(agrees, expected, 60, pause_s=0.3)  # each poll starts a process
+        until(agrees, expected, pause_s=0.3)  # each poll starts a process
 
 
 def _connect(

@@ -8,7 +8,7 @@ import struct
 import sys
 from pathlib import Path
 
-from tests.docker.cluster import wait_until
+from tests.waiting import DEADLINE_S, until
 
 FRESH_S = 28
 """Of the 30 s for which ``cluster.sh`` caches a record."""
@@ -20,7 +20,7 @@ def remaining_ttl_s(name: str) -> int:
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     query = struct.pack(">6H", 1, 0x0100, 1, 0, 0, 0) + labels + struct.pack(">BHH", 0, 1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as connection:
-        connection.settimeout(30.0)
+        connection.settimeout(DEADLINE_S)
         connection.sendto(query, (server, 53))
         response = connection.recv(4_096)
     if response[6:8] == b"\0\0":
@@ -30,4 +30,4 @@ def remaining_ttl_s(name: str) -> int:
 
 
 if __name__ == "__main__":
-    wait_until(lambda: remaining_ttl_s(sys.argv[1]) >= FRESH_S, "the record is freshly cached", 120.0)
+    until(lambda: remaining_ttl_s(sys.argv[1]) >= FRESH_S, "the record is freshly cached")

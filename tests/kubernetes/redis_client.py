@@ -10,14 +10,13 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.resp.port import Client
-
-_TIMEOUT_S = 30.0
+from tests.waiting import DEADLINE_S
 
 
 def _main(host: str, *commands: str) -> None:
     tls = ssl.create_default_context(cafile="tls/ca.pem")
     for command in commands:
-        connection = socket.create_connection((host, 6379), _TIMEOUT_S)
+        connection = socket.create_connection((host, 6379), DEADLINE_S)
         with closing(Client(tls.wrap_socket(connection, server_hostname=host))) as client:
             assert client("AUTH", Path("token").read_text().strip()) == "OK"
             print(repr(client(command)))

@@ -10,10 +10,10 @@ import sys
 
 import pytest
 
-from tests.docker.cluster import wait_until
 from tests.kubernetes.application import Response, application
-from tests.kubernetes.cluster import TIMEOUT_S, Cluster
+from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.page import commands
+from tests.waiting import until
 
 pytestmark = pytest.mark.kubernetes
 
@@ -100,7 +100,7 @@ def lose_a_volume_and_restart_all(cluster: Cluster) -> None:
         ready = {pod["metadata"]["uid"] for pod in pods if is_ready(pod["status"].get("conditions", ()))}
         return len(ready - old_pods) == len(PODS)
 
-    wait_until(are_all_replaced, "five new pods are Ready", TIMEOUT_S, poll_s=1.0)
+    until(are_all_replaced, "five new pods are Ready", pause_s=1.0)
     cluster.kvgossip("kvgossip-0", GATE)
 
 

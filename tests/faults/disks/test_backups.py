@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status, until
+from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.faults
 def kvgossip(*argv: object) -> str:
     """Run a command that succeeds, and return what it prints."""
     command = [sys.executable, "-m", "kvgossip", *map(str, argv)]
-    process = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    process = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
     assert process.returncode == 0, process.stderr
     return process.stdout
 
@@ -36,7 +37,7 @@ def delete(node: NodeProcess, path: str) -> None:
 
 
 def wait_converged(nodes: list[NodeProcess]) -> None:
-    until(partial(converged, nodes), "all nodes agree", 30.0)
+    until(partial(converged, nodes), "all nodes agree")
 
 
 def restore(backup: Path, node: NodeProcess) -> None:
@@ -47,7 +48,7 @@ def restore(backup: Path, node: NodeProcess) -> None:
     shutil.rmtree(node.data_dir, ignore_errors=True)
     kvgossip("restore", backup, "--into", node.data_dir)
     node.start()
-    node.wait_ready(60.0)
+    node.wait_ready(DEADLINE_S)
 
 
 def write_and_back_up(cluster: LocalCluster) -> Path:
@@ -94,7 +95,7 @@ def test_restored_node_loses_nothing_and_resurrects_nothing(
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     old, version = status(third), get(first, "kept").headers["etag"]
@@ -123,7 +124,7 @@ def test_write_that_only_the_backup_has_is_recovered(make_cluster: MakeCluster) 
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     write(second, "shared", "x")
     wait_converged(cluster.nodes)
     second.kill()
@@ -131,7 +132,7 @@ def test_write_that_only_the_backup_has_is_recovered(make_cluster: MakeCluster) 
     kvgossip("backup", cluster.directory / "backup", "--url", first.url)
     first.kill()
     second.start()
-    second.wait_ready()
+    second.wait_ready(DEADLINE_S)
     assert get(second, "only").status == 404
     write(second, "shared", "later")
     restore(cluster.directory / "backup", first)
@@ -146,7 +147,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     cluster_id = status(first)["cluster_id"]
@@ -156,12 +157,12 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     restore(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
     first.start()
-    first.wait_ready()
+    first.wait_ready(DEADLINE_S)
     wait_converged([first, second])
-    until(lambda: ("n3", "down") in members(second), "the third node is taken for down", 60.0)
+    until(lambda: ("n3", "down") in members(second), "the third node is taken for down")
     kvgossip("forget", third.name, "--url", second.url)
     remaining = {("n1", "alive"), ("n2", "alive")}
-    until(lambda: members(first) == members(second) == remaining, "the old members are forgotten", 90.0)
+    until(lambda: members(first) == members(second) == remaining, "the old members are forgotten")
     for node in (first, second):
         for key in ("kept", "changed", "deleted"):
             assert has_value(node, key, "old")
@@ -177,7 +178,7 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
     cluster = make_cluster(3)
     first, second, third = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     change(third)
@@ -190,11 +191,11 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
         (cluster.directory / "secret").write_text("the next secret of this cluster")
     restore(backup, second)
     first.start()
-    first.wait_ready()
+    first.wait_ready(DEADLINE_S)
     wait_converged([first, second])
     assert has_value(first, "deleted", "old")
     third.start()
-    third.wait_ready()
+    third.wait_ready(DEADLINE_S)
     wait_converged(cluster.nodes)
     check_later_state(cluster.nodes)
 
@@ -209,7 +210,7 @@ def test_a_rewind_reaches_all_nodes(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(2)
     second = cluster.nodes[1]
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     backup = write_and_back_up(cluster)
     wait_converged(cluster.nodes)
     change(second)

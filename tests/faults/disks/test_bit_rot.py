@@ -23,9 +23,10 @@ from random import Random
 import pytest
 
 from kvgossip.cli.local_cluster import ClusterError, NodeProcess
-from tests.cli.processes import TIMEOUT_S, command
-from tests.faults.calls import call, converged, status, until
+from tests.cli.processes import command
+from tests.faults.calls import call, converged, status
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 FLIPS, FLIPS_LONG = 12, 200
 RNG_SEED = 408_694
@@ -39,7 +40,8 @@ KINDS: dict[str, Callable[[str], bool]] = {
     "IDENTITY and settings": lambda name: name in ("IDENTITY", "rocksdict-config.json"),
 }
 WEIGHTS = (12, 5, 3, 1, 2, 1)
-REPORTED_S, SETTLED_S = 1.0, 20.0
+REPORTED_S = 1.0
+"""A row counts as unreadable only after the peer has had this long to restore it."""
 ROWS = 1_200
 NO_GC = {"frontier_interval_ms": 3_600_000}
 """Collecting the tombstones would change the Merkle root, which each recovery compares."""
@@ -109,7 +111,7 @@ def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
     older: dict[str, bytes] = {}
     for node in (corrupted, healthy):
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
     for part in range(3):  # a start moves what is in the log to tables
         lines = []
         for number in range(part, ROWS, 3):
@@ -127,7 +129,7 @@ def load(corrupted: NodeProcess, healthy: NodeProcess) -> Rows:
         if part < 2:
             assert corrupted.stop() == 0
             corrupted.start()
-            corrupted.wait_ready()
+            corrupted.wait_ready(DEADLINE_S)
     corrupted.kill()
     healthy.kill()
     return Rows(current, older)
@@ -154,15 +156,15 @@ def flip(directory: Path, rng: Random) -> str:
 def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
     """Start both nodes, repair the corrupted one if needed, and describe the outcome."""
     healthy.start()
-    healthy.wait_ready()
+    healthy.wait_ready(DEADLINE_S)
     root = status(healthy)["root"]
     corrupted.start()
     outcome = outcome_of_start(corrupted, healthy, rows)
     if "repair" in outcome:
         repair(corrupted, outcome)
         corrupted.start()
-        corrupted.wait_ready()
-        until(lambda: converged((corrupted, healthy)), "the peer brings everything back", SETTLED_S)
+        corrupted.wait_ready(DEADLINE_S)
+        until(lambda: converged((corrupted, healthy)), "the peer brings everything back")
     for node in (corrupted, healthy):
         assert all(is_correct for is_correct, _ in read_all(node, rows)), f"{node.name} lacks something"
         assert status(node)["root"] == root, f"{node.name} holds something else"
@@ -172,21 +174,22 @@ def recover(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
 
 def outcome_of_start(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -> str:
     try:
-        corrupted.wait_ready()
+        corrupted.wait_ready(DEADLINE_S)
     except ClusterError:
         assert corrupted.process.poll() is not None, "it neither serves nor ends"
         return check_start_failed(corrupted)
     read_all(corrupted, rows)  # at once: nothing wrong is served
-    reported_s, deadline_s = time.monotonic() + REPORTED_S, time.monotonic() + SETTLED_S
-    while True:
-        unreadable = sum(not is_correct for is_correct, _ in read_all(corrupted, rows))
-        if unreadable and "row-corrupt" in corrupted.log.read_text() and time.monotonic() > reported_s:
-            assert all(is_correct or code == 503 for is_correct, code in read_all(corrupted, rows))
-            return "named: some rows are not served until a repair"
-        if not unreadable and converged((corrupted, healthy)):
-            break
-        assert time.monotonic() < deadline_s, f"{unreadable} rows are not right"
-        time.sleep(0.1)
+    reported_s = time.monotonic() + REPORTED_S
+
+    def settled_state() -> str | None:
+        if all(is_correct for is_correct, _ in read_all(corrupted, rows)):
+            return "served" if converged((corrupted, healthy)) else None
+        is_reported = "row-corrupt" in corrupted.log.read_text() and time.monotonic() > reported_s
+        return "unreadable" if is_reported else None
+
+    if until(settled_state, "all rows are right, or reported as corrupt", pause_s=0.1) == "unreadable":
+        assert all(is_correct or code == 503 for is_correct, code in read_all(corrupted, rows))
+        return "named: some rows are not served until a repair"
     if "log-lost" in corrupted.log.read_text():
         return "named: records of the log are lost, and the peer has brought them back"
     if "row-corrupt" in corrupted.log.read_text():
@@ -195,7 +198,7 @@ def outcome_of_start(corrupted: NodeProcess, healthy: NodeProcess, rows: Rows) -
 
 
 def check_start_failed(node: NodeProcess) -> str:
-    assert node.process.wait(10) == 1
+    assert node.process.wait(DEADLINE_S) == 1
     output = node.log.read_text()
     error_lines = [line for line in output.splitlines() if line.startswith("kvgossip: ")]
     assert len(error_lines) == 1
@@ -207,7 +210,7 @@ def check_start_failed(node: NodeProcess) -> str:
 def repair(node: NodeProcess, outcome: str) -> None:
     node.kill()
     with command("repair", "--data-dir", node.data_dir) as process:
-        out, err = process.communicate(timeout=TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 0, f"{outcome}: {out}{err}"
 
 

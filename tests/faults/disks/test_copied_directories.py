@@ -14,9 +14,9 @@ from tests.faults.calls import (
     put_mv,
     siblings,
     status,
-    until,
 )
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -30,7 +30,7 @@ def write(node: NodeProcess, prefix: str, count: int = 20) -> dict[str, str]:
 
 def settle(cluster: LocalCluster, written: dict[str, str]) -> None:
     """Wait until all nodes agree, then check that they hold every write and have different ids."""
-    until(partial(converged, cluster.nodes), "all nodes agree", 30.0)
+    until(partial(converged, cluster.nodes), "all nodes agree")
     for node in cluster.nodes:
         check_writes_survive(node, written)
     assert len({status(node)["replica"] for node in cluster.nodes}) == len(cluster.nodes)
@@ -38,7 +38,7 @@ def settle(cluster: LocalCluster, written: dict[str, str]) -> None:
 
 def restart(node: NodeProcess) -> None:
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
 
 
 @pytest.mark.parametrize("is_isolated", [False, True], ids=["among-others", "cut-off"])
@@ -47,7 +47,7 @@ def test_a_restored_backup_loses_nothing(make_cluster: MakeCluster, is_isolated:
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     written = write(first, "before")
     assert first.stop() == 0
     backup = cluster.directory / "backup"
@@ -76,13 +76,13 @@ def test_cloned_directory_becomes_a_second_member_and_nothing_is_lost(make_clust
     first, second, copy = cluster.nodes
     for node in (first, second):
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
     written = write(first, "before")
     assert first.stop() == 0
     shutil.copytree(first.data_dir, copy.data_dir)
     first.start()
     copy.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     written |= write(first, "first") | write(copy, "copy")
     until(lambda: status(first)["replica"] != status(copy)["replica"], "they are two members")
     settle(cluster, written)
@@ -93,7 +93,7 @@ def test_a_wiped_directory_is_a_new_replica_and_gets_everything_back(make_cluste
     cluster = make_cluster(2)
     first, second = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     written = write(first, "first") | write(second, "second")
     settle(cluster, written)
     old = status(first)["replica"]
@@ -108,7 +108,7 @@ def test_a_wiped_directory_is_a_new_replica_and_gets_everything_back(make_cluste
 def test_nodes_that_start_simultaneously_get_distinct_replica_ids(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(4)
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     written: dict[str, str] = {}
     for node in cluster.nodes:
         written |= write(node, node.name)

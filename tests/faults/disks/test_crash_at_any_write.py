@@ -8,6 +8,7 @@ from kvgossip.cli.local_cluster import ClusterError, NodeProcess
 from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injected, need_strace
+from tests.waiting import DEADLINE_S
 
 CALLS_MAX = 200
 """Each thread counts its own calls, so a run ends at the Nth call of whichever thread gets there first."""
@@ -36,12 +37,12 @@ def crash_at(make_cluster: MakeCluster, numbers: Sequence[int]) -> None:
         node.command = [*injected(f"write,pwrite64:signal=SIGKILL:when={number}"), *plain]
         node.start()
         fresh = load_until_killed(node, f"crash{number}")
-        assert node.process.wait(10) == -9, f"N={number}: the kill did not take effect"
+        assert node.process.wait(DEADLINE_S) == -9, f"N={number}: the kill did not take effect"
         under_load += bool(fresh)
         acknowledged |= fresh
         node.command = plain
         node.start()
-        node.wait_ready()  # no crash loop
+        node.wait_ready(DEADLINE_S)  # no crash loop
         check_writes_survive(node, acknowledged)
         replicas.add(str(status(node)["replica"]))
         node.kill()
@@ -53,7 +54,7 @@ def crash_at(make_cluster: MakeCluster, numbers: Sequence[int]) -> None:
 def load_until_killed(node: NodeProcess, prefix: str) -> dict[str, str]:
     """Write until the node is killed. Returns what was acknowledged."""
     try:
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
     except ClusterError:
         return {}  # killed before it was ready
     load = WriteLoad(node, prefix, threads=2)

@@ -5,8 +5,9 @@ import os
 import pytest
 
 from kvgossip.store.rocks.files import used_bytes
-from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put, until
+from tests.faults.calls import ACKNOWLEDGED, Client, check_writes_survive, put
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -20,7 +21,7 @@ def test_idle_node_reclaims_90_percent_of_deleted_space(
     monkeypatch.setenv("KVGOSSIP_TUNING_COMPACTION_QUIET_MS", "1000")  # default: three minutes
     node = make_cluster(1).nodes[0]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     kept = {f"kept{number}": f"value {number}" for number in range(100)}
     for key, value in kept.items():
         assert put(node, key, value).status == 201
@@ -33,5 +34,5 @@ def test_idle_node_reclaims_90_percent_of_deleted_space(
         assert client.call("DELETE", f"/v1/kv/{number}").status == 204
     client.close()
     wanted_bytes = before_bytes - 0.9 * DELETED * VALUE_BYTES
-    until(lambda: used_bytes(node.data_dir) < wanted_bytes, "nine tenths are free", 60.0)
+    until(lambda: used_bytes(node.data_dir) < wanted_bytes, "nine tenths are free")
     check_writes_survive(node, kept)

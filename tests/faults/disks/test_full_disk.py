@@ -18,7 +18,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
-from tests.cli.processes import TIMEOUT_S, command
+from tests.cli.processes import command
 from tests.faults.calls import (
     ACKNOWLEDGED,
     Client,
@@ -29,9 +29,9 @@ from tests.faults.calls import (
     members,
     put,
     status,
-    until,
 )
 from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -62,7 +62,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         acknowledged = {f"before{n}": f"v{n}" for n in range(20)}
         for key, value in acknowledged.items():
             assert put(node, key, value).status == 201
@@ -75,16 +75,16 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         assert status(node)["entries"] == len(acknowledged)
         check_reports_full(node)
         filler.unlink()
-        until(lambda: put(node, "after", "v").status == 201, "writes go on once there is space", 5.0)
+        until(lambda: put(node, "after", "v").status == 201, "writes go on once there is space")
         acknowledged["after"] = "v"
-        until(lambda: main(["status", "--url", node.url]) == ExitCode.OK, "the node is well again", 10.0)
+        until(lambda: main(["status", "--url", node.url]) == ExitCode.OK, "the node is well again")
 
         # Fill it to the last byte, and restart.
         fill(filler, free_bytes(disk))
         assert put(node, "full", "v").status == 507
         node.kill()
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         check_writes_survive(node, acknowledged)  # reads still work
         rejected = put(node, "full", "v")
         assert (rejected.status, rejected.problem) == (507, "disk-full")
@@ -92,7 +92,7 @@ def test_full_disk_rejects_writes_with_507_and_recovers_when_space_returns(
         assert (ready.status, b"the disk is full" in ready.body) == (200, True)
         assert "does not talk to its peers" in status(node)["read_only_because"]
         filler.unlink()
-        until(lambda: put(node, "full", "v").status in (201, 204), "writes go on after the restart", 10.0)
+        until(lambda: put(node, "full", "v").status in (201, 204), "writes go on after the restart")
         assert call(node, "GET", "/readyz").body == b"ok\n"
         assert status(node)["read_only_because"] is None
         check_writes_survive(node, acknowledged)
@@ -107,7 +107,7 @@ def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         with WriteLoad(node, "large", value="x" * 500_000, pause_s=0.01) as load:
             until(lambda: load.acknowledged, "there is space")
             fill(disk / "filler", free_bytes(disk) - VALUES_BYTES_MIN + (40 << 20))
@@ -126,7 +126,7 @@ def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeClust
         node = make_cluster(1).nodes[0]
         set_data_dir(node, disk / "data")
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         client = Client(node)
         count = 0
         while (response := put_random(client, f"k{count}")).status == 201:
@@ -136,15 +136,15 @@ def test_deletes_on_a_full_disk_make_room_for_new_values(make_cluster: MakeClust
         deleted = [f"k{number}" for number in range(0, count, 2)]
         kept = [f"k{number}" for number in range(1, count, 2)]
         for key in deleted:
-            until(partial(is_deleted, client, key), "a delete is taken", 10.0)
+            until(partial(is_deleted, client, key), "a delete is taken")
         for key in [f"new{number}" for number in range(400)]:
-            until(partial(is_accepted, client, key), "there is room", 60.0)
+            until(partial(is_accepted, client, key), "there is room")
             kept.append(key)
         check_random(client, kept, deleted)
         client.close()
         node.kill()
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         client = Client(node)
         check_random(client, kept, deleted)
         client.close()
@@ -221,7 +221,7 @@ def test_unusable_directory_or_port_gives_one_error_line_and_exit_code_1(
     elif kind == "locked":
         node = make_cluster(1).nodes[0]
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         check_start_fails(node.data_dir, flags, named=str(node.data_dir))
         assert put(node, "k", "v").status == 201  # the first node keeps serving
     else:
@@ -239,7 +239,7 @@ def content(directory: Path) -> dict[str, tuple[int, bytes]]:
 def check_start_fails(data_dir: Path, flags: tuple[str, ...], *, named: str) -> None:
     """Check that the start fails with one line, which names what cannot be used."""
     with command("serve", *flags, "--data-dir", data_dir) as process:
-        out, err = process.communicate(timeout=TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     print(err, file=sys.stderr)
     assert process.returncode == 1
     assert out == ""

@@ -1,6 +1,5 @@
 """Deletes half of a full 500 MB disk. Every delete is accepted, and the space is soon reclaimed."""
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,12 +15,12 @@ from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 from kvgossip.store.rocks.store import LOW_SPACE_DIVISOR, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
+from tests.waiting import until
 
 pytestmark = pytest.mark.faults
 
 DISK_BYTES = 500 << 20
 QUIET_S = 180.0
-RECLAIM_S = 120.0
 TOMBSTONE = bytes(26)
 
 
@@ -56,12 +55,15 @@ class BackgroundCompactor:
         Garbage that is small relative to the free space is compacted only after an idle period. How much
         remains depends on timing, so the idle period is skipped once the store reports that little garbage.
         """
-        until_s = time.monotonic() + RECLAIM_S
-        while (free := free_bytes(self._disk)) < target_bytes:
-            assert time.monotonic() < until_s, f"{free:,} of {target_bytes:,.0f} bytes are free"
+
+        def has_space() -> bool:
+            if (free := free_bytes(self._disk)) >= target_bytes:
+                return True
             if self._store.garbage_bytes <= (free - RESERVE_BYTES) // LOW_SPACE_DIVISOR:
                 self._quiet_s = 0.0
-            time.sleep(0.1)
+            return False
+
+        until(has_space, f"{target_bytes:,.0f} bytes are free")
 
     def _until_stopped(self, act: Callable[[], None]) -> None:
         try:

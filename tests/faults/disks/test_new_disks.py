@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from tests.faults.calls import Client, call, get, put, status, until
+from tests.faults.calls import Client, call, get, put, status
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -15,7 +16,7 @@ KEYS = 20_000
 def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     assert put(cluster.nodes[0], "greeting", "hello").status == 201
     until(lambda: get(cluster.nodes[4], "greeting").body == b"hello", "the last one has it, too")
     for node in cluster.nodes:
@@ -26,22 +27,23 @@ def test_five_empty_nodes_that_start_together_do_not_bootstrap(make_cluster: Mak
 def test_node_with_a_new_disk_never_reports_an_existing_key_as_missing(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     new = cluster.nodes[2]
     lines = b"".join(b'{"op":"put","key":"k%05d","value":"real"}\n' % i for i in range(KEYS))
     assert call(cluster.nodes[0], "POST", "/v1/batch", lines).status == 200
     assert new.stop() == 0
     shutil.rmtree(new.data_dir)
     new.start()
-    success_count = 0
-    while success_count < 100:
-        try:
-            response = get(new, f"k{KEYS - 1:05d}")
-            created = Client(new).call("PUT", "/v1/kv/k00000", b"default", {"If-None-Match": "*"})
-        except OSError:  # it does not listen yet
-            new.check_alive()
-            continue
+    statuses: list[int] = []
+
+    def has_served_enough() -> bool:
+        new.check_alive()
+        response = get(new, f"k{KEYS - 1:05d}")
+        created = Client(new).call("PUT", "/v1/kv/k00000", b"default", {"If-None-Match": "*"})
         assert response.status in (200, 503)
         assert created.status in (412, 503)
-        success_count += response.status == 200
+        statuses.append(response.status)
+        return statuses.count(200) == 100
+
+    until(has_served_enough, "it serves the last key", ignoring=OSError, pause_s=0.002)
     assert get(cluster.nodes[0], "k00000").body == b"real"

@@ -14,6 +14,7 @@ from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import WriteLoad
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import Call, need_strace, read_calls, traced
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -44,10 +45,11 @@ def find_unsynced_writes(node: NodeProcess, trace: Path, prefix: list[str]) -> l
     need_strace()
     node.command = [*prefix, *traced(trace), *node.command]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     with WriteLoad(node, "strace", threads=8, pause_s=0.001) as load:
-        while len(load.acknowledged) < WRITES_MIN:
-            node.check_alive()
+        until(lambda: len(load.acknowledged) >= WRITES_MIN or load.unanswered, "enough writes")
+        node.check_alive()
+        assert not load.unanswered
     node.stop()
     calls = read_calls(trace)
     failed = [key for key in load.acknowledged if not was_synced(calls, key, load.dots[key])]

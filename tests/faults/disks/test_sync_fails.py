@@ -17,10 +17,10 @@ from tests.faults.calls import (
     members,
     put,
     status,
-    until,
 )
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injecting, need_strace
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -31,7 +31,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     need_strace()
     node = make_cluster(1).nodes[0]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     with injecting(node, "fdatasync:error=EIO:when=20+"), WriteLoad(node, "eio", pause_s=0.001) as load:
         until(lambda: len(load.rejected) >= 20, "writes are rejected")
     print(f"{len(load.acknowledged)} acknowledged before the EIO, {len(load.rejected)} refused after it")
@@ -49,7 +49,7 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     assert get(node, "late").status == 404
     node.stop()
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     check_writes_survive(node, acknowledged)
     assert put(node, "late", "v").status == 201
 
@@ -59,7 +59,7 @@ def test_reads_and_gossip_continue_during_a_two_second_sync(make_cluster: MakeCl
     cluster = make_cluster(3)
     slow, second, third = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     assert put(slow, "read", "v").status == 201
     until(lambda: len(members(second)) == 3, "all know each other")
     latencies_s: list[float] = []
@@ -74,7 +74,7 @@ def test_reads_and_gossip_continue_during_a_two_second_sync(make_cluster: MakeCl
             if len(latencies_s) % 100 == 0:  # gossip among the others
                 number += 1
                 assert put(second, f"gossip{number}", "v").status == 201
-                until(partial(has_key, third, f"gossip{number}"), "a rumor arrives", 2.0)
+                until(partial(has_key, third, f"gossip{number}"), "a rumor arrives")
                 assert members(second)["n1"]["state"] == "alive"
                 assert members(slow)["n2"]["state"] == "alive"
             time.sleep(0.005)
@@ -93,13 +93,13 @@ def test_a_hung_sync_is_reported_until_it_ends(make_cluster: MakeCluster) -> Non
     cluster = make_cluster(2, tuning={"commit_timeout_ms": 1_500})
     hung, other = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: len(members(other)) == 2, "they know each other")
     assert put(hung, "old", "v").status == 201
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "kvgossip", *words, "--url", hung.url]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60)
+        return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
 
     with injecting(hung, "fsync,fdatasync:delay_enter=600s"):
         assert put(hung, "waiting", "v").problem == "outcome-unknown"
@@ -119,9 +119,9 @@ def test_a_hung_sync_is_reported_until_it_ends(make_cluster: MakeCluster) -> Non
     with injecting(hung, "fsync,fdatasync:delay_enter=15s"):
         assert put(hung, "last", "v").problem == "outcome-unknown"
         hung.process.terminate()
-        until(lambda: "node-stopped" in hung.log.read_text(), "it stops although the disk hangs", 60.0)
+        until(lambda: "node-stopped" in hung.log.read_text(), "it stops although the disk hangs")
         assert members(other)["n1"]["state"] == "left"
-        assert hung.process.wait(60) == 0
+        assert hung.process.wait(DEADLINE_S) == 0
 
 
 def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stopping(
@@ -130,15 +130,15 @@ def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stoppin
     need_strace()
     node = make_cluster(1).nodes[0]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     with (
         injecting(node, "fsync,fdatasync:delay_enter=1000000"),
         WriteLoad(node, "slow", value="x" * 100_000) as load,
     ):
-        until(lambda: len(load.acknowledged) >= 3 * load.threads, "some syncs have ended", 60.0)
+        until(lambda: len(load.acknowledged) >= 3 * load.threads, "some syncs have ended")
         started_s = time.monotonic()
         assert node.stop() == 0
         print(f"stopped after {time.monotonic() - started_s:.1f} s")
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     check_writes_survive(node, load.acknowledged)

@@ -6,10 +6,11 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, has_key, members, put, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, has_key, members, put
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -60,17 +61,17 @@ def test_cluster_stays_connected_without_its_seed(
         )
         with name_server(net, hosts):
             cluster.start()
-            cluster.wait_ready()
+            cluster.wait_ready(DEADLINE_S)
             until(lambda: all(len(members(node)) == 3 for node in nodes), "all know each other")
             with WriteLoad(second, "second", 2, pause_s=0.01) as load:
                 until(lambda: is_linked(second, "n3") and is_linked(third, "n2"), "they have met")
                 seed.kill()
                 until(lambda: members(third)["n1"]["state"] == "down", "the seed is down")
                 assert put(second, "after", "v").status == 201
-                until(partial(has_key, third, "after"), "a rumor arrives without the seed", 5)
+                until(partial(has_key, third, "after"), "a rumor arrives without the seed")
                 assert members(third)["n2"]["state"] == "alive"
             seed.start()
-            seed.wait_ready()
+            seed.wait_ready(DEADLINE_S)
             until(lambda: converged(nodes), "all hold the same")
             expected = host_names if is_known else addresses
             for node in nodes:

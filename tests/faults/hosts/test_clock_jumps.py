@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Response, call, converged, get, has_key, put, status, until
+from tests.faults.calls import Response, call, converged, get, has_key, put, status
 from tests.faults.conftest import MakeCluster, cannot_run, need
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -44,7 +45,7 @@ def test_writes_supersede_although_a_wall_clock_jumps(make_cluster: MakeCluster,
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("+6h")
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     stamps_ms = [write_and_replicate(skewed, correct, "a"), write_and_replicate(correct, skewed, "b")]
     check_offset(skewed, +6)
     for text, hours, at_restart in (
@@ -58,7 +59,7 @@ def test_writes_supersede_although_a_wall_clock_jumps(make_cluster: MakeCluster,
         offset.write_text(text)
         if at_restart:
             skewed.start()
-            skewed.wait_ready()
+            skewed.wait_ready(DEADLINE_S)
         stamps_ms.append(write_and_replicate(skewed, correct, f"wrong {len(stamps_ms)}"))
         stamps_ms.append(write_and_replicate(correct, skewed, f"right {len(stamps_ms)}"))
         check_offset(skewed, hours)
@@ -75,7 +76,7 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("-5m")
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: is_corrected(skewed, by_s=300), "the wrong clock is corrected")
     for key, ttl_s in (("short", 1), ("long", 120)):
         assert call(survivor, "PUT", f"/v1/kv/{key}?ttl={ttl_s}", b"session").status == 201
@@ -91,7 +92,7 @@ def test_a_correction_outlives_the_stop_of_a_healthy_node(make_cluster: MakeClus
 
     assert skewed.stop() == 0
     skewed.start()
-    skewed.wait_ready()
+    skewed.wait_ready(DEADLINE_S)
     until(lambda: is_corrected(skewed, by_s=-300), "one node that agrees brings the correction back")
     check_expiry(skewed)
 
@@ -110,7 +111,7 @@ def check_expiry(node: NodeProcess) -> None:
     """Check that an expired value is not served, and that a live one is not replaced as if it were absent."""
     assert not has_key(node, "short")
     assert has_key(node, "long")
-    connection = HTTPConnection(node.api, timeout=10.0)
+    connection = HTTPConnection(node.api, timeout=DEADLINE_S)
     connection.request("PUT", "/v1/kv/long", b"recreated", {"If-None-Match": "*"})
     assert connection.getresponse().status == 412
     connection.close()
@@ -128,7 +129,7 @@ def write_and_replicate(writer: NodeProcess, reader: NodeProcess, value: str) ->
     response = put(writer, "k", value)
     assert response.status in (201, 204)
     assert get(writer, "k").body == value.encode()
-    until(partial(serves, reader, value), f"{reader.name} serves {value!r}", 10.0)
+    until(partial(serves, reader, value), f"{reader.name} serves {value!r}")
     return stamp_ms(response)
 
 
@@ -148,7 +149,7 @@ def test_clock_jump_is_corrected_immediately(make_cluster: MakeCluster, tmp_path
     skewed.command = [*wrong_clock(offset), *skewed.command]
     offset.write_text("+0")
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: peer_clock_count(skewed) == 2, "it has heard the clocks of both others")
     probed = status(skewed)["counters"]["probes_sent"]
     until(lambda: status(skewed)["counters"]["probes_sent"] > probed + 1, "it has voted since")

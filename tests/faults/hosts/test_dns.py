@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
 from tests.faults.conftest import MakeCluster
 from tests.faults.name_server import name_server
 from tests.faults.namespaces import network
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -21,16 +22,15 @@ def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
         second.command += ["--seeds", ",".join([*dead, f"first.test:{port}"])]
         with name_server(net, {"first.test": host}):
             first.start()
-            first.wait_ready()
+            first.wait_ready(DEADLINE_S)
             with WriteLoad(first, "names", 2, pause_s=0.005) as load:
                 second.start()
-                second.wait_ready()
-                joined_s = until(lambda: len(members(second)) == 2, "it has joined by the last seed", 10)
-                stopped_s = until(lambda: second.stop() == 0, "it stops")
+                second.wait_ready(DEADLINE_S)
+                until(lambda: len(members(second)) == 2, "it has joined by the last seed")
+                assert second.stop() == 0
                 second.start()
-                second.wait_ready()
+                second.wait_ready(DEADLINE_S)
             until(lambda: len(members(second)) == 2 and converged(cluster.nodes), "both hold the same")
-        print(f"joined after {joined_s:.1f} s, stopped after {stopped_s:.1f} s")
         assert not load.rejected
         for node in cluster.nodes:
             check_writes_survive(node, load.acknowledged)

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.calls import until
 from tests.faults.virtual_hosts import CLOUD_NAT, HOME_NAT, Machine, converged, machines
 from tests.releases.release import RELEASES
+from tests.waiting import until
 
 pytestmark = pytest.mark.faults
 
@@ -93,7 +93,7 @@ def test_advertised_loopback_address_is_reported_on_both_sides_with_a_remedy(tmp
         hub.serve("--seeds", "198.18.0.1")
         for machine in hidden:
             machine.serve("--seeds", "198.18.0.1", "--peer-listen", "127.0.0.1:7701")
-        until(lambda: hub.events("loopback-advertised") and hub.events("peer-refused"), "it says so", 60)
+        until(lambda: hub.events("loopback-advertised") and hub.events("peer-refused"), "it says so")
         until(lambda: any(machine.events("loopback-advertised") for machine in hidden), "one says so")
         until(lambda: any(machine.events("peer-refused") for machine in hidden), "the other one says so")
         for machine in cluster_hosts:

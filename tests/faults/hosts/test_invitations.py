@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.calls import until
 from tests.faults.command_lines import BackgroundCommand, run, start
 from tests.faults.conftest import need
 from tests.faults.virtual_hosts import Machine, converged, machines
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -99,7 +99,11 @@ def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: 
         for machine in members:  # all at once
             assert machine.process is not None
             machine.process.send_signal(signal.SIGTERM)
-        assert [machine.process.wait(30) for machine in members if machine.process is not None] == [0, 0, 0]
+        assert [machine.process.wait(DEADLINE_S) for machine in members if machine.process is not None] == [
+            0,
+            0,
+            0,
+        ]
         nodes = [start(machine, SERVE) for machine in members]
         converged(members)
         for machine, node in zip(members, nodes, strict=True):  # one after the other
@@ -126,7 +130,6 @@ def test_invitation_admits_exactly_one_of_twelve_machines(tmp_path: Path) -> Non
         until(
             lambda: sum(attempt.process.poll() is not None for attempt in attempts) == 11,
             "eleven have ended",
-            90,
         )
         rejected = [attempt for attempt in attempts if attempt.process.poll() is not None]
         assert {attempt.process.wait() for attempt in rejected} == {2}
@@ -182,7 +185,7 @@ def test_new_node_can_join_after_crashing_at_any_step(
         line = invite(n1)
         inject = ("-e", f"trace={call}", "-e", f"inject={call}:signal=KILL:when={count}")
         dying = start(n2, line, under=["strace", "-f", "-o", "trace", *inject])
-        until(lambda: dying.process.poll() is not None, "the newcomer is dead", 60)
+        until(lambda: dying.process.poll() is not None, "the newcomer is dead")
         assert "is a member" not in dying.output
         assert (n2.data_dir / "joined.toml").exists() == is_member
         if is_member:

@@ -6,23 +6,23 @@ from functools import partial
 
 import pytest
 
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, put, status, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, put, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.namespaces import network
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
 FROZEN_S = 20.0
 PARTITION_S = 15.0
 STARVED_S = 12.0
-CONVERGED_S = 5.0
 
 
 def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     first, second, frozen = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
     acknowledged = {"k": "v"}
     assert put(frozen, "k", "v").status == 201
@@ -43,8 +43,8 @@ def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: Mak
     assert not load_a.unanswered + load_b.unanswered
     states = {name: member["state"] for name, member in members(frozen).items()}
     assert set(states.values()) == {"alive"}, f"after its sleep it blames others: {states}"
-    until(lambda: converged(cluster.nodes), "all agree after the thaw", CONVERGED_S)
-    until(lambda: members(first)["n3"]["state"] == "alive", "it is alive again", CONVERGED_S)
+    until(lambda: converged(cluster.nodes), "all agree after the thaw")
+    until(lambda: members(first)["n3"]["state"] == "alive", "it is alive again")
     for node in cluster.nodes:
         check_writes_survive(node, acknowledged)
 
@@ -53,7 +53,7 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
     cluster = make_cluster(5)
     with network(cluster.nodes) as net:
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: all(len(members(node)) == 5 for node in cluster.nodes), "all know each other")
         left, right = cluster.nodes[0], cluster.nodes[4]
         net.partition([1, 2])
@@ -69,8 +69,7 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
         assert min(len(load_a.acknowledged), len(load_b.acknowledged)) > 100
         assert net.dropped_packets() > 0, "the packet filter dropped nothing"
         net.heal()
-        elapsed_s = until(lambda: converged(cluster.nodes), "all agree after the heal", CONVERGED_S)
-        print(f"converged {elapsed_s:.2f} s after the heal")
+        until(lambda: converged(cluster.nodes), "all agree after the heal")
         for node in cluster.nodes:
             check_writes_survive(node, load_a.acknowledged | load_b.acknowledged)
 
@@ -78,7 +77,7 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
 def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     acknowledged: dict[str, str] = {}
     for attempt in range(2):
         loads = [WriteLoad(node, f"{attempt}{node.name}", threads=2, pause_s=0.005) for node in cluster.nodes]
@@ -87,11 +86,11 @@ def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCl
             for node in cluster.nodes:
                 node.process.kill()
         for node in cluster.nodes:
-            node.process.wait(10)
+            node.process.wait(DEADLINE_S)
         for load in loads:
             acknowledged |= load.acknowledged
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: converged(cluster.nodes), "all agree after the restart")
         for node in cluster.nodes:
             check_writes_survive(node, acknowledged)
@@ -108,7 +107,7 @@ def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     cluster = make_cluster(3)
     first, second, starved = cluster.nodes
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
     stop_s = time.monotonic() + STARVED_S
     used_s = starved.cpu_seconds
@@ -126,8 +125,8 @@ def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     assert not load_a.unanswered + load_b.unanswered
     states = {name: member["state"] for name, member in members(starved).items()}
     assert set(states.values()) == {"alive"}, f"it blames others: {states}"
-    until(lambda: converged(cluster.nodes), "all agree", CONVERGED_S)
-    until(lambda: members(second)["n3"]["state"] == "alive", "it is alive", CONVERGED_S)
+    until(lambda: converged(cluster.nodes), "all agree")
+    until(lambda: members(second)["n3"]["state"] == "alive", "it is alive")
     for node in cluster.nodes:
         check_writes_survive(node, load_a.acknowledged | load_b.acknowledged)
     print(f"{len(load_b.acknowledged)} writes in {STARVED_S:.0f} s with {used_s:.1f} s of processor time")

@@ -8,8 +8,8 @@ import pytest
 
 from tests.docs.console import output_matches, parse_steps
 from tests.docs.markdown import read, scripts, section
-from tests.faults.calls import until
 from tests.faults.systemd_host import SystemdHost, booted, connect
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.faults, pytest.mark.xdist_group("systemd")]  # the machines start once
 
@@ -22,7 +22,6 @@ JOURNAL = "journalctl --unit=kvgossip --output=cat --no-pager"
 MAIN_PID = "systemctl show kvgossip --property=MainPID --value"
 CREDENTIALS = "/run/credentials/kvgossip.service"
 COPIES = "/run/kvgossip-reload"
-START_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +48,7 @@ def copy(source: SystemdHost, target: SystemdHost, *paths: str) -> None:
         source.command(f"tar --create --absolute-names {' '.join(paths)}"), stdout=subprocess.PIPE
     ) as packing:
         unpack = target.command("tar --extract --absolute-names")
-        subprocess.run(unpack, stdin=packing.stdout, check=True, timeout=START_S)
+        subprocess.run(unpack, stdin=packing.stdout, check=True, timeout=DEADLINE_S)
     assert packing.returncode == 0
 
 
@@ -59,7 +58,7 @@ def wait_converged(machines: list[SystemdHost]) -> None:
     def has_converged() -> bool:
         return output_matches(CHECK.expected, machines[0].run(CHECK.command, directory=CHECKOUT).stdout)
 
-    until(has_converged, str(CHECK.expected), START_S)
+    until(has_converged, str(CHECK.expected))
 
 
 def state(machine: SystemdHost) -> dict[str, str]:
@@ -79,7 +78,6 @@ def test_documented_commands_form_a_cluster(machines: list[SystemdHost]) -> None
     until(
         lambda: first.run(f"kvgossip get color --url https://n3:7700 {flags}").stdout.strip() == "blue",
         "the third machine has it",
-        START_S,
     )
     for machine in machines:
         log = machine.check_output(JOURNAL)
@@ -104,7 +102,7 @@ def test_changed_accounts_and_certificates_take_effect_without_a_restart(machine
 
     accounts = "--accounts /etc/kvgossip/accounts"
     token = first.check_output(f"kvgossip account add app --read --token {accounts} 2> /dev/null").strip()
-    until(lambda: " 404 Not Found" in request(token), "the node accepts the new token", START_S)
+    until(lambda: " 404 Not Found" in request(token), "the node accepts the new token")
     first.check_output("systemctl daemon-reload && systemctl kill --signal=KILL kvgossip-reload")
     first.check_output(f"kvgossip account remove app {accounts}")
     first.check_output(
@@ -112,8 +110,8 @@ def test_changed_accounts_and_certificates_take_effect_without_a_restart(machine
         "cp tls/n1.pem /etc/kvgossip/tls.pem && install -m 0600 tls/n1.key /etc/kvgossip/tls.key",
         directory=CHECKOUT,
     )
-    until(lambda: " 401 Unauthorized" in request(token), "the node rejects the revoked token", START_S)
-    until(serves_the_installed_certificate, "the node serves the renewed certificate", START_S)
+    until(lambda: " 401 Unauthorized" in request(token), "the node rejects the revoked token")
+    until(serves_the_installed_certificate, "the node serves the renewed certificate")
     assert first.check_output(MAIN_PID) == pid
 
 
@@ -159,7 +157,7 @@ def test_node_resumes_after_the_documented_maintenance_commands(machines: list[S
 def test_service_restarts_until_a_missing_file_appears(machines: list[SystemdHost]) -> None:
     second = machines[1]
     second.check_output("mv /etc/kvgossip/accounts /tmp/accounts && systemctl restart kvgossip || true")
-    until(lambda: state(second)["NRestarts"] not in ("0", "1"), "systemd tries again and again", START_S)
+    until(lambda: state(second)["NRestarts"] not in ("0", "1"), "systemd tries again and again")
     second.check_output("mv /tmp/accounts /etc/kvgossip/accounts")
     wait_converged(machines)
 
@@ -169,9 +167,9 @@ def test_service_does_not_restart_after_an_invalid_setting(machines: list[System
     second.check_output(
         "echo KVGOSSIP_LISTENS=:1 >> /etc/kvgossip/kvgossip.env && systemctl restart kvgossip || true"
     )
-    until(lambda: state(second)["ActiveState"] == "failed", "systemd gives up", START_S)
+    until(lambda: state(second)["ActiveState"] == "failed", "systemd gives up")
     assert state(second) | {"ExecMainStatus": "2", "NRestarts": "0"} == state(second)
-    until(lambda: second.run(f"test -e {COPIES}").returncode == 1, "no copies outlive the node", START_S)
+    until(lambda: second.run(f"test -e {COPIES}").returncode == 1, "no copies outlive the node")
     assert "KVGOSSIP_LISTENS" in second.check_output(JOURNAL).splitlines()[-1]
     second.check_output("sed -i /LISTENS/d /etc/kvgossip/kvgossip.env && systemctl start kvgossip")
     wait_converged(machines)

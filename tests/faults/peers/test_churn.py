@@ -13,11 +13,11 @@ import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from kvgossip.cli.main import main
-from tests.faults.calls import call, converged, members, put, status, until
+from tests.faults.calls import call, converged, members, put, status
+from tests.waiting import DEADLINE_S, until
 
 NODE_COUNT = 4
 CRASH_EVERY = 10
-TIMEOUT_S = 120.0
 TUNING = {"KVGOSSIP_TUNING_FRONTIER_INTERVAL_MS": "1200", "KVGOSSIP_FORGET_AFTER": "5s"}
 EXPECTED_WARNINGS = {"data-not-kept", "secret-is-default", "loop-stalled"}
 """The nodes have neither a directory nor a secret, and the machine may be busy."""
@@ -50,8 +50,8 @@ class Fleet:
         self.processes[name] = self._context.Process(target=serve, args=(node,))
         self.processes[name].start()
         self.running.append(node)
-        until(lambda: is_ready(node), f"{name} is ready", TIMEOUT_S)
-        until(lambda: self._all_know(node), f"all know {name}", TIMEOUT_S)
+        until(lambda: is_ready(node), f"{name} is ready")
+        until(lambda: self._all_know(node), f"all know {name}")
         return node
 
     def remove_oldest(self, *, crashes: bool) -> None:
@@ -62,7 +62,7 @@ class Fleet:
             process.kill()
         else:
             process.terminate()
-        process.join(TIMEOUT_S)
+        process.join(DEADLINE_S)
         assert crashes or process.exitcode == 0
 
     def unforgotten_crashes(self) -> int:
@@ -111,16 +111,14 @@ def test_churn_keeps_members_tombstones_and_tokens_bounded_without_false_warning
         assert call(new, "GET", f"/v1/kv?watch&wait=0&token={token}").status == 200
         crashes = number % CRASH_EVERY == CRASH_EVERY - 1
         if crashes:
-            until(lambda: fleet.unforgotten_crashes() + 1 < NODE_COUNT, "a majority would stay", TIMEOUT_S)
+            until(lambda: fleet.unforgotten_crashes() + 1 < NODE_COUNT, "a majority would stay")
         fleet.remove_oldest(crashes=crashes)
 
     nodes = fleet.running
     names = {node.name for node in nodes}
-    until(lambda: all(members(node).keys() == names for node in nodes), "the rest is forgotten", TIMEOUT_S)
-    until(
-        lambda: not any(status(node)["retirement"]["waiting"] for node in nodes), "no tombstones", TIMEOUT_S
-    )
-    until(lambda: converged(nodes), "all hold the same", TIMEOUT_S)
+    until(lambda: all(members(node).keys() == names for node in nodes), "the rest is forgotten")
+    until(lambda: not any(status(node)["retirement"]["waiting"] for node in nodes), "no tombstones")
+    until(lambda: converged(nodes), "all hold the same")
     assert status(nodes[0])["entries"] == 1
     assert len(call(nodes[0], "GET", "/v1/kv?watch&wait=0").json()["token"]) < 200
 

@@ -14,11 +14,12 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from kvgossip.wire import codec, messages
-from tests.faults.calls import get, put, status, until
+from tests.faults.calls import get, put, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.frame_fuzzing import fuzz
 from tests.faults.hostile_frames import BOMBS, BROKEN, FRAMES, authenticated_peer, request_root
 from tests.faults.raw_peer import TEXT, RawPeer, cluster_secret
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -58,7 +59,7 @@ class NodeBaseline:
 def node(make_cluster: MakeCluster) -> NodeProcess:
     node = make_cluster(1).nodes[0]
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
     assert put(node, "k", "v").status == 201
     return node
 
@@ -77,7 +78,7 @@ def test_bombs_from_a_peer_with_the_secret_are_dropped_and_counted(node: NodePro
         before = baseline.increase("frames_refused")
         started_s = time.monotonic()
         peer.send(bomb)
-        until(partial(baseline.has_rejected, before + 1), f"{name} is counted", 5.0)
+        until(partial(baseline.has_rejected, before + 1), f"{name} is counted")
         assert time.monotonic() - started_s < 2, name
         baseline.check()
     assert request_root(peer) == root  # the link is still open

@@ -8,9 +8,10 @@ import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.runtime.transport.rejection_messages import TLS_DOWNGRADED
-from tests.faults.calls import get, members, put, status, until
+from tests.faults.calls import get, members, put, status
 from tests.faults.conftest import MakeCluster
 from tests.middleboxes import Decrypter, Denier, Resetter, Stripper, Tap, running
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -25,7 +26,7 @@ def started_behind_proxies(nodes: list[NodeProcess], kind: type[Tap]) -> Iterato
             node.command += ["--advertise-peer", tap.address, "--seeds", seeds]
             node.start()
         for node in nodes:
-            node.wait_ready()
+            node.wait_ready(DEADLINE_S)
         yield taps
 
 

@@ -5,11 +5,12 @@ from functools import partial
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.hosts.test_address_discovery import on_machine
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -26,7 +27,7 @@ def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a
             node.command += ["--seeds", f"gone.test:7701,{nodes[0].peer},{nodes[1].peer}"]
         with name_server(net, {"vm3": UNKNOWN}):  # queries for gone.test time out
             cluster.start()
-            cluster.wait_ready()
+            cluster.wait_ready(DEADLINE_S)
             until(lambda: all(len(members(node)) == 5 for node in nodes), "all know each other")
             (nodes[1].data_dir / "core.4711").write_bytes(b"a stray file")
             acknowledged: dict[str, str] = {}
@@ -34,7 +35,7 @@ def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a
                 with WriteLoad(nodes[number - 1], f"beside-{node.name}", 2, pause_s=0.005) as load:
                     assert node.stop() == 0
                     node.start()
-                    node.wait_ready()
+                    node.wait_ready(DEADLINE_S)
                     others = [other for other in nodes if other is not node]
                     until(partial(is_alive_at, node.name, others), f"{node.name} is back")
                 assert load.acknowledged

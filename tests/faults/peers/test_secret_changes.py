@@ -8,9 +8,10 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.faults.calls import converged, get, members, put, status, until
+from tests.faults.calls import converged, get, members, put, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.failover_clients import FailoverLoad
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -28,7 +29,7 @@ def set_secret(cluster: LocalCluster, text: str) -> None:
 def restart(node: NodeProcess) -> None:
     assert node.stop() == 0
     node.start()
-    node.wait_ready()
+    node.wait_ready(DEADLINE_S)
 
 
 def know_each_other(nodes: list[NodeProcess]) -> bool:
@@ -53,7 +54,7 @@ def test_secret_rotation_under_load_causes_no_failed_request_or_split(
     nodes = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: know_each_other(nodes), "all know each other")
     assert put(nodes[0], "before", "v").status == 201
     until(lambda: all(get(node, "before").status == 200 for node in nodes), "all have it")
@@ -94,7 +95,7 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
     *nodes, stale = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     until(lambda: know_each_other(cluster.nodes), "all know each other")
     for node in cluster.nodes:
         assert node.stop() == 0
@@ -102,11 +103,11 @@ def test_node_that_missed_the_rotation_logs_the_remedy_once(
     for node in nodes:
         node.start()
     for node in nodes:
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
     assert put(nodes[0], "meanwhile", "v").status == 201
     set_secret(cluster, f"{OLD}\n")
     stale.start()
-    stale.wait_ready()
+    stale.wait_ready(DEADLINE_S)
     until(lambda: events(stale, "secret-differs"), "it says what is wrong")
     (event,) = events(stale, *REJECTION_EVENTS)
     assert "the other nodes have a different secret" in str(event["reason"])

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import until
 from tests.faults.conftest import MakeCluster
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -38,9 +38,9 @@ class Caller:
     def open(self, node: NodeProcess) -> HTTPConnection:
         """Raises ``OSError`` if the node is not there. Nothing was sent then."""
         connection = (
-            HTTPConnection(node.api, timeout=10.0)
+            HTTPConnection(node.api, timeout=DEADLINE_S)
             if self.context is None
-            else HTTPSConnection(node.api, timeout=10.0, context=self.context)
+            else HTTPSConnection(node.api, timeout=DEADLINE_S, context=self.context)
         )
         connection.connect()
         return connection
@@ -108,7 +108,7 @@ class Load:
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
         for thread in self._threads:
-            thread.join(30.0)
+            thread.join(DEADLINE_S)
             assert not thread.is_alive(), "a client of the load hangs"
 
     def _work(self, worker: int) -> None:
@@ -177,6 +177,6 @@ def test_rolling_switch_to_tls_causes_no_failed_request_or_split(
             if any(f'"{name}"' in line for name in PROBLEM_EVENTS)
         ]
         assert not events, f"{node.name}: {events[:3]}"
-        with create_connection(tuple(node.peer.rsplit(":", 1)), timeout=5.0) as raw:  # type: ignore[arg-type]
+        with create_connection(tuple(node.peer.rsplit(":", 1)), timeout=DEADLINE_S) as raw:  # type: ignore[arg-type]
             raw.sendall(b"GET /v1/peer/names/localhost HTTP/1.1\r\nHost: n\r\n\r\n")
             assert raw.recv(100).startswith(b"HTTP/1.1 404 ")

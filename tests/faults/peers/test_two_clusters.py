@@ -5,7 +5,7 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from tests.cli.cluster.test_clusters import put
 from tests.cli.data.test_cluster_copies import NodeProcesses, cluster_id, keys, nodes
-from tests.faults.calls import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.faults
 __all__ = ["nodes"]
@@ -23,7 +23,7 @@ def test_new_nodes_with_seeds_in_two_clusters_do_not_merge_them(nodes: NodeProce
     new[2] = nodes.start("n4", addresses[4], seeds=seeds)
     both = {cluster_id(first): {"ours"}, cluster_id(second): {"theirs"}}
     assert len(both) == 2
-    until(lambda: all(keys(url) == both.get(cluster_id(url)) for url in new), "each has joined one", 60)
+    until(lambda: all(keys(url) == both.get(cluster_id(url)) for url in new), "each has joined one")
     put(first, "later")
     until(
         lambda: all(keys(url) == {"ours", "later"} for url in new if cluster_id(url) == cluster_id(first)),

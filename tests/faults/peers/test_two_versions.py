@@ -8,8 +8,9 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
-from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status, until
+from tests.faults.calls import call, check_writes_survive, converged, get, members, put, status
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
@@ -40,7 +41,7 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
     with mutated_package(LATER_MINOR) as (directory, environment):
         run_as(later, directory, environment)
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
         written = {}
         for number in range(40):
@@ -52,7 +53,7 @@ def test_fields_and_messages_of_a_later_version_are_ignored_and_counted(make_clu
             assert put(old, f"{old.name}-{number}", str(number)).status == 201
             written[f"{old.name}-{number}"] = str(number)
         later.start()
-        later.wait_ready()
+        later.wait_ready(DEADLINE_S)
         until(lambda: converged(cluster.nodes), "all agree")
         for node in cluster.nodes:
             check_writes_survive(node, written)
@@ -78,7 +79,7 @@ def test_different_wire_version_is_rejected_and_both_sides_keep_serving(make_clu
     with mutated_package(NEXT_WIRE) as (directory, environment):
         run_as(newer, directory, environment)
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         assert put(first, "one", "v").status == 201
         assert put(newer, "next", "v").status == 201
         until(lambda: get(second, "one").status == 200, "those of one version gossip")
