@@ -8,7 +8,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-TIMEOUT_S = 30.0
+from tests.waiting import DEADLINE_S
+
+TIMEOUT_S = DEADLINE_S
 ROOT = Path(__file__).parents[2]
 
 
@@ -49,4 +51,4 @@ def read_until(process: subprocess.Popen[str], text: str) -> str:
 
 def signal_and_wait(process: subprocess.Popen[str], signum: signal.Signals) -> int:
     process.send_signal(signum)
-    return process.wait(TIMEOUT_S)
+    return process.wait(DEADLINE_S)

@@ -7,7 +7,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from threading import Timer
 
-from tests.cli.processes import ROOT, TIMEOUT_S
+from tests.cli.processes import ROOT
+from tests.waiting import DEADLINE_S
 
 
 def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = None) -> tuple[int, bytes]:
@@ -25,7 +26,7 @@ def on_terminal(*argv: str, typed: str = "", env: Mapping[str, str] | None = Non
         os.close(child_end)
         os.write(terminal, typed.encode())
         output = b"".join(iter(lambda: _read(terminal), b""))
-        return process.wait(TIMEOUT_S), output.replace(b"\r\n", b"\n")
+        return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         os.close(terminal)
 
@@ -45,7 +46,7 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
         start_new_session=True,
     )
     os.close(child_end)
-    watchdog = Timer(TIMEOUT_S, process.kill)
+    watchdog = Timer(DEADLINE_S, process.kill)
     watchdog.start()
     output = b""
     try:
@@ -57,7 +58,7 @@ def conversation(*argv: str, answers: Sequence[tuple[bytes, bytes]]) -> tuple[in
             os.write(terminal, answer + b"\n")
             output = b""
         output = b"".join(iter(lambda: _read(terminal), b""))
-        return process.wait(TIMEOUT_S), output.replace(b"\r\n", b"\n")
+        return process.wait(DEADLINE_S), output.replace(b"\r\n", b"\n")
     finally:
         watchdog.cancel()
         process.kill()

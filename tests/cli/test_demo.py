@@ -22,11 +22,10 @@ from kvgossip.cli.demo.verification import ExpectedState, VerificationResult, co
 from kvgossip.cli.demo.view import LiveView, StatusRow
 from kvgossip.client.http.request import HttpResponse
 from tests.api.server import RunningServer
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import command, read_until, signal_and_wait
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
-
-DEMO_TIMEOUT_S = 300
 
 
 def nodes_in(directory: Path) -> list[int]:
@@ -48,7 +47,7 @@ def check_nothing_is_left(directory: Path) -> None:
 
 def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
-        out, err = process.communicate(timeout=DEMO_TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, err) == (0, "")
     for text in (
         "Loading",
@@ -95,7 +94,7 @@ def test_node_crash_is_reported(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
         read_until(process, "Loading")
         os.kill(nodes_in(tmp_path)[0], signal.SIGKILL)
-        _, err = process.communicate(timeout=DEMO_TIMEOUT_S)
+        _, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == 1
     assert " died with exit code -9" in err.splitlines()[0]
     check_nothing_is_left(tmp_path)
@@ -104,7 +103,7 @@ def test_node_crash_is_reported(tmp_path: Path) -> None:
 @pytest.mark.linux
 def test_keep_leaves_the_cluster_running_with_instructions(tmp_path: Path) -> None:
     with command("demo", "--keep", env={"TMPDIR": str(tmp_path)}) as process:
-        out, err = process.communicate(timeout=DEMO_TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     nodes = nodes_in(tmp_path)
     try:
         assert (process.returncode, err, len(nodes)) == (0, "", 5)
@@ -120,7 +119,7 @@ def test_keep_leaves_the_cluster_running_with_instructions(tmp_path: Path) -> No
 def test_the_lab_is_served_at_the_printed_address_and_leaves_nothing(tmp_path: Path) -> None:
     no_desktop = {"DISPLAY": "", "WAYLAND_DISPLAY": "", "BROWSER": "true"}
     with command("demo", "--lab", env={"TMPDIR": str(tmp_path), **no_desktop}) as process:
-        with urlopen(read_until(process, "/ui/lab").split()[-1], timeout=TIMEOUT_S) as response:
+        with urlopen(read_until(process, "/ui/lab").split()[-1], timeout=DEADLINE_S) as response:
             assert b'id="graph"' in response.read()
         assert signal_and_wait(process, signal.SIGINT) == 0
     check_nothing_is_left(tmp_path)
@@ -147,7 +146,7 @@ def test_convergence_is_recognized_after_the_tombstones_have_been_collected(
     monkeypatch.setattr(scenario, "POLL_INTERVAL_S", 0)
     view = LiveView(Console(file=StringIO()))
     demo = scenario._Scenario(view, [SimpleNamespace(name="n", status_row=status_row, json=converged)] * 5)
-    asyncio.run(asyncio.wait_for(demo._heal(), TIMEOUT_S))
+    asyncio.run(asyncio.wait_for(demo._heal(), DEADLINE_S))
     view.close()
     assert [row.root for row in demo._rows] == ["c"] * 5
 
@@ -180,7 +179,7 @@ def test_every_kind_of_mismatch_is_reported(server: RunningServer, tmp_path: Pat
         with closing(DemoClient(node)) as client:  # type: ignore[arg-type]
             return await compare_all([client], state)
 
-    result = asyncio.run(asyncio.wait_for(compare(), TIMEOUT_S))
+    result = asyncio.run(asyncio.wait_for(compare(), DEADLINE_S))
     assert (result.read_count, result.deleted_count) == (5, 1)
     back, lost, other = result.differences
     assert back == "n1: back: a value of 11 bytes, but the delete through n1 removed it"

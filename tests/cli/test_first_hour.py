@@ -11,8 +11,9 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.processes import TIMEOUT_S, command
-from tests.faults.calls import WriteLoad, call, check_writes_survive, converged, status, until
+from tests.cli.processes import command
+from tests.faults.calls import WriteLoad, call, check_writes_survive, converged, status
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -31,7 +32,7 @@ def start(*nodes: NodeProcess) -> None:
     for node in nodes:
         node.start()
     for node in nodes:
-        node.wait_ready(TIMEOUT_S)
+        node.wait_ready(DEADLINE_S)
 
 
 def run_command(capfd: Captured, *argv: str) -> tuple[int, str]:
@@ -169,7 +170,7 @@ def test_404_from_another_server_is_not_a_missing_key(capfd: Captured) -> None:
         thread.start()
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
         code, text = run_command(capfd, "get", "x", "--url", url)
-        thread.join(TIMEOUT_S)
+        thread.join(DEADLINE_S)
     assert (code, text) == (
         ExitCode.USAGE,
         f"kvgossip: {url}: the server is not a kvgossip node (HTTP status 404); correct --url\n",
@@ -205,7 +206,7 @@ def test_startup_error_suggests_a_fix(flags: tuple[str, ...], expected: str, tmp
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         formatted = [flag.format(taken=address, folder=tmp_path) for flag in flags]
         with command("serve", *free, *formatted) as process:
-            _, err = process.communicate(timeout=TIMEOUT_S)
+            _, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode in (ExitCode.FAILURE, ExitCode.USAGE)
     last = err.splitlines()[-1]
     assert last.startswith("kvgossip: ")

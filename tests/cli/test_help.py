@@ -8,7 +8,8 @@ import pytest
 from kvgossip.cli.flags.command_settings import commands_of
 from kvgossip.cli.main import GROUPS, build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.processes import TIMEOUT_S, command
+from tests.cli.processes import command
+from tests.waiting import DEADLINE_S
 
 PARSER = build_parser()
 COMMANDS = {" ".join(path): command for path, command in commands_of(PARSER)}
@@ -73,7 +74,7 @@ def test_abbreviated_flag_is_rejected() -> None:
 @pytest.mark.long
 def test_a_terminal_that_is_not_utf_8_gets_escapes() -> None:
     with command("help", "batch", env={"PYTHONIOENCODING": "ascii"}) as process:
-        out, err = process.communicate(timeout=TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, err) == (ExitCode.OK, "")
     assert '"key": \\u2026' in out
 

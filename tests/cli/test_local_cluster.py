@@ -5,6 +5,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+from tests.waiting import DEADLINE_S
 
 
 @pytest.mark.long
@@ -18,9 +19,9 @@ def test_settings_of_the_users_own_nodes_do_not_reach_a_local_cluster(
     monkeypatch.setenv("KVGOSSIP_TUNING_CONNECTION_IDLE_MS", "77000")
     with LocalCluster(1) as cluster:
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         host, port = cluster.nodes[0].api.rsplit(":", 1)
-        connection = HTTPConnection(host, int(port), timeout=10)
+        connection = HTTPConnection(host, int(port), timeout=DEADLINE_S)
         connection.request("GET", "/v1/status")
         response = connection.getresponse()
         connection.close()

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.processes import ROOT, TIMEOUT_S
+from tests.cli.processes import ROOT
 from tests.cli.terminal import on_terminal
+from tests.waiting import DEADLINE_S
 
 NAMES = ["-dash", " space ", "a\\b", "a\nb", "a\\nb", "tab\t", "ü", "\x1b[2J"]
 
@@ -31,7 +32,7 @@ def shell(script: str, **env: str) -> str:
         cwd=ROOT,
         env={**os.environ, **env},
         capture_output=True,
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
         check=True,
     ).stdout.decode()
 

@@ -12,7 +12,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.flags.nodes import SINGLE_NODE_COMMANDS, TIMEOUT_S, Nodes
+from kvgossip.cli.flags.nodes import SINGLE_NODE_COMMANDS, Nodes
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -320,14 +320,23 @@ def test_connect_timeout_is_shorter_if_another_node_is_available(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvgossip.client.http.failover.FAILOVER_TIMEOUT_S", 0.05)
+    connect, timeouts_s = socket.create_connection, []
+
+    def record_timeout(address: tuple[str, int], timeout_s: float) -> socket.socket:
+        timeouts_s.append(timeout_s)
+        return connect(address, timeout_s)
+
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
         socket.create_connection(full.getsockname()),  # fills the accept queue
     ):
         urls = f"http://127.0.0.1:{full.getsockname()[1]},{url_of(server)}"
+        monkeypatch.setattr(socket, "create_connection", record_timeout)
         started_s = time.monotonic()
         assert main(["put", "several/full", "--value", "x", "--url", urls]) == ExitCode.OK
-        assert 0.05 <= time.monotonic() - started_s < TIMEOUT_S
+        assert time.monotonic() - started_s >= 0.05
+        assert timeouts_s[0] <= 0.05
+        monkeypatch.undo()
     assert server.get("/v1/kv/several/full").body == b"x"
 
 

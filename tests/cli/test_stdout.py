@@ -9,7 +9,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from tests.api.server import RunningServer
-from tests.cli.processes import TIMEOUT_S
+from tests.waiting import DEADLINE_S
 
 DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
 
@@ -30,7 +30,7 @@ def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = Non
         stderr=subprocess.PIPE,
         text=True,
         env={**os.environ, "PYTHONUNBUFFERED": unbuffered, "KVGOSSIP_URL": url},
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
     )
     return result.returncode, result.stderr
 

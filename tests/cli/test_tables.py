@@ -11,7 +11,8 @@ import pytest
 
 from kvgossip.cli.terminal.output import print_rows, table_lines
 from tests.api.server import RunningServer
-from tests.cli.processes import ROOT, TIMEOUT_S
+from tests.cli.processes import ROOT
+from tests.waiting import DEADLINE_S
 
 HEADER = ("NODE", "ZONE", "HEALTH")
 ROWS = [("n1", "east", "ok"), ("n2", "–", "cannot serve: disk-full, clock-wrong")]
@@ -83,7 +84,7 @@ def test_default_tables_fit_an_80_column_terminal(server: RunningServer, argv: t
     environment = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
     url = f"http://127.0.0.1:{server.port}"
     command = [sys.executable, "-m", "kvgossip", *argv, "--url", url]
-    result = subprocess.run(command, stdout=terminal, env=environment, cwd=ROOT, timeout=TIMEOUT_S)
+    result = subprocess.run(command, stdout=terminal, env=environment, cwd=ROOT, timeout=DEADLINE_S)
     lines = os.read(controller, 65_536).decode().splitlines()
     os.close(controller)
     os.close(terminal)

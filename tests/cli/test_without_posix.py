@@ -10,6 +10,7 @@ import pytest
 import kvgossip
 from kvgossip.__main__ import run
 from kvgossip.cli import main
+from tests.waiting import DEADLINE_S
 
 HIDE_POSIX = """
 import asyncio, os, select, signal, sys
@@ -26,7 +27,9 @@ COMMAND = "from kvgossip.__main__ import run; sys.exit(run())"
 def without_posix(directory: Path, code: str, *argv: str) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": str(Path(kvgossip.__file__).parent.parent)}
     command = [sys.executable, "-c", HIDE_POSIX + code, *argv]
-    return subprocess.run(command, capture_output=True, text=True, cwd=directory, env=environment, timeout=60)
+    return subprocess.run(
+        command, capture_output=True, text=True, cwd=directory, env=environment, timeout=DEADLINE_S
+    )
 
 
 @pytest.mark.long

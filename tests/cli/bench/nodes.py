@@ -9,8 +9,8 @@ from typing import Any
 import uvloop
 
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S, until
 
-TIMEOUT_S = 60.0
 SMALL = ("--keys", "120", "--differences", "40", "--duration", "100ms")
 
 
@@ -45,15 +45,13 @@ def running_cluster(count: int, **settings: Any) -> Iterator[RunningCluster]:
             for number in range(2, count + 1)
         ]
         nodes = [first, *others]
-        wait_until(
-            lambda: all(len(server.node.replica.members(server.node.now())) == count for server in nodes)
-        )
-        wait_until(lambda: all(server.node.is_ready for server in nodes))
+        until(lambda: all(len(server.node.replica.members(server.node.now())) == count for server in nodes))
+        until(lambda: all(server.node.is_ready for server in nodes))
         yield RunningCluster(nodes)
 
 
 def wait_until(is_true: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
+    deadline_s = time.monotonic() + DEADLINE_S
     while not is_true():
         assert time.monotonic() < deadline_s
         time.sleep(0.02)

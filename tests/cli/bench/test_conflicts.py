@@ -13,8 +13,9 @@ from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Kind
-from tests.cli.bench.nodes import RunningCluster, running_cluster, wait_until
+from tests.cli.bench.nodes import RunningCluster, running_cluster
 from tests.cli.processes import command, signal_and_wait
+from tests.waiting import until
 
 Captured = pytest.CaptureFixture[str]
 
@@ -38,7 +39,7 @@ def test_it_reports_the_lost_writes_and_removes_its_policy(
         assert lost["lost_to"] == winner["version"]
         assert [lost["node"], winner["node"]].count("n1") == 1, "n1 is alone on its side"
         assert lost["deleted"] or "user" in json.loads(lost["value"])
-    wait_until(lambda: not policies(cluster) and not cluster.count_keys())
+    until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
 @pytest.mark.long
@@ -75,12 +76,12 @@ def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
 
 @pytest.mark.long
 def test_an_interrupted_run_removes_its_policy(cluster: RunningCluster) -> None:
-    wait_until(lambda: not policies(cluster))
+    until(lambda: not policies(cluster))
     with command(*cluster.argv("--conflicts", "--duration", "1h")) as process:
-        wait_until(lambda: all(cluster.dropped()))
+        until(lambda: all(cluster.dropped()))
         assert [policy["keep_ms"] // 60_000 for policy in policies(cluster)] == [65, 65, 65]
         assert signal_and_wait(process, signal.SIGINT) == ExitCode.INTERRUPTED
-    wait_until(lambda: not policies(cluster) and not cluster.count_keys())
+    until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
 def test_node_without_history_support_is_reported_before_any_write(

@@ -13,8 +13,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import command, signal_and_wait
 from tests.cli.test_demo import check_nothing_is_left
-
-RUN_TIMEOUT_S = 300
+from tests.waiting import DEADLINE_S
 
 
 @pytest.mark.linux
@@ -23,7 +22,7 @@ def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> N
     size = ("--nodes", 3, "--keys", 600, "--differences", 600, "--duration", "8s")
     link = ("--rtt", "40ms", "--bandwidth", "2Mbit", "--loss", "10%")
     with command("bench", "partition", *size, *link, "-o", "json", env={"TMPDIR": str(tmp_path)}) as process:
-        out, err = process.communicate(timeout=RUN_TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == ExitCode.OK, err
     result = json.loads(out)
     assert result["is_correct"]
@@ -55,7 +54,7 @@ def test_a_sweep_of_the_mechanism_changes_what_delivers_the_entries(tmp_path: Pa
     size = ("--nodes", 2, "--keys", 100, "--differences", "20%", "--duration", "200ms", "--runs", 1)
     flags = ("--vary", "mechanism=rumors,anti-entropy", "--anti-entropy-interval", "200ms", "-o", "json")
     with command("bench", "partition", *size, *flags, env={"TMPDIR": str(tmp_path)}) as process:
-        out, err = process.communicate(timeout=RUN_TIMEOUT_S)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == ExitCode.OK, err
     result = json.loads(out)
     assert (result["source"], result["is_complete"], result["is_correct"]) == ("measured", True, True)

@@ -25,8 +25,9 @@ from kvgossip.cli.bench.workload import PlannedWrite
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.model.ids import Kind
-from tests.cli.bench.nodes import SMALL, TIMEOUT_S, RunningCluster, running_cluster, wait_until
+from tests.cli.bench.nodes import SMALL, RunningCluster, running_cluster
 from tests.cli.processes import ROOT, command, signal_and_wait
+from tests.waiting import DEADLINE_S, until
 
 Captured = pytest.CaptureFixture[str]
 FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
@@ -55,10 +56,10 @@ def test_it_reports_every_run_and_leaves_only_the_keys_of_others(
     assert "Run 2/2: Healing the partition\n" in err
     assert any(node.get("/v1/faults").json()["frames_dropped_to"] for node in cluster.nodes)
     assert cluster.dropped() == HEALED
-    wait_until(lambda: cluster.count_keys() == 3)
+    until(lambda: cluster.count_keys() == 3)
     assert cluster.nodes[2].get("/v1/kv/kvgossip-bench/not-yours").body == b"kept"
     cluster.nodes[0].call("DELETE", "/v1/kv/kvgossip-bench/not-yours")
-    wait_until(lambda: not cluster.count_keys())
+    until(lambda: not cluster.count_keys())
 
 
 @pytest.mark.long
@@ -163,7 +164,7 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
     assert out.endswith("FAILED: 4 keys are wrong on at least one node.\n")
     for problem in ("has the wrong value", "is missing", "was deleted, but", "has the wrong siblings"):
         assert problem in err
-    wait_until(lambda: not cluster.count_keys())
+    until(lambda: not cluster.count_keys())
 
 
 @pytest.mark.long
@@ -189,13 +190,13 @@ def test_an_interrupted_run_heals_and_deletes_its_keys(
     cluster: RunningCluster, number: signal.Signals
 ) -> None:
     with command(*cluster.argv()[:-2], "--duration", "1h") as process:
-        wait_until(lambda: all(cluster.dropped()))
+        until(lambda: all(cluster.dropped()))
         assert cluster.count_keys()
         for node in cluster.nodes:
             assert node.get("/v1/faults").json()["heals_in_s"] <= cluster_setup.LEASE_S, "in case of SIGKILL"
         assert signal_and_wait(process, number) == ExitCode.INTERRUPTED
     assert cluster.dropped() == HEALED
-    wait_until(lambda: not cluster.count_keys())
+    until(lambda: not cluster.count_keys())
 
 
 def test_one_interrupt_that_arrives_twice_does_not_skip_the_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,7 +266,7 @@ def test_fault_rules_set_during_a_run_abort_it_and_are_preserved(
     assert main([*cluster.argv()[:-2], "--duration", duration]) == ExitCode.CONFLICT
     assert "the partition did not hold" in capsys.readouterr().err
     assert cluster.dropped() == [["127.0.0.1:1"], [], []]
-    wait_until(lambda: not cluster.count_keys())
+    until(lambda: not cluster.count_keys())
     cluster.nodes[0].call("DELETE", "/v1/faults")
 
 
@@ -317,10 +318,10 @@ def test_chaos_script_works_with_a_subset_of_the_nodes(cluster: RunningCluster) 
         [*script, "--rng-seed", "7", *cluster.urls[:2]],
         capture_output=True,
         text=True,
-        timeout=2 * TIMEOUT_S,
+        timeout=DEADLINE_S,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
     )
     assert (done.returncode, done.stderr, done.stdout.count("converged")) == (0, "", 2), done.stdout
     assert done.stdout.startswith("chaos: --rng-seed 7\nround 1: split n")
     assert cluster.dropped() == HEALED
-    wait_until(lambda: not cluster.count_keys("chaos/"))
+    until(lambda: not cluster.count_keys("chaos/"))

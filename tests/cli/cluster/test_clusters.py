@@ -17,7 +17,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks import database
 from kvgossip.store.rocks.files import LOST_LOG
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -33,7 +33,7 @@ def test_data_directory_of_another_cluster_is_rejected_until_renamed(
         assert main(["put", "k", "--value", "kept", "--url", url]) == ExitCode.OK
         assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "prod") as process:
-        _, err = process.communicate(timeout=60)
+        _, err = process.communicate(timeout=DEADLINE_S)
         assert process.returncode == ExitCode.FAILURE
         (line,) = [line for line in err.splitlines() if line.startswith("kvgossip:")]
         assert "'staging'" in line
@@ -53,7 +53,7 @@ def test_a_node_takes_the_name_of_its_cluster_from_its_directory(tmp_path: Path)
         with command(*arguments, *flags) as process:
             assert get_json(url_of(process), "/v1/status")["cluster"] == "staging"
             process.send_signal(signal.SIGTERM)
-            _, err = process.communicate(timeout=60)
+            _, err = process.communicate(timeout=DEADLINE_S)
         lines = [json.loads(line) for line in err.splitlines()]
         assert {line["cluster"] for line in lines if "cluster" in line} == {"staging"}
 
@@ -70,7 +70,7 @@ def test_a_name_with_a_space_is_quoted_in_the_command_that_is_proposed(tmp_path:
         url_of(process)
         assert signal_and_wait(process, signal.SIGTERM) == 0
     with command(*arguments, "--cluster", "my shop") as process:
-        _, err = process.communicate(timeout=60)
+        _, err = process.communicate(timeout=DEADLINE_S)
         assert f"kvgossip rename 'my shop' --data-dir '{data}'" in err
 
 
@@ -107,7 +107,7 @@ def test_changing_the_secret_preserves_merkle_root_and_etags(tmp_path: Path) -> 
             url = url_of(process)
             if number == 1:
                 put(url, "k")
-            with urlopen(f"{url}/v1/kv/k", timeout=20) as response:
+            with urlopen(f"{url}/v1/kv/k", timeout=DEADLINE_S) as response:
                 found.add((response.headers["ETag"], str(get_json(url, "/v1/status")["root"])))
             assert signal_and_wait(process, signal.SIGTERM) == 0
     assert len(found) == 1
@@ -165,12 +165,10 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
         until(
             lambda: len(members(foreign_url)) > 1 and get_json(foreign_url, "/v1/status")["is_ready"],
             "it has copied all",
-            60,
         )
         until(
             lambda: keys(first_url) == keys(second_url) == keys(foreign_url) == {*local_keys, *foreign_keys},
             "one cluster",
-            60,
         )
 
 
@@ -179,7 +177,7 @@ def url_of(process: Popen[str]) -> str:
 
 
 def get_json(url: str, path: str) -> dict[str, object]:
-    with urlopen(url + path, timeout=20) as response:
+    with urlopen(url + path, timeout=DEADLINE_S) as response:
         found: dict[str, object] = json.load(response)
         return found
 
@@ -197,7 +195,7 @@ def foreign_node_count(url: str) -> int:
 
 
 def put(url: str, name: str) -> str:
-    urlopen(Request(f"{url}/v1/kv/{name}", b"x", method="PUT"), timeout=20).close()
+    urlopen(Request(f"{url}/v1/kv/{name}", b"x", method="PUT"), timeout=DEADLINE_S).close()
     return name
 
 

@@ -7,7 +7,6 @@ import signal
 import stat
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -24,12 +23,11 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.invitations import client
 from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import InvitationError
-from tests.cli.processes import ROOT, TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import ROOT, command, read_until, signal_and_wait
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
-
-COMMAND_TIMEOUT_S = 3 * TIMEOUT_S
 
 
 @dataclass
@@ -55,7 +53,7 @@ class NodeSpec:
             capture_output=True,
             text=True,
             cwd=ROOT,
-            timeout=COMMAND_TIMEOUT_S,
+            timeout=DEADLINE_S,
             env={**os.environ, "KVGOSSIP_URL": f"http://{self.api}", **env},
         )
 
@@ -96,9 +94,7 @@ def rejected_start(node: NodeSpec, *flags: object, **env: str) -> str:
 
 
 def wait_for_value(node: NodeSpec, key: str, value: str) -> None:
-    deadline_s = time.monotonic() + COMMAND_TIMEOUT_S
-    while node.run("get", key).stdout != value:
-        assert time.monotonic() < deadline_s, f"{node.name} does not get {key}"
+    until(lambda: node.run("get", key).stdout == value, f"{node.name} has {key}")
 
 
 def write_secret(directory: Path, text: str = "a secret of the cluster") -> Path:

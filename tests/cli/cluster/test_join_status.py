@@ -6,8 +6,9 @@ from kvgossip.cli.cluster.check import convergence_summary
 from kvgossip.cli.cluster.status_format import explain_not_joined
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from tests.api.admin.test_members import QUICK, until
+from tests.api.admin.test_members import QUICK
 from tests.api.server import memory_node, serving
+from tests.waiting import until
 
 
 def test_seeds_are_grouped_by_failure_reason_excluding_the_node_itself() -> None:
@@ -38,7 +39,7 @@ def test_status_and_check_name_only_seeds_that_were_never_reached(capsys: pytest
         serving(memory_node("n2", seeds=(str(n1.node.peer_bound), absent), tuning=QUICK)) as n2,
     ):
         until(lambda: n2.node.has_joined and n2.node.is_ready and n2.node.why_incomplete is None)
-        for argv in (["status"], ["check", "--wait", "30"]):
+        for argv in (["status"], ["check", "--wait", "3m"]):
             for output in ("table", "plain", "json"):
                 assert main([*argv, "-o", output, "--url", f"http://127.0.0.1:{n2.port}"]) == 0
                 assert f"never reached seed {absent} since" in capsys.readouterr().err

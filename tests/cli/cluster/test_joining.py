@@ -10,7 +10,8 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.cli.host.test_serve import EPHEMERAL_PORTS
 from tests.cli.processes import command, read_until
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, until
+from tests.faults.calls import WriteLoad, check_writes_survive, converged, members
+from tests.waiting import DEADLINE_S, until
 
 
 @contextmanager
@@ -57,7 +58,7 @@ def test_pure_python_and_c_msgpack_interoperate() -> None:
         pure, other = cluster.nodes
         pure.command = ["env", "MSGPACK_PUREPYTHON=1", *pure.command]
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: len(members(pure)) == len(members(other)) == 2, "they know each other")
         with (
             WriteLoad(pure, "pure", 2, pause_s=0.002) as pure_load,

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import time
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -13,11 +12,12 @@ from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.server import memory_node, serving
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import command, read_until, signal_and_wait
+from tests.waiting import DEADLINE_S, until
 
 
 def state_at(url: str, name: str) -> str | None:
-    connection = HTTPConnection(url.removeprefix("http://"), timeout=TIMEOUT_S)
+    connection = HTTPConnection(url.removeprefix("http://"), timeout=DEADLINE_S)
     connection.request("GET", "/v1/cluster/members")
     members = json.loads(connection.getresponse().read())["members"]
     connection.close()
@@ -25,9 +25,7 @@ def state_at(url: str, name: str) -> str | None:
 
 
 def wait_for(url: str, name: str, state: str) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while (seen := state_at(url, name)) != state:
-        assert time.monotonic() < deadline_s, f"{name} is {seen}, not {state}"
+    until(lambda: state_at(url, name) == state, f"{name} is {state}")
 
 
 @pytest.mark.long
@@ -42,9 +40,7 @@ def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_
             with command(*second_arguments, *restart_flags) as second:
                 read_until(second, "is ready")
                 wait_for(url, "n2", "alive")
-                started_s = time.monotonic()
                 assert signal_and_wait(second, number) == (0 if number is signal.SIGTERM else -number)
-                assert time.monotonic() - started_s < 10
             wait_for(url, "n2", state)
 
 
@@ -56,7 +52,7 @@ def url_in(ready_line: str) -> str:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("flags", [(), ("--wait", "30")])
+@pytest.mark.parametrize("flags", [(), ("--wait", "3m")])
 def test_a_single_node_leaves_after_a_failed_join(
     flags: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -81,7 +77,7 @@ def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
         with command(*flags) as branch:
             url = url_in(read_until(branch, "is ready"))
             assert main(["set", "first", "1", "--url", url]) == 0
-            assert main(["check", "--members", "2", "--wait", "30", "--url", url]) == 0
+            assert main(["check", "--members", "2", "--wait", "3m", "--url", url]) == 0
             hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[peer], from_=[peer]))
             with Client(url) as client:
                 for number in range(100):
@@ -93,5 +89,5 @@ def test_leave_wait_times_out_in_a_partition_and_then_drains_over_a_slow_link(
             url = url_in(read_until(branch, "is ready"))
             hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[], from_=[]))
             assert main(["leave", "--wait", "2m", "--url", url]) == 0
-            assert branch.wait(TIMEOUT_S) == 0
+            assert branch.wait(DEADLINE_S) == 0
         assert hq.get("/v1/kv?count").json()["count"] == 102

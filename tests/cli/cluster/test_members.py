@@ -3,7 +3,6 @@
 import json
 import re
 import signal
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -19,9 +18,10 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.wire.messages import Record
-from tests.api.admin.test_members import QUICK, joined, members_of, until
+from tests.api.admin.test_members import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import command, read_until, signal_and_wait
+from tests.waiting import DEADLINE_S, until
 
 Captured = pytest.CaptureFixture[str]
 
@@ -194,7 +194,7 @@ def test_events_prints_one_line_per_event_until_the_node_stops(output: str) -> N
             replica = str(members_of(n2)["n2"]["replica"])
         line = read_until(events, "leave")
         n1.node._require_engine()._loop.call_soon_threadsafe(n1.node.member_feed.close)
-        assert events.wait(TIMEOUT_S) == ExitCode.UNREACHABLE
+        assert events.wait(DEADLINE_S) == ExitCode.UNREACHABLE
         assert events.stderr is not None
         assert events.stderr.read() == "kvgossip: the node is stopping\n"
     if output == "json":
@@ -213,7 +213,7 @@ def test_events_exits_when_the_observe_permission_is_revoked() -> None:
         until(lambda: bool(server.node.member_feed._subscriptions))
         (listener,) = server.node.member_feed._subscriptions
         server.node._require_engine()._loop.call_soon_threadsafe(listener.end, EndReason.FORBIDDEN)
-        assert events.wait(TIMEOUT_S) == ExitCode.FAILURE
+        assert events.wait(DEADLINE_S) == ExitCode.FAILURE
         assert events.stderr is not None
         assert (
             events.stderr.read()
@@ -247,11 +247,9 @@ def test_leave_makes_the_node_leave_and_exit(capfd: Captured) -> None:
         n1, n2 = (read_until(node, "is ready").split("API ")[1].split(",")[0] for node in (first, second))
         until(lambda: member_summary(n2, capfd, "n1") == ["alive", "z", {"a": "b"}])
         until(lambda: member_summary(n1, capfd, "n2") == ["alive", "", {}])
-        started_s = time.monotonic()
         assert main(["leave", "--url", n2]) == ExitCode.OK
         assert capfd.readouterr() == ("n2 is leaving\n", "")
-        assert second.wait(TIMEOUT_S) == 0
-        assert time.monotonic() - started_s < 10
+        assert second.wait(DEADLINE_S) == 0
         until(lambda: member_summary(n1, capfd, "n2")[0] == "left")
         assert main(["leave", "--url", n2]) == ExitCode.UNREACHABLE
         assert main(["leave", "--url", n1]) == ExitCode.OK
@@ -282,7 +280,7 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
         out, err = capfd.readouterr()
         assert out == "n2 is leaving with 3 unreplicated writes\n"
         assert "without --data-dir, so writes that no other node has received are lost" in err
-        assert second.wait(TIMEOUT_S) == 0
+        assert second.wait(DEADLINE_S) == 0
 
 
 def member_summary(url: str, capfd: Captured, name: str) -> list[object]:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.calls import until
+from tests.waiting import until
 
 START_ATTEMPTS = 5
 

@@ -34,9 +34,9 @@ from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.store import RocksStore
-from tests.api.admin.test_backup import until
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, make_backup
+from tests.waiting import DEADLINE_S, until
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]
@@ -177,7 +177,7 @@ def test_sigterm_during_a_backup_leaves_no_file(tmp_path: Path) -> None:
         with connection:
             until(lambda: any(tmp_path.iterdir()))
             process.terminate()
-            assert process.wait(20.0) == 128 + signal.SIGTERM
+            assert process.wait(DEADLINE_S) == 128 + signal.SIGTERM
     assert not any(tmp_path.iterdir())
 
 
@@ -202,7 +202,7 @@ def test_a_device_is_written_and_not_replaced(run: Run, tmp_path: Path) -> None:
     reader = threading.Thread(target=lambda: received.append(pipe.read_bytes()))
     reader.start()
     assert run("backup", pipe) == ExitCode.OK
-    reader.join(10)
+    reader.join(DEADLINE_S)
     assert received[0].startswith(b"\x89kvgossip")
     assert pipe.is_fifo()
 
@@ -228,7 +228,7 @@ def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured
 def test_full_disk_on_stdout_is_reported(server: RunningServer) -> None:
     command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{server.port}"]
     with open("/dev/full", "wb") as full:
-        outcome = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=60)
+        outcome = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=DEADLINE_S)
     assert outcome.returncode == ExitCode.FAILURE
     assert outcome.stderr == b"kvgossip: stdout: No space left on device\n"
 
@@ -431,8 +431,7 @@ def test_rewind_can_be_limited_to_a_prefix_or_kind(run: Run, server: RunningServ
 
 def test_rewind_does_not_restore_expired_values(run: Run, server: RunningServer, tmp_path: Path) -> None:
     server.put("/v1/kv/short?ttl=0.001", b"x")
-    while server.get("/v1/kv/short").status == 200:
-        pass
+    until(lambda: server.get("/v1/kv/short").status != 200, "the key has expired")
     run("backup", tmp_path / "x")
     server.put("/v1/kv/short", b"later")
     assert run("restore", tmp_path / "x", "--rollback") == ExitCode.OK
@@ -445,7 +444,9 @@ def test_a_rewind_reads_a_pipe(run: Run, server: RunningServer, tmp_path: Path) 
     run("backup", tmp_path / "x")
     server.put("/v1/kv/flags/a", b"changed")
     command = [sys.executable, "-m", "kvgossip", "restore", "-", "--rollback"]
-    done = subprocess.run(command, input=(tmp_path / "x").read_bytes(), capture_output=True, timeout=60)
+    done = subprocess.run(
+        command, input=(tmp_path / "x").read_bytes(), capture_output=True, timeout=DEADLINE_S
+    )
     assert done.returncode == 0, done.stderr
     assert server.get("/v1/kv/flags/a").body == b"1"
 

@@ -12,7 +12,7 @@ from kvgossip.cli.data.batch import with_lf_line_ends
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer
-from tests.cli.processes import TIMEOUT_S
+from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
 VALUE_BYTES = 256 << 10
@@ -84,7 +84,7 @@ def test_results_arrive_while_stdin_is_still_open(server: RunningServer) -> None
         process.stdin.flush()
         assert statuses(process.stdout.readline()) == [201]
         process.stdin.close()
-        assert process.wait(TIMEOUT_S) == ExitCode.OK
+        assert process.wait(DEADLINE_S) == ExitCode.OK
 
 
 @pytest.mark.long

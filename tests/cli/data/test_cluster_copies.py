@@ -17,7 +17,7 @@ from tests.cli.cluster.test_clusters import ANY, get_json, members, put
 from tests.cli.cluster.test_clusters import keys as read_keys
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.cli.terminal import conversation
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -185,7 +185,7 @@ def test_a_backup_of_a_renamed_copy_does_not_empty_production(
     assert "a different cluster than the backup: kvgossip, not staging" in capfd.readouterr().err
     assert keys(urls[0]) == set("abc")
 
-    until(lambda: run("forget", "p1", "--url", copy) == ExitCode.OK, "production is given up", 60)
+    until(lambda: run("forget", "p1", "--url", copy) == ExitCode.OK, "production is given up")
     check_converged(copy)
 
 
@@ -222,7 +222,7 @@ def test_cluster_migrates_online_to_new_nodes(
     nodes.stop("n1")
     new[1] = nodes.start("n1", addresses[1], seeds=old[0])
     put(new[1], "d")
-    until(lambda: keys(new[0]) == keys(new[1]) == set("abcd"), "both hold all", 60)
+    until(lambda: keys(new[0]) == keys(new[1]) == set("abcd"), "both hold all")
     assert cluster_id(new[0]) == cluster_id(new[1]) == before
 
 
@@ -238,7 +238,7 @@ def test_cluster_migrates_offline_with_one_copied_directory(
     addresses = free_addresses(3)
     seeds = ",".join(addresses)
     new = [nodes.start(f"n{i}", addresses[i], seeds=seeds) for i in (1, 2, 0)]
-    until(lambda: all(keys(url) == set("abc") for url in new), "all hold what was taken along", 90)
+    until(lambda: all(keys(url) == set("abc") for url in new), "all hold what was taken along")
     assert run("forget", "p1", "--url", new[0]) == ExitCode.OK
     put(new[0], "d")
     check_converged(new[0])
@@ -282,8 +282,8 @@ def test_empty_nodes_adopt_the_cluster_of_a_restored_node(
     until(lambda: all(len(members(url)) == 2 for url in new), "they have met")
     assert run("restore", file, "--into", nodes.directory("n0")) == ExitCode.OK
     first = nodes.start("n0", addresses[0], seeds=seeds)
-    until(lambda: is_ready(first), "it has given up the old members, or met the new ones", 90)
-    until(lambda: all(keys(url) == set("abc") for url in (first, *new)), "all hold the backup", 90)
+    until(lambda: is_ready(first), "it has given up the old members, or met the new ones")
+    until(lambda: all(keys(url) == set("abc") for url in (first, *new)), "all hold the backup")
     assert {cluster_id(url) for url in (first, *new)} == {before}
 
 
@@ -310,6 +310,6 @@ def test_node_on_a_copied_directory_suggests_rename(
     with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", copy) as process:
         read_until(process, "API ")
         process.send_signal(signal.SIGTERM)
-        _, err = process.communicate(timeout=60)
+        _, err = process.communicate(timeout=DEADLINE_S)
     [line] = [line for line in err.splitlines() if '"directory-moved"' in line]
     assert f"kvgossip rename NEW-NAME --data-dir {copy}" in line

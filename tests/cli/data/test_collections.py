@@ -9,6 +9,7 @@ from kvgossip.cli.data import diff_engine
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -78,8 +79,7 @@ def test_rewind_does_not_restore_members_of_an_expired_set(server, tmp_path) -> 
     file = str(tmp_path / "backup")
     assert server.call("POST", "/v1/set/admins?ttl=0.05").status == 204
     assert main(["backup", file, "--url", url(server)]) == ExitCode.OK
-    while server.get("/v1/set/admins").json()["members"]:
-        pass
+    until(lambda: not server.get("/v1/set/admins").json()["members"], "the members have expired")
     server.call("PUT", "/v1/set/admins?member=eve")
     assert main(["restore", file, "--rollback", "--kind", "set", "--url", url(server)]) == ExitCode.OK
     assert server.get("/v1/set/admins").json()["members"] == []

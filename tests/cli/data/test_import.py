@@ -25,6 +25,7 @@ from kvgossip.model.ids import Key
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.data.test_backup import fill, state
 from tests.cli.terminal import on_terminal
+from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
 Export = Callable[..., bytes]
@@ -174,7 +175,7 @@ def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
     """Every write to /dev/full fails with ENOSPC."""
     with Path("/dev/full").open("wb") as full:
         command = [sys.executable, "-m", "kvgossip", "export", "--url", url(server)]
-        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=DEADLINE_S)
     assert done.returncode == ExitCode.FAILURE
     assert done.stderr == "kvgossip: stdout: No space left on device; the export is incomplete\n"
 

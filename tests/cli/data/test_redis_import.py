@@ -21,8 +21,8 @@ from kvgossip.service.keyspace.binary_names import escape_name
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.data.redis_server import running_redis
 from tests.cli.terminal import on_terminal
-from tests.faults.calls import until
 from tests.resp.port import redis_port
+from tests.waiting import until
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., tuple[int, str, str]]

@@ -8,7 +8,7 @@ from kvgossip.api.collections import listing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 @pytest.fixture

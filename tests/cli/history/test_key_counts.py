@@ -8,8 +8,9 @@ import pytest
 from kvgossip.cli.cluster import status
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
-from tests.api.admin.test_members import members_of, until
+from tests.api.admin.test_members import members_of
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import until
 
 
 @pytest.fixture

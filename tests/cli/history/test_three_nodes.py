@@ -3,7 +3,6 @@
 import json
 from collections.abc import Iterator
 from random import Random
-from time import monotonic
 
 import pytest
 
@@ -16,6 +15,7 @@ from kvgossip.client.http.urls import FLAG
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.client.timestamps import moment
+from tests.waiting import DEADLINE_S
 
 KEY_COUNT = 10_000
 TYPES = (
@@ -31,13 +31,13 @@ TYPES = (
 def urls() -> Iterator[list[str]]:
     with LocalCluster(3, flags=["--allow-faults"]) as cluster:
         cluster.start()
-        cluster.wait_ready(60)
+        cluster.wait_ready(DEADLINE_S)
         yield [node.url for node in cluster.nodes]
 
 
 def fill(url: str) -> None:
     random = Random(0)
-    with Client(url, timeout=60) as kv:
+    with Client(url, timeout=DEADLINE_S) as kv:
         for start in range(0, KEY_COUNT, 1_000):
             batch = kv.batch()
             for index in range(start, start + 1_000):
@@ -81,9 +81,7 @@ def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) 
     converge()
     to = moment().isoformat()
     assert succeed(1, "delete", "--prefix", "config/", "--yes") == "deleted 10,000 keys\n"
-    started_s = monotonic()
     report = succeed(2, "revert", "--prefix", "config/", "--to", to, "--yes")
-    revert_s = monotonic() - started_s
     assert report.endswith(": restored 10,000 keys\n")
     converge()
     assert all(contents(url) == before for url in urls)
@@ -104,4 +102,3 @@ def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) 
     succeed(1, "revert", key, "--to", version)
     converge()
     assert all(succeed(node, "get", key) == lost for node in range(3))
-    print(f"reverting {KEY_COUNT:,} keys took {revert_s:.1f} s")

@@ -13,7 +13,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_three_nodes import isolate
 from tests.client.timestamps import moment
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 def test_a_policy_that_keeps_less_causes_a_warning(kv: Client, run: Run) -> None:

@@ -18,6 +18,7 @@ from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts
+from tests.waiting import DEADLINE_S
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -282,7 +283,7 @@ def test_file_defaults_to_the_accounts_setting(
 def test_a_node_does_not_start_without_its_accounts(path: Path) -> None:
     serve = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--accounts", path)
     with command(*serve) as process:
-        out, err = process.communicate(timeout=30)
+        out, err = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, out) == (ExitCode.FAILURE, "")
     (line,) = err.splitlines()
     assert line.startswith(

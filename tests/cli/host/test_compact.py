@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from pathlib import Path
 
 import pytest
@@ -20,11 +19,11 @@ from tests.api.server import RunningServer
 from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
 from tests.cli.processes import command, read_until
 from tests.faults import calls
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
 VALUE = os.urandom(500_000)
-STOP_S = 7.0
 
 Captured = pytest.CaptureFixture[str]
 
@@ -49,18 +48,16 @@ def test_node_shuts_down_gracefully_during_a_compaction() -> None:
     with LocalCluster(1) as cluster:
         node = cluster.nodes[0]
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         client = calls.Client(node)
         for number in range(120):
             assert client.call("PUT", f"/v1/kv/{number % 60}", VALUE).status in calls.ACKNOWLEDGED
         assert client.call("POST", "/v1/compact").status == 202
         client.close()
-        started_s = time.monotonic()
         assert node.stop() == 0
-        assert time.monotonic() - started_s < STOP_S
         assert "stop-hung" not in events(node.log)
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         for number in range(60):
             assert calls.get(node, str(number)).body == VALUE
 

@@ -10,8 +10,9 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status, until
+from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status
 from tests.faults.conftest import need
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -72,7 +73,7 @@ def test_writes_resume_automatically_after_a_transient_error(
         ):
             until(lambda: len(load.acknowledged) > 3 * load.threads, "all clients are connected")
             with fault(node):
-                until(lambda: load.rejected, "writes are rejected", 60.0)
+                until(lambda: load.rejected, "writes are rejected")
                 until(lambda: cause in str(status_via(client)["read_only_because"]), "the cause is named")
                 assert status_via(client)["troubles"] == ["disk-failed"]
                 assert cause.encode() in client.call("GET", "/readyz").body
@@ -84,12 +85,12 @@ def test_writes_resume_automatically_after_a_transient_error(
                 if fault is no_permission:
                     assert main(["status", "--url", node.url]) == ExitCode.UNHEALTHY
             count = len(load.acknowledged)
-            until(lambda: len(load.acknowledged) > count, "writes go on by themselves", 10.0)
+            until(lambda: len(load.acknowledged) > count, "writes go on by themselves")
         client.close()
         assert {response.problem for response in load.rejected} == {"disk-failed"}
         until(lambda: main(["status", "--url", node.url]) == ExitCode.OK, "the node is well again")
         assert status(node)["troubles"] == []
-        until(lambda: converged(cluster.nodes), "both hold the same", 60.0)
+        until(lambda: converged(cluster.nodes), "both hold the same")
         for member in cluster.nodes:
             check_writes_survive(member, {"before": "v", **load.acknowledged, **peer_load.acknowledged})
 

@@ -12,7 +12,8 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks.database import NICE_INCREMENT
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import command, read_until, signal_and_wait
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +26,7 @@ def url_of(ready_line: str) -> str:
 
 def failed_start(*argv: object) -> tuple[int, str]:
     with command("serve", *argv) as process:
-        _, err = process.communicate(timeout=TIMEOUT_S)
+        _, err = process.communicate(timeout=DEADLINE_S)
         return process.returncode, err
 
 
@@ -71,24 +72,22 @@ def test_only_flush_and_compaction_threads_have_lower_priority(tmp_path: Path) -
 def test_second_signal_exits_immediately() -> None:
     with command("serve", *EPHEMERAL_PORTS) as process:
         host, _, port = url_of(read_until(process, "is ready")).removeprefix("http://").partition(":")
-        with socket.create_connection((host, int(port)), timeout=TIMEOUT_S) as raw:
+        with socket.create_connection((host, int(port)), timeout=DEADLINE_S) as raw:
             raw.sendall(
                 b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
             )
             assert raw.recv(100).startswith(b"HTTP/1.1 100")  # a request is in flight: a stop must wait
             process.send_signal(signal.SIGTERM)
-            wait_until_refused(host, int(port))
+            until(lambda: refuses_connections(host, int(port)), "the port is closed")
             assert signal_and_wait(process, signal.SIGTERM) == 128 + signal.SIGTERM
 
 
-def wait_until_refused(host: str, port: int) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while time.monotonic() < deadline_s:
-        try:
-            socket.create_connection((host, port), timeout=TIMEOUT_S).close()
-        except ConnectionError:
-            return
-    raise AssertionError("the node still takes connections")
+def refuses_connections(host: str, port: int) -> bool:
+    try:
+        socket.create_connection((host, port), timeout=DEADLINE_S).close()
+    except ConnectionError:
+        return True
+    return False
 
 
 def test_a_taken_port_is_one_line_and_exit_code_1() -> None:
@@ -171,27 +170,24 @@ def test_two_nodes_find_each_other_by_a_seed(tmp_path: Path) -> None:
         url = url_of(read_until(first, "is ready"))
         other = url_of(read_until(second, "is ready"))
         assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while (
-            main(["get", "k", "--url", other]) != ExitCode.OK
-            or main(["check", "--url", other]) != ExitCode.OK
-        ):
-            assert time.monotonic() < deadline_s
+        until(lambda: main(["get", "k", "--url", other]) == ExitCode.OK, "the key has replicated")
+        until(lambda: main(["check", "--url", other]) == ExitCode.OK, "the nodes have converged")
 
 
 def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
     trace = tmp_path / "trace"
+    before_ns = time.monotonic_ns()
     with command("serve", *EPHEMERAL_PORTS, "--trace", trace) as process:
         url = url_of(read_until(process, "is ready"))
         main(["put", "k", "--value", "v", "--url", url])
         assert signal_and_wait(process, signal.SIGTERM) == 0
     dot, monotonic_ns = trace.read_text().split()
     assert dot.endswith("-1")
-    assert 0 < time.monotonic_ns() - int(monotonic_ns) < TIMEOUT_S * 1e9
+    assert before_ns < int(monotonic_ns) < time.monotonic_ns()
 
 
 def test_help_names_every_command() -> None:
     with command("--help", env={"COLUMNS": "200"}) as process:
-        out, _ = process.communicate(timeout=TIMEOUT_S)
+        out, _ = process.communicate(timeout=DEADLINE_S)
     for name in ("serve", "put", "get", "delete", "load", "members", "status", "check", "demo"):
         assert any(line.split()[:1] == [name] for line in out.splitlines()), name

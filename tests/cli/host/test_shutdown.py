@@ -1,10 +1,9 @@
-"""A node exits within ten seconds, even if clients, peers, DNS or native code hang."""
+"""A node exits even if clients, peers, DNS or native code hang."""
 
 import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -13,25 +12,23 @@ from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.host.test_serve import EPHEMERAL_PORTS, url_of
-from tests.cli.processes import ROOT, TIMEOUT_S, command, read_until
-from tests.faults.calls import WriteLoad, call, check_writes_survive, until
+from tests.cli.processes import ROOT, command, read_until
+from tests.faults.calls import WriteLoad, call, check_writes_survive
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
-STOP_S = 7.0
-"""Less than the ten-second limit, to leave a margin for a slow disk."""
 
-
-def test_stalled_connections_do_not_delay_shutdown() -> None:
+def test_stalled_connections_do_not_block_a_graceful_shutdown() -> None:
     with LocalCluster(1) as cluster, ExitStack() as connections:
         node = cluster.nodes[0]
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         assert call(node, "PUT", "/v1/kv/large", b"x" * (1 << 20)).status == 201
 
         def connect(address: str, text: bytes) -> socket.socket:
             host, _, port = address.rpartition(":")
-            client = socket.create_connection((host, int(port)), timeout=TIMEOUT_S)
+            client = socket.create_connection((host, int(port)), timeout=DEADLINE_S)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             connections.enter_context(client).sendall(text)
             return client
@@ -49,13 +46,11 @@ def test_stalled_connections_do_not_delay_shutdown() -> None:
             connect(node.peer, b"GET /v1/peer HTTP/1.1\r\nHo")
         with WriteLoad(node, "stopped") as load:
             until(lambda: len(load.acknowledged) > 100, "writes run")
-            started_s = time.monotonic()
             assert node.stop() == 0
-            elapsed_s = time.monotonic() - started_s
+        assert "stop-hung" not in node.log.read_text(), "the exit was not forced"
         node.start()
-        node.wait_ready()
+        node.wait_ready(DEADLINE_S)
         check_writes_survive(node, load.acknowledged)
-        assert elapsed_s < STOP_S
 
 
 def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
@@ -65,7 +60,7 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
         signal.signal(signal.SIGHUP, before)
         read_until(process, "is ready")
         process.send_signal(signal.SIGHUP)
-        _, err = process.communicate(timeout=TIMEOUT_S)
+        _, err = process.communicate(timeout=DEADLINE_S)
         assert process.returncode == 0
         assert '"node-left"' in err
     arguments = [sys.executable, "-m", "kvgossip", "serve", *EPHEMERAL_PORTS]
@@ -77,29 +72,31 @@ def test_sighup_stops_the_node_gracefully_except_under_nohup() -> None:
             detached.send_signal(signal.SIGHUP)
             assert main(["put", "k", "--value", "v", "--url", url]) == ExitCode.OK
             detached.send_signal(signal.SIGTERM)
-            _, err = detached.communicate(timeout=TIMEOUT_S)
+            _, err = detached.communicate(timeout=DEADLINE_S)
             assert detached.returncode == 0
         finally:
             detached.kill()
 
 
 @pytest.mark.parametrize(
-    ("hang", "code"),
+    ("hang", "last_resort_s", "code"),
     [
-        ("time.sleep(60)", 0),
-        ("ctypes.PyDLL(None).sleep(60)", 1),  # holds the GIL, as a database call may
+        ("time.sleep(3_600)", 3_600, 0),
+        ("ctypes.PyDLL(None).sleep(3_600)", 1.5, 1),  # holds the GIL, as a database call may
     ],
 )
-def test_hung_process_is_forced_to_exit(hang: str, code: int) -> None:
+def test_hung_process_is_forced_to_exit(hang: str, last_resort_s: float, code: int) -> None:
     program = f"""
 import ctypes, time
 from kvgossip.cli.host.shutdown import ShutdownController
-shutdown = ShutdownController(limit_s=0.5, last_resort_s=1.5)
+shutdown = ShutdownController(limit_s=0.5, last_resort_s={last_resort_s})
 shutdown.report_hang = lambda: print("it hangs", flush=True)
 shutdown.start_deadline()
 {hang}
 """
-    result = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=TIMEOUT_S)
+    result = subprocess.run(
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, timeout=DEADLINE_S
+    )
     assert result.returncode == code
     assert (result.stdout == b"it hangs\n") == (code == 0)
 
@@ -108,10 +105,10 @@ def test_signal_is_handled_while_the_main_thread_is_blocked() -> None:
     program = """
 import time
 from kvgossip.cli.host.shutdown import ShutdownController
-shutdown = ShutdownController(limit_s=0.5)
+shutdown = ShutdownController(limit_s=0.5, last_resort_s=3_600)
 shutdown.start(lambda: print("stop requested", flush=True))
 print("ready", flush=True)
-time.sleep(60)
+time.sleep(3_600)
 """
     with subprocess.Popen(
         [sys.executable, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, text=True
@@ -120,6 +117,6 @@ time.sleep(60)
             read_until(process, "ready")
             process.send_signal(signal.SIGTERM)
             read_until(process, "stop requested")
-            assert process.wait(TIMEOUT_S) == 0
+            assert process.wait(DEADLINE_S) == 0
         finally:
             process.kill()

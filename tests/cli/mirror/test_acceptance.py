@@ -27,9 +27,10 @@ from kvgossip.cli.sync import guards
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.service import mirror_markers
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.bench.nodes import running_cluster, wait_until
+from tests.cli.bench.nodes import running_cluster
 from tests.cli.mirror.test_mirror import NO_GC, Captured, contents, hide_markers, url_of, write
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S, until
 
 Servers = Sequence[RunningServer]
 HQ, BRANCH, OTHER = range(3)
@@ -41,7 +42,7 @@ class Mirror:
 
     def __init__(self, source: str, destination: str, prefixes: list[str], state: Path, override: Override):
         self.status = Status()
-        clusters = Cluster("--from", source, 30), Cluster("--to", destination, 30)
+        clusters = Cluster("--from", source, DEADLINE_S), Cluster("--to", destination, DEADLINE_S)
         self.supervisor = Supervisor(*clusters, prefixes, RecordFile(state), self.status, override)
         self.replicator = self.supervisor.connect()
         self.replicator.start()
@@ -50,10 +51,7 @@ class Mirror:
         self.supervisor.step(self.replicator)
 
     def step_until(self, condition: Callable[[], object]) -> None:
-        deadline_s = time.monotonic() + 60
-        while not condition():
-            assert time.monotonic() < deadline_s
-            self.step()
+        until(lambda: condition() or self.step(), pause_s=0)
 
     def close(self) -> None:
         self.replicator.close()
@@ -250,7 +248,7 @@ def test_a_state_file_of_0_5_0_outweighs_the_timestamps(
         assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
     record = json.loads(path.read_text())
     path.write_text(json.dumps({name: record[name] for name in ("sessions", "writers", "watch_token")}))
-    wait_until(lambda: world.put(HQ, key="1") or world.once(HQ, BRANCH, "--dry-run") == ExitCode.CONFLICT)
+    until(lambda: world.put(HQ, key="1") or world.once(HQ, BRANCH, "--dry-run") == ExitCode.CONFLICT)
     assert world.once(HQ, BRANCH, f"--state-file={path}") == ExitCode.OK
 
 
@@ -365,11 +363,11 @@ def test_a_node_that_has_not_received_the_marker_does_not_retire_the_mirror(
     with running_cluster(2, allow_faults=True, tuning=NO_GC) as cluster:
         first, second = cluster.nodes
         write(first, {"key": "first", "value": "x"})
-        wait_until(lambda: second.get("/v1/kv/first").status == 200 and second.get("/readyz").body == b"ok\n")
+        until(lambda: second.get("/v1/kv/first").status == 200 and second.get("/readyz").body == b"ok\n")
         assert second.call("POST", "/v1/faults", b'{"drop_to": ["n1"], "drop_from": ["n1"]}').status == 200
         urls = url_of(world.servers[HQ]), url_of(first)
         with closing(Mirror(*urls, [world.root], world.new_file(), Override.NONE)) as mirror:
-            mirror.supervisor.destination = Cluster("--to", url_of(second), 30)
+            mirror.supervisor.destination = Cluster("--to", url_of(second), DEADLINE_S)
             assert not second.get("/v1/mirrors").json()["mirrors"]
             mirror.supervisor.connect().close()
 
@@ -488,7 +486,7 @@ def test_a_mirror_reports_a_node_that_is_cut_off_and_leaves_it(
         """Notice the partition at once, and never mistake a slow node for one that is cut off."""
         if client.url == url_of(first) and is_cut:
             return guards.find_cut_off(client, prefix, staleness_s=0, wait_s=0.01)
-        return guards.find_cut_off(client, prefix, staleness_s=600, wait_s=30)
+        return guards.find_cut_off(client, prefix, staleness_s=600, wait_s=DEADLINE_S)
 
     monkeypatch.setattr(supervisor, "find_cut_off", find_cut_off)
     with running_cluster(3, allow_faults=True, tuning=NO_GC) as cluster:
@@ -496,9 +494,7 @@ def test_a_mirror_reports_a_node_that_is_cut_off_and_leaves_it(
         is_cut, single = False, url_of(world.servers[HQ])
         write(first, {"key": "first", "value": "x"})
         for node in cluster.nodes:
-            wait_until(
-                lambda n=node: n.get("/v1/kv/first").status == 200 and n.get("/readyz").body == b"ok\n"
-            )
+            until(lambda n=node: n.get("/v1/kv/first").status == 200 and n.get("/readyz").body == b"ok\n")
 
         def urls(*nodes: RunningServer) -> tuple[str, str]:
             joined = ",".join(map(url_of, nodes))

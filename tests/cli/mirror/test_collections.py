@@ -11,6 +11,7 @@ from kvgossip.cli.mirror.cluster import Cluster
 from kvgossip.cli.mirror.comparison import KeyRange
 from kvgossip.model.ids import Kind, make_key
 from tests.cli.mirror.test_mirror import ADMIN, Sites, sites, url_of, write
+from tests.waiting import DEADLINE_S
 
 __all__ = ["sites"]
 
@@ -83,7 +84,9 @@ def test_a_node_without_the_watch_is_polled(
 
 def test_a_repeated_cutoff_needs_no_second_comparison(sites: Sites, compared: list[KeyRange]) -> None:
     admins = make_key(Kind.SET, b"app/admins")
-    [node] = Cluster("--from", url_of(sites.source), 30, token_file=sites.directory / "reader").nodes()
+    [node] = Cluster(
+        "--from", url_of(sites.source), DEADLINE_S, token_file=sites.directory / "reader"
+    ).nodes()
     collections = comparison.ChangedCollections(node, node)
     node_watches = watches.Watches(node, [KeyRange(Kind.SET, "app/")], collections)
     for cutoff, comparison_count in ("", 1), ("", 1), ("12:00", 2), ("12:00", 2), ("", 3):

@@ -2,7 +2,6 @@
 
 import json
 import socket
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -25,8 +24,9 @@ from kvgossip.config import Tuning
 from kvgossip.node.watches import cursor
 from kvgossip.runtime.node import Node
 from tests.api.server import RunningServer, disk_node, memory_node, serving
-from tests.cli.bench.nodes import running_cluster, wait_until
+from tests.cli.bench.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S, until
 
 Captured = pytest.CaptureFixture[str]
 StepUntil = Callable[[Callable[[], object]], None]
@@ -100,16 +100,13 @@ class Sites:
     @contextmanager
     def following(self) -> Iterator[StepUntil]:
         """Start a mirror, and yield a function that runs it until a condition holds."""
-        source = Cluster("--from", url_of(self.source), 30, token_file=self.directory / "reader")
-        destination = Cluster("--to", url_of(self.destination), 30)
+        source = Cluster("--from", url_of(self.source), DEADLINE_S, token_file=self.directory / "reader")
+        destination = Cluster("--to", url_of(self.destination), DEADLINE_S)
         status = Status()
         supervisor = Supervisor(source, destination, ["app/"], RecordFile(self.directory / "state"), status)
 
         def step_until(condition: Callable[[], object]) -> None:
-            deadline_s = time.monotonic() + 60
-            while not condition():
-                assert time.monotonic() < deadline_s
-                mirror.step()
+            until(lambda: condition() or mirror.step(), pause_s=0)
 
         with closing(supervisor.connect()) as mirror:
             mirror.start()
@@ -224,7 +221,7 @@ def test_a_key_that_expires_only_at_the_destination_is_copied_again(
     assert sites.mirror_once() == ExitCode.OK
     with sites.following() as step_until:
         write(sites.destination, {"key": "app/text", "op": "touch", "ttl": 0.1})
-        wait_until(lambda: sites.destination.get("/v1/kv/app/text").status == 404)
+        until(lambda: sites.destination.get("/v1/kv/app/text").status == 404)
         step_until(sites.are_equal)
 
 
@@ -239,8 +236,8 @@ def test_two_nodes_of_one_cluster_are_refused(
         hide_markers(monkeypatch, first, second)  # so that only the admin sees the cluster ID
         for key in ("outside", "app/inside"):  # first with an empty prefix
             write(first, {"key": key, "value": "x"})
-            wait_until(lambda key=key: second.call("GET", f"/v1/kv/{key}", None, ADMIN).status == 200)
-            wait_until(lambda: second.get("/readyz").body == b"ok\n")
+            until(lambda key=key: second.call("GET", f"/v1/kv/{key}", None, ADMIN).status == 200)
+            until(lambda: second.get("/readyz").body == b"ok\n")
             for account in ("admin", "reader"):
                 code = Sites(first, second, sites.directory).mirror_once(*flags, account=account)
                 assert code == ExitCode.USAGE
@@ -302,7 +299,7 @@ def test_a_narrowed_permission_deletes_nothing(sites: Sites, monkeypatch: pytest
     reader = {"Authorization": "Bearer reader"}
     with sites.following() as step_until:
         grant(sites.directory, "read app/t")
-        wait_until(lambda: sites.source.call("GET", "/v1/kv/app/binary", None, reader).status == 403)
+        until(lambda: sites.source.call("GET", "/v1/kv/app/binary", None, reader).status == 403)
         with monkeypatch.context() as patch:
             # Let a comparison see the shortened listing before a poll or a watch notices the change.
             patch.setattr(replicator.Replicator, "_poll_all", lambda _: None)
@@ -319,9 +316,7 @@ def test_a_node_that_is_behind_deletes_only_by_tombstone(sites: Sites, capfd: Ca
     with running_cluster(2, allow_faults=True, tuning=NO_GC) as cluster:
         first, second = cluster.nodes
         write(first, {"key": "app/old", "value": "x"})
-        wait_until(
-            lambda: second.get("/v1/kv/app/old").status == 200 and second.get("/readyz").body == b"ok\n"
-        )
+        until(lambda: second.get("/v1/kv/app/old").status == 200 and second.get("/readyz").body == b"ok\n")
         assert second.call("POST", "/v1/faults", b'{"drop_to": ["n1"], "drop_from": ["n1"]}').status == 200
         write(first, {"key": "app/recent", "value": "x"})
         assert sites.mirror_once(source=url_of(first)) == ExitCode.OK
@@ -331,7 +326,7 @@ def test_a_node_that_is_behind_deletes_only_by_tombstone(sites: Sites, capfd: Ca
             assert "lacks writes that were mirrored" in capfd.readouterr().err
             assert sites.destination.get("/v1/kv?keys").json()["keys"] == ["app/new", "app/recent"]
         second.call("DELETE", "/v1/faults")
-        wait_until(lambda: sites.mirror_once(source=url_of(second)) == ExitCode.OK)
+        until(lambda: sites.mirror_once(source=url_of(second)) == ExitCode.OK)
 
 
 def test_wrong_settings_are_refused_before_any_write(sites: Sites, capfd: Captured) -> None:

@@ -19,8 +19,8 @@ from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import name_of
 from tests.api.server import memory_node, serving
 from tests.cli.bench.nodes import running_cluster
-from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 
 @pytest.fixture

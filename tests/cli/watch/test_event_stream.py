@@ -19,7 +19,8 @@ from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.watch import event_stream
 from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.following import subscription
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
+from tests.cli.processes import command, read_until, signal_and_wait
+from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
 
@@ -160,7 +161,7 @@ def test_another_outage_is_reported_unless_it_follows_at_once(
 def test_a_frozen_node_is_skipped() -> None:
     with scripted(stream(present("1"), END), stream(put("2"))) as healthy, scripted() as frozen:
         assert kinds(Client(Nodes(f"{healthy.url},{frozen.url}")), 2) == ["present", "put"]
-        assert frozen.got_request.wait(TIMEOUT_S)
+        assert frozen.got_request.wait(DEADLINE_S)
 
 
 @pytest.mark.parametrize("rejection", [response(414), response(431), response(400), problem(400)])

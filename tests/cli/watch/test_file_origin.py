@@ -15,8 +15,8 @@ from kvgossip.client.following import subscription
 from kvgossip.node.watches import cursor
 from tests.api.server import disk_node, memory_node, serving
 from tests.cli.watch.test_file_sync import SOURCE, names
-from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 

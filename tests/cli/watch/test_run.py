@@ -16,6 +16,7 @@ from kvgossip.cli.watch.runner import EnvironmentBuilder
 from tests.api.server import RunningServer
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.cli.terminal import on_terminal
+from tests.waiting import DEADLINE_S
 
 Captured = pytest.CaptureFixture[str]
 
@@ -53,7 +54,7 @@ def test_run_exits_with_the_code_of_its_program(server: RunningServer, flags: li
     arguments = ["--prefix", "code/", *flags, "--", "sh", "-c", 'echo "$1"; exit "$x"', "sh", "--"]
     with running(server, *arguments) as process:
         assert read_until(process, "--") == "--\n", "only the first -- is taken away"
-        assert process.wait(30) == 7
+        assert process.wait(DEADLINE_S) == 7
 
 
 def test_once_lets_the_program_read_the_terminal(server: RunningServer) -> None:
@@ -121,7 +122,7 @@ def test_missing_arguments_are_explained(
 def test_missing_program_is_reported(server: RunningServer) -> None:
     for flags in ([], ["--once"]):
         with running(server, "--prefix", "a/", *flags, "--", "no-such-program") as process:
-            _, errors = process.communicate(timeout=30)
+            _, errors = process.communicate(timeout=DEADLINE_S)
         assert (process.returncode, "no-such-program cannot be run" in errors) == (1, True)
 
 
@@ -146,7 +147,7 @@ def test_a_key_cannot_choose_the_program(server: RunningServer, tmp_path: Path, 
     (tmp_path / "sh").chmod(0o755)
     server.put("/v1/kv/path/PATH", bytes(tmp_path))
     with running(server, "--prefix", "path/", *flags, "--", "sh", "-c", 'echo "$0 $PATH"') as process:
-        out, errors = process.communicate(timeout=30)
+        out, errors = process.communicate(timeout=DEADLINE_S)
     assert out == f"sh {tmp_path}\n"
     assert "--allow-env PATH" in errors
 
@@ -196,4 +197,4 @@ def test_a_signal_that_ends_the_program_ends_run(server: RunningServer, signum: 
     with running(server, "--prefix", "signals/", "--", sys.executable, "-c", SHOW) as process:
         read_until(process, "None")
         assert signal_and_wait(process, signum) == 128 + signum
-        assert process.communicate(timeout=30)[0] == "", "no orphan holds the pipe open"
+        assert process.communicate(timeout=DEADLINE_S)[0] == "", "no orphan holds the pipe open"

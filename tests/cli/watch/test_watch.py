@@ -11,9 +11,9 @@ import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.cli.processes import TIMEOUT_S, command, read_until, signal_and_wait
-from tests.faults.calls import until
+from tests.cli.processes import command, read_until, signal_and_wait
 from tests.suites import long
+from tests.waiting import DEADLINE_S, until
 
 
 @contextmanager
@@ -42,7 +42,7 @@ def test_command_exits_when_its_output_pipe_closes(server, arguments):
     """As with ``| head -n 1``, it must exit without having to write another line."""
     with command(*arguments, "-o", "plain", "--url", f"http://127.0.0.1:{server.port}") as process:
         process.stdout.close()
-        assert process.wait(TIMEOUT_S) == ExitCode.FAILURE
+        assert process.wait(DEADLINE_S) == ExitCode.FAILURE
 
 
 @pytest.mark.long
@@ -199,7 +199,7 @@ def test_command_that_ignores_stdin_does_not_block_the_watch(server, tmp_path):
 
 def test_non_utf_8_prefix_is_rejected_by_the_node(server):
     with watch(server, "\udcff") as process:
-        _, errors = process.communicate(timeout=30)
+        _, errors = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, "UTF-8" in errors) == (1, True), errors
 
 
@@ -219,15 +219,15 @@ def test_non_utf_8_prefix_is_rejected_by_the_node(server):
 )
 def test_invalid_flags_are_usage_errors(server, arguments, message):
     with watch(server, *arguments) as process:
-        _, errors = process.communicate(timeout=30)
+        _, errors = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, message in errors) == (2, True), errors
 
 
 @pytest.mark.long
 def test_missing_or_exited_command_is_reported(server):
     with watch(server, "--exec", "no-such-program") as process:
-        _, errors = process.communicate(timeout=30)
+        _, errors = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, "no-such-program cannot be run" in errors) == (1, True)
     with watch(server, "--exec", "false", "--restart") as process:
-        _, errors = process.communicate(timeout=30)
+        _, errors = process.communicate(timeout=DEADLINE_S)
     assert (process.returncode, "false exited with code 1" in errors) == (1, True)
