@@ -15,7 +15,8 @@ from queue import Queue
 from threading import Thread
 from typing import Any
 
-TIMEOUT_S = 60
+from tests.waiting import DEADLINE_S
+
 NETWORK_CHANGED = '"net_error":-21'
 """The error that Chromium logs when it aborts a request because a network interface changed."""
 VISITS_MAX = 10
@@ -66,7 +67,7 @@ class _Handler(BaseHTTPRequestHandler):
         elif self.server.upstream_port is None:
             self._respond(404, b"", "text/plain")
         else:
-            node = HTTPConnection("127.0.0.1", self.server.upstream_port, timeout=TIMEOUT_S)
+            node = HTTPConnection("127.0.0.1", self.server.upstream_port, timeout=DEADLINE_S)
             node.request("GET", self.path, headers=dict(self.headers))
             response = node.getresponse()
             self._respond(response.status, response.read(), response.headers.get_content_type())
@@ -107,7 +108,7 @@ def trust(home: Path, authority: Path) -> None:
         ("-N", "--empty-password"),
         ("-A", "-n", "kvgossip", "-t", "C,,", "-i", str(authority)),
     ):
-        subprocess.run(["certutil", "-d", f"sql:{store}", *arguments], check=True, timeout=TIMEOUT_S)
+        subprocess.run(["certutil", "-d", f"sql:{store}", *arguments], check=True, timeout=DEADLINE_S)
 
 
 def visit(home: Path, test_site: Site, script: str, *, name: str = "localhost") -> Any:
@@ -132,7 +133,7 @@ def _visit(home: Path, test_site: Site, name: str) -> Any:
             command, stdout=log, stderr=log, env={**os.environ, "HOME": str(home)}, start_new_session=True
         )
         try:
-            return test_site.results.get(timeout=TIMEOUT_S)
+            return test_site.results.get(timeout=DEADLINE_S)
         finally:
             os.killpg(process.pid, 15)
-            process.wait(TIMEOUT_S)
+            process.wait(DEADLINE_S)

@@ -9,10 +9,9 @@ from socket import create_connection
 
 from kvgossip.cli.local_cluster import free_addresses
 from tests.docs.markdown import read
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 USER, PASSWORD = "ada", "lovelace"
-STOP_TIMEOUT_S = 10.0
 
 SITE, TLS_TO_NODES, READS, ONLY_KEYS = re.findall(
     r"^```nginx\n(.*?)^```", read("docs/operations/security.md"), re.MULTILINE | re.DOTALL
@@ -59,7 +58,7 @@ def proxy(directory: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterato
         assert process.poll() is None, log.read_text()
         host, port = address.split(":")
         try:
-            create_connection((host, int(port)), timeout=1).close()
+            create_connection((host, int(port)), timeout=DEADLINE_S).close()
         except OSError:
             return False
         return True
@@ -69,7 +68,7 @@ def proxy(directory: Path, nodes: Sequence[str], *, site: str = SITE) -> Iterato
         yield f"https://{address}"
     finally:
         process.terminate()
-        process.wait(STOP_TIMEOUT_S)
+        process.wait(DEADLINE_S)
 
 
 def make_certificate(directory: Path) -> None:

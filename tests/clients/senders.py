@@ -17,8 +17,7 @@ from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.settings import resolve_settings
 from tests.faults.conftest import need
-
-TIMEOUT_S = 30
+from tests.waiting import DEADLINE_S
 
 FETCH = """
 const [url, method, headers, body] = JSON.parse(require('fs').readFileSync(0));
@@ -75,7 +74,7 @@ def send_with_curl(
         [*command, "--request", method, target.url + path],
         input=body or b"",
         capture_output=True,
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
     )
     assert result.returncode in (0, 22), result.stderr
     head, _, value = result.stdout.partition(b"\r\n\r\n")
@@ -100,7 +99,7 @@ def send_with_requests(
         data=body,
         auth=target.user,
         verify=verify,
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
     )
     received = {name.lower(): text for name, text in response.headers.items()}
     return ClientResponse(response.status_code, received, response.content, response.ok)
@@ -118,7 +117,7 @@ def send_with_fetch(
         ["node", "-e", FETCH],
         input=json.dumps(request).encode(),
         capture_output=True,
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
         env={
             **os.environ,
             **({"NODE_EXTRA_CA_CERTS": str(target.certificate)} if target.certificate else {}),
@@ -133,10 +132,10 @@ def send_with_client(
     target: Target, method: str, path: str, headers: dict[str, str], body: bytes | None
 ) -> ClientResponse:
     node_order, credentials = resolve_settings(target.url, None, target.certificate)
-    connection = Connection(node_order.first, TIMEOUT_S, credentials)
+    connection = Connection(node_order.first, DEADLINE_S, credentials)
     try:
         return _convert_response(
-            connection.send(_request(target, method, path, headers, body), connect_timeout_s=TIMEOUT_S)
+            connection.send(_request(target, method, path, headers, body), connect_timeout_s=DEADLINE_S)
         )
     finally:
         connection.close()
@@ -147,10 +146,10 @@ def send_with_async_client(
 ) -> ClientResponse:
     async def send() -> HttpResponse:
         node_order, credentials = resolve_settings(target.url, None, target.certificate)
-        connection = AsyncConnection(node_order.first, TIMEOUT_S, credentials)
+        connection = AsyncConnection(node_order.first, DEADLINE_S, credentials)
         try:
             return await connection.send(
-                _request(target, method, path, headers, body), connect_timeout_s=TIMEOUT_S
+                _request(target, method, path, headers, body), connect_timeout_s=DEADLINE_S
             )
         finally:
             connection.close()

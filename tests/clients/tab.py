@@ -7,14 +7,14 @@ NUL-terminated JSON messages from file descriptor 3, and writes them to 4.
 import json
 import os
 import subprocess
-import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.clients.browser import FLAGS, TIMEOUT_S
+from tests.clients.browser import FLAGS
+from tests.waiting import DEADLINE_S, until
 
 POLL_S = 0.03
 
@@ -72,20 +72,14 @@ class Tab:
             raise PageError(result["exceptionDetails"])
         return result["result"].get("value")
 
-    def until(self, script: str, timeout_s: float = TIMEOUT_S) -> Any:
+    def until(self, script: str) -> Any:
         """Wait until ``script`` evaluates to a truthy value, such as an element."""
-        deadline_s = time.monotonic() + timeout_s
         expression = f"(() => {{ const found = {script}; return found instanceof Node || found; }})()"
-        reason: object = "it gives nothing that is true"
-        while time.monotonic() < deadline_s:
-            try:
-                found = self.run(expression)
-            except PageError as error:
-                found, reason = None, error
-            if found:
-                return found
-            time.sleep(POLL_S)
-        raise AssertionError(f"{script}: {reason}\n{self.text()}\n{self.errors}")
+        try:
+            return until(lambda: self.run(expression), script, ignoring=PageError, pause_s=POLL_S)
+        except AssertionError as error:
+            error.add_note(f"{self.text()}\n{self.errors}")
+            raise
 
     def text(self) -> str:
         """Return the visible text of the page."""
@@ -154,6 +148,6 @@ def open_tab(home: Path) -> Iterator[Tab]:
         yield Tab(to_browser, from_browser)
     finally:
         os.killpg(process.pid, 15)
-        process.wait(TIMEOUT_S)
+        process.wait(DEADLINE_S)
         os.close(to_browser)
         os.close(from_browser)

@@ -11,8 +11,9 @@ import requests
 
 from tests.clients.workers import CLICKS, click, example, workers
 from tests.docs.markdown import ROOT
-from tests.faults.calls import call, until
+from tests.faults.calls import call
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -50,9 +51,11 @@ def test_flask_counts_every_click_and_follows_a_flag(make_cluster: MakeCluster, 
     (tmp_path / "app.py").write_text(example("Flask"))
     with workers(tmp_path, cluster, lambda port: ["-m", "flask", "run", "--port", port], path="/") as urls:
         assert click(urls, cluster) == [f"old {number}" for number in range(1, CLICKS + 1)]
-        assert requests.post(f"{urls[0]}/flags/new-ui/true", timeout=30).status_code == 204
+        assert requests.post(f"{urls[0]}/flags/new-ui/true", timeout=DEADLINE_S).status_code == 204
         for url in urls:
-            until(lambda url=url: requests.get(url, timeout=30).text == "new 1", "the flag is followed")
+            until(
+                lambda url=url: requests.get(url, timeout=DEADLINE_S).text == "new 1", "the flag is followed"
+            )
 
 
 def test_django_counts_every_click(make_cluster: MakeCluster, tmp_path: Path) -> None:
@@ -72,7 +75,7 @@ def test_fastapi_stores_a_cart_once_and_obeys_a_flag(make_cluster: MakeCluster, 
     ) as urls:
 
         def put(url: str, user: str) -> int:
-            return requests.put(f"{url}/carts/{user}", json={"milk": 1}, timeout=30).status_code
+            return requests.put(f"{url}/carts/{user}", json={"milk": 1}, timeout=DEADLINE_S).status_code
 
         assert [put(urls[0], "ada"), put(urls[0], "ada")] == [200, 409]
         cluster.nodes[0].process.kill()

@@ -12,8 +12,9 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -39,7 +40,7 @@ def server() -> Iterator[RunningServer]:
 
 def run(*command: str | Path, text: str = "") -> str:
     result = subprocess.run(
-        command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+        command, input=text, capture_output=True, text=True, timeout=DEADLINE_S, check=True
     )
     return result.stdout
 
@@ -116,8 +117,7 @@ def test_node_js_fetch_closes_an_idle_connection_before_the_server_does() -> Non
                 assert client.stdout.readline() == b"done\n"
                 responded_s = time.monotonic()
                 assert server.api.connection_count == 1
-                while server.api.connection_count:
-                    assert time.monotonic() < responded_s + TIMEOUT_S
+                until(lambda: server.api.connection_count == 0, "the client has closed its connection")
                 assert time.monotonic() < responded_s + 3.0
             finally:
                 client.kill()
@@ -155,12 +155,11 @@ def behind_nginx(server: RunningServer, directory: Path) -> Iterator[int]:
 
 
 def connect(port: int) -> socket.socket:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            return socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)
-        except ConnectionRefusedError:
-            assert time.monotonic() < deadline_s
+    return until(
+        lambda: socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S),
+        "nginx listens",
+        ignoring=ConnectionRefusedError,
+    )
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from kvgossip.cli.local_cluster import free_addresses
 from tests.clients.workers import example, workers
 from tests.docs.markdown import blocks, read, section
 from tests.docs.nodes import run_page
-from tests.faults.calls import until
 from tests.faults.conftest import MakeCluster, need
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -43,15 +43,15 @@ def test_a_session_behind_a_load_balancer_counts_every_click(
         try:
             with requests.Session() as browser:
                 until(lambda: _is_responding(f"http://{address}/"), "nginx answers")
-                pages = [browser.get(f"http://{address}/", timeout=30).text for _ in range(CLICKS)]
+                pages = [browser.get(f"http://{address}/", timeout=DEADLINE_S).text for _ in range(CLICKS)]
             assert pages == [f"old {number}" for number in range(1, CLICKS + 1)]
         finally:
             nginx.terminate()
-            nginx.wait(30)
+            nginx.wait(DEADLINE_S)
 
 
 def _is_responding(url: str) -> bool:
     try:
-        return requests.get(url, timeout=30).ok
+        return requests.get(url, timeout=DEADLINE_S).ok
     except requests.ConnectionError:
         return False

@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip import Client, TooFewReplicasError, UnreachableError
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -45,7 +45,7 @@ def freeze(node, others, kv):
 def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
     cluster = make_cluster(3)
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     kv = Client([node.url for node in cluster.nodes])
     until(lambda: _is_fully_replicated(kv), "all nodes have the value")
     stop, rounds, unknown = Event(), [0] * THREADS, []
@@ -63,7 +63,7 @@ def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
 
     def wait_for_progress():
         goal = [count + 20 for count in rounds]
-        until(lambda: any(w.done() for w in working) or all(map(int.__ge__, rounds, goal)), "all go on", 90)
+        until(lambda: any(w.done() for w in working) or all(map(int.__ge__, rounds, goal)), "all go on")
 
     with kv.follow("flags/") as flags, ThreadPoolExecutor(THREADS) as pool:
         working = [pool.submit(work, thread) for thread in range(THREADS)]
@@ -77,7 +77,7 @@ def test_the_application_survives_the_loss_of_its_node(make_cluster, fault):
         for worker in working:
             worker.result()
         kv.set("flags/a", True, retry=True)
-        until(lambda: flags.get("a"), "the follower has moved to another node", 60)
+        until(lambda: flags.get("a"), "the follower has moved to another node")
     node.kill()
     assert all(maybe_applied for _, maybe_applied in unknown)
     assert len(unknown) == len(set(unknown)), "only a write that was under way fails"

@@ -11,10 +11,9 @@ import requests
 
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
-
-TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -22,13 +21,13 @@ def url() -> Iterator[str]:
     need("curl")
     with LocalCluster(1) as cluster:
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         yield cluster.nodes[0].url
 
 
 def curl(*arguments: str | Path) -> str:
     command = ["curl", "--silent", "--show-error", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, check=True, text=True, timeout=TIMEOUT_S).stdout
+    return subprocess.run(command, capture_output=True, check=True, text=True, timeout=DEADLINE_S).stdout
 
 
 def store(url: str, prefix: str, count: int, directory: Path) -> None:
@@ -95,7 +94,7 @@ def test_requests_may_send_true_and_an_empty_cursor(url: str, tmp_path: Path) ->
     cursor: str | None = ""
     while cursor is not None:
         parameters = {"prefix": "pages/", "keys": True, "limit": 2, "cursor": cursor}
-        page = requests.get(f"{url}/v1/kv", params=parameters, timeout=TIMEOUT_S).json()
+        page = requests.get(f"{url}/v1/kv", params=parameters, timeout=DEADLINE_S).json()
         found += page["keys"]
         cursor = page["cursor"]
     assert found == [f"pages/{number:05}" for number in range(5)]

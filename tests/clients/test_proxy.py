@@ -20,8 +20,9 @@ from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.nginx import ONLY_KEYS, PASSWORD, READS, SITE, TLS_TO_NODES, USER, proxy
-from tests.clients.senders import TIMEOUT_S, ClientResponse, Target, basic, send_with_curl, send_with_requests
+from tests.clients.senders import ClientResponse, Target, basic, send_with_curl, send_with_requests
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -76,7 +77,7 @@ def crashing_upstream() -> Iterator[tuple[str, list[bytes]]]:
         acceptor.start()
         yield f"127.0.0.1:{listener.getsockname()[1]}", seen
         listener.shutdown(socket.SHUT_RDWR)
-        acceptor.join(TIMEOUT_S)
+        acceptor.join(DEADLINE_S)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
@@ -212,7 +213,7 @@ def test_only_the_node_limits_what_is_sent(server: RunningServer, tmp_path: Path
 def test_batches_and_events_are_not_buffered(server: RunningServer, tmp_path: Path) -> None:
     with proxy(tmp_path, [address_of(server)]) as url:
         trusted = ssl.create_default_context(cafile=tmp_path / "kvgossip.crt")
-        connection = HTTPSConnection(urlsplit(url).netloc, context=trusted, timeout=TIMEOUT_S)
+        connection = HTTPSConnection(urlsplit(url).netloc, context=trusted, timeout=DEADLINE_S)
         login = {"Authorization": basic((USER, PASSWORD))}
 
         def send(line: bytes) -> None:

@@ -18,10 +18,11 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.server import TIMEOUT_S, RunningServer, serving
+from tests.api.server import RunningServer, serving
 from tests.clients.browser import Site, site, trust, visit
 from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -45,7 +46,7 @@ class SecuredNode:
 def kvgossip(*arguments: str | Path, text: str = "") -> str:
     command = [sys.executable, "-m", "kvgossip", *arguments]
     result = subprocess.run(
-        command, input=text, capture_output=True, text=True, timeout=TIMEOUT_S, check=True
+        command, input=text, capture_output=True, text=True, timeout=DEADLINE_S, check=True
     )
     return result.stdout
 
@@ -104,9 +105,9 @@ def test_openssl_verifies_the_certificate_by_its_name(node: SecuredNode) -> None
     need("openssl")
     command = ["openssl", "s_client", "-connect", f"127.0.0.1:{node.server.port}", "-CAfile", node.authority]
     command += ["-x509_strict", "-verify_return_error", "-verify_hostname"]
-    good = subprocess.run([*command, "n1"], input=b"", capture_output=True, timeout=TIMEOUT_S)
+    good = subprocess.run([*command, "n1"], input=b"", capture_output=True, timeout=DEADLINE_S)
     assert b"Verify return code: 0 (ok)" in good.stdout
-    other = subprocess.run([*command, "n2"], input=b"", capture_output=True, timeout=TIMEOUT_S)
+    other = subprocess.run([*command, "n2"], input=b"", capture_output=True, timeout=DEADLINE_S)
     assert b"hostname mismatch" in other.stdout + other.stderr
     assert other.returncode
 
@@ -125,15 +126,15 @@ def test_wget_reads_with_a_token(node: SecuredNode) -> None:
     ]
     target, header = Target(node.url, ADA, node.authority), {"Content-Type": "text/plain"}
     SENDERS["requests"](target, "PUT", "/v1/kv/app/w", header, b"hello")
-    assert subprocess.run(command, capture_output=True, timeout=TIMEOUT_S, check=True).stdout == b"hello"
+    assert subprocess.run(command, capture_output=True, timeout=DEADLINE_S, check=True).stdout == b"hello"
 
 
 def test_curl_trusts_the_node_only_with_its_authority(node: SecuredNode) -> None:
     need("curl")
     command = ["curl", "-sS", f"{node.url}/readyz"]
-    assert subprocess.run(command, capture_output=True, timeout=TIMEOUT_S).returncode == 60
+    assert subprocess.run(command, capture_output=True, timeout=DEADLINE_S).returncode == 60
     trusting = [*command, "--cacert", str(node.authority)]
-    assert subprocess.run(trusting, capture_output=True, timeout=TIMEOUT_S).stdout.startswith(b"ok")
+    assert subprocess.run(trusting, capture_output=True, timeout=DEADLINE_S).stdout.startswith(b"ok")
 
 
 def test_the_cli_sends_a_token_and_reports_the_missing_permission(

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.api.server import RunningServer, memory_node, serving
-from tests.clients.browser import FLAGS, TIMEOUT_S
+from tests.clients.browser import FLAGS
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -45,14 +46,14 @@ def render_in_browser(node: RunningServer, key: str, home: Path) -> str:
         ],
         capture_output=True,
         text=True,
-        timeout=TIMEOUT_S,
+        timeout=DEADLINE_S,
         check=True,
     ).stdout
 
 
 def test_a_value_that_curl_wrote_is_shown(node: RunningServer, tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{node.port}/v1/kv/flag"
-    subprocess.run(["curl", "--fail", "-X", "PUT", "-d", "включено", url], check=True, timeout=TIMEOUT_S)
+    subprocess.run(["curl", "--fail", "-X", "PUT", "-d", "включено", url], check=True, timeout=DEADLINE_S)
     assert ">включено</pre>" in render_in_browser(node, "flag", tmp_path)
 
 

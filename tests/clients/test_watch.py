@@ -10,10 +10,10 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.cli.processes import command
-from tests.clients.browser import TIMEOUT_S, site, visit
+from tests.clients.browser import site, visit
 from tests.clients.nginx import MAIN
-from tests.faults.calls import until
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -21,7 +21,7 @@ SITE = "server {{ listen {address}; location / {{ return 200 '{text}'; }} }}\n"
 
 
 def fetch(address: str) -> str | None:
-    connection = HTTPConnection(address, timeout=5)
+    connection = HTTPConnection(address, timeout=DEADLINE_S)
     try:
         connection.request("GET", "/")
         return connection.getresponse().read().decode()
@@ -54,7 +54,7 @@ def test_nginx_reloads_its_configuration_from_watched_keys(tmp_path: Path) -> No
                 until(lambda: fetch(second) is None, "it does not serve what was deleted")
         finally:
             process.terminate()
-            process.wait(10)
+            process.wait(DEADLINE_S)
 
 
 def test_a_browser_watches_keys_with_event_source(tmp_path: Path) -> None:
@@ -83,7 +83,7 @@ def test_a_browser_reconnects_after_a_restart(tmp_path: Path) -> None:
 
         def start_again() -> None:
             requests = server.node.measures.requests
-            until(lambda: requests["/v1/kv", "GET", 200], "the browser has asked", TIMEOUT_S)
+            until(lambda: requests["/v1/kv", "GET", 200], "the browser has asked")
             server.node._is_stopping = False
 
         waiting = Thread(target=start_again)

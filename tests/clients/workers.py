@@ -13,9 +13,8 @@ import requests
 
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from tests.docs.markdown import blocks, read, section
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
-TIMEOUT_S = 30
 CLICKS = 1_000
 
 
@@ -55,7 +54,7 @@ def workers(
                 stdout=log,
                 stderr=log,
             )
-            stack.callback(process.wait, TIMEOUT_S)
+            stack.callback(process.wait, DEADLINE_S)
             stack.callback(process.terminate)
             urls.append(f"http://{address}")
         for url in urls:
@@ -70,7 +69,7 @@ def click(urls: Sequence[str], cluster: LocalCluster, *, path: str = "/") -> lis
         for number in range(CLICKS):
             if number == CLICKS // 2:  # the last response proved that this node's writes were replicated
                 cluster.nodes[number % 2].process.kill()
-            response = browser.get(urls[number % 2] + path, timeout=TIMEOUT_S)
+            response = browser.get(urls[number % 2] + path, timeout=DEADLINE_S)
             assert response.status_code == 200, response.text[-2_000:]
             pages.append(response.text)
     return pages
@@ -78,6 +77,6 @@ def click(urls: Sequence[str], cluster: LocalCluster, *, path: str = "/") -> lis
 
 def _is_responding(url: str) -> bool:
     try:
-        return requests.get(url, timeout=TIMEOUT_S).status_code < 500
+        return requests.get(url, timeout=DEADLINE_S).status_code < 500
     except requests.ConnectionError:
         return False

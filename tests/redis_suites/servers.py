@@ -4,8 +4,7 @@ import subprocess
 from dataclasses import dataclass
 
 from kvgossip.cli.local_cluster import LocalCluster, free_addresses
-
-TIMEOUT_S = 120
+from tests.waiting import DEADLINE_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +36,7 @@ class Server:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=TIMEOUT_S,
+            timeout=DEADLINE_S,
         )
         assert (result.returncode, result.stderr) == (0, ""), (
             f"{result.stdout[-2_000:]}\n{result.stderr[-2_000:]}"
@@ -51,5 +50,5 @@ def start_with_redis_ports(cluster: LocalCluster) -> list[Server]:
     for node, address in zip(cluster.nodes, addresses, strict=True):
         node.command += ["--redis-listen", address]
     cluster.start()
-    cluster.wait_ready(TIMEOUT_S)
+    cluster.wait_ready(DEADLINE_S)
     return [Server(address) for address in addresses]

@@ -8,10 +8,8 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.faults.calls import until
 from tests.redis_suites.runs import isolated_variables
-
-TIMEOUT_S = 60
+from tests.waiting import DEADLINE_S, until
 
 
 @contextmanager
@@ -33,7 +31,7 @@ def serving(address: str, command: Sequence[str | Path], **variables: str) -> It
                 return probe.connect_ex((host, int(port))) == 0
 
         try:
-            until(is_listening, f"{command[0]} listens at {address}", TIMEOUT_S)
+            until(is_listening, f"{command[0]} listens at {address}")
             yield
         finally:
             process.kill()
@@ -50,7 +48,7 @@ class Visitor:
 
     def request(self, address: str, path: str) -> tuple[int, str]:
         """The status and body of a GET."""
-        with closing(HTTPConnection(address, timeout=TIMEOUT_S)) as connection:
+        with closing(HTTPConnection(address, timeout=DEADLINE_S)) as connection:
             connection.request("GET", path, headers=self._headers)
             response = connection.getresponse()
             cookie = response.getheader("Set-Cookie", "").partition(";")[0]

@@ -10,12 +10,12 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.faults.calls import until
 from tests.faults.conftest import need
 from tests.redis_suites.installation import NODE_PROGRAMS, node_modules, python_programs
 from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server
-from tests.redis_suites.sites import TIMEOUT_S, Visitor, serving
+from tests.redis_suites.sites import Visitor, serving
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.redis_programs
 
@@ -76,7 +76,7 @@ def test_redis_cli_shows_the_role_and_statistics(filled: Server) -> None:
 def test_iredis_inspects_a_hash(filled: Server, tmp_path: Path) -> None:
     command = [python_programs().program("iredis"), "--url", filled.url]
     variables = isolated_variables({"HOME": str(tmp_path)})
-    output = subprocess.check_output(command, input="PEEK user", env=variables, text=True, timeout=TIMEOUT_S)
+    output = subprocess.check_output(command, input="PEEK user", env=variables, text=True, timeout=DEADLINE_S)
     assert "hlen: 1" in output
     assert "ann" in output
 
@@ -107,5 +107,5 @@ def test_haproxy_finds_the_node_healthy_by_ping_and_by_role(filled: Server, tmp_
         return [row["check_status"] for row in rows if row["svname"] == "node"]
 
     with serving(statistics, ["haproxy", "-f", path]):
-        until(lambda: check_results() == ["L7OK"] * 2, "both health checks pass", TIMEOUT_S)
+        until(lambda: check_results() == ["L7OK"] * 2, "both health checks pass")
         assert Server(proxy).call("GET", "greeting") == ["hello"]

@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.faults.calls import converged, until
+from tests.faults.calls import converged
 from tests.faults.conftest import MakeCluster, need
 from tests.redis_suites.installation import python_environment
 from tests.redis_suites.runs import isolated_variables
-from tests.redis_suites.servers import TIMEOUT_S, Server, start_with_redis_ports
+from tests.redis_suites.servers import Server, start_with_redis_ports
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.redis
 
@@ -32,7 +33,7 @@ class Application:
     def wait_for_writes_at(self, server: Server) -> None:
         """Wait until ``server`` has acknowledged another ``ROUNDS_PER_PHASE`` rounds."""
         goal = self._rounds_at(server) + ROUNDS_PER_PHASE
-        until(lambda: self._rounds_at(server) >= goal, f"the application writes to {server.url}", TIMEOUT_S)
+        until(lambda: self._rounds_at(server) >= goal, f"the application writes to {server.url}")
 
     def stop(self) -> list[str]:
         """Stop the writers, and return the names of all acknowledged rounds."""
@@ -83,10 +84,10 @@ def test_the_application_goes_on_and_every_acknowledged_write_survives(make_clus
         preferred.kill()
         application.wait_for_writes_at(servers[1])
         preferred.start()
-        preferred.wait_ready(TIMEOUT_S)
+        preferred.wait_ready(DEADLINE_S)
         application.wait_for_writes_at(servers[0])
         rounds = application.stop()
 
-    until(lambda: converged(cluster.nodes), "the nodes have converged", TIMEOUT_S)
+    until(lambda: converged(cluster.nodes), "the nodes have converged")
     for server in servers:
         assert_has_writes(server, rounds)

@@ -20,17 +20,17 @@ import pytest
 import redis
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
-from tests.faults.calls import until
 from tests.faults.conftest import MakeCluster, need
 from tests.redis_suites import installation
 from tests.redis_suites.runs import isolated_variables
-from tests.redis_suites.servers import TIMEOUT_S, Server, start_with_redis_ports
+from tests.redis_suites.servers import Server, start_with_redis_ports
 from tests.redis_suites.sites import Visitor, serving
 from tests.redis_suites.test_traefik import SERVICE_URL, backend, route
 from tests.resp.port import redis_port
 from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk
 from tests.security.accounts import token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.redis
 
@@ -60,7 +60,7 @@ class Program:
             assert self.process.poll() is None, f"{self.name} has exited"
             return all(len(self.events(kind, since_s)) >= ROUNDS_PER_PHASE for kind in self._kinds)
 
-        until(is_working, f"{self.name} works", TIMEOUT_S)
+        until(is_working, f"{self.name} works")
 
     def print_pauses(self, fault: str, since_s: float) -> None:
         for kind in self._kinds:
@@ -123,7 +123,7 @@ class Deployment:
 
     def start(self, node: NodeProcess) -> None:
         node.start()
-        node.wait_ready(TIMEOUT_S)
+        node.wait_ready(DEADLINE_S)
 
     def crash(self, wait_for_clients: Callable[[], None]) -> None:
         self.nodes[0].kill()
@@ -149,7 +149,7 @@ class Deployment:
         for index in range(len(self.nodes)):
             with self.connect(index, database=1) as client:
                 claim = f"node {index} has all acknowledged writes of {program.name}"
-                until(lambda: client.mget(keys) == [number.encode() for number in numbers], claim, TIMEOUT_S)
+                until(lambda: client.mget(keys) == [number.encode() for number in numbers], claim)
 
 
 def cases() -> Iterator[object]:
@@ -224,8 +224,8 @@ def test_traefik_follows_changes_after_the_loss_of_its_node(
     def subscribed_nodes() -> list[int]:
         return [index for index, client in enumerate(clients) if client.info("stats")["pubsub_patterns"]]
 
-    def wait_for(body: str) -> float:
-        return until(lambda: Visitor().request(proxy, "/cart") == (200, body), f"{body} responds", TIMEOUT_S)
+    def wait_for(body: str) -> None:
+        until(lambda: Visitor().request(proxy, "/cart") == (200, body), f"{body} responds")
 
     with backend("blue") as blue, backend("green") as green, ExitStack() as stack:
         clients = [stack.enter_context(deployment.connect(index)) for index in range(3)]
@@ -233,9 +233,11 @@ def test_traefik_follows_changes_after_the_loss_of_its_node(
         until(lambda: all(client.exists(*route("cart")) == 2 for client in clients), "it has replicated")
         with serving(proxy, command):
             wait_for("blue")
-            until(subscribed_nodes, "Traefik has subscribed", TIMEOUT_S)
+            until(subscribed_nodes, "Traefik has subscribed")
             (index,) = subscribed_nodes()
             deployment.nodes[index].process.send_signal(fault)
-            deployment.nodes[index].process.wait(TIMEOUT_S)
+            deployment.nodes[index].process.wait(DEADLINE_S)
             clients[index - 1].set(SERVICE_URL, green)
-            print(f"{fault.name}, Traefik: {wait_for('green'):.2f} s")
+            since_s = time.monotonic()
+            wait_for("green")
+            print(f"{fault.name}, Traefik: {time.monotonic() - since_s:.2f} s")

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.faults.calls import until
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import node_modules, python_environment
 from tests.redis_suites.servers import Server
-from tests.redis_suites.sites import TIMEOUT_S, Visitor, serving
+from tests.redis_suites.sites import Visitor, serving
+from tests.waiting import until
 
 pytestmark = pytest.mark.redis
 
@@ -53,7 +53,7 @@ def test_a_session_is_kept_renewed_and_ended(library: str, server: Server) -> No
 
         (key,) = server.call("KEYS", "session:*")
         assert server.call("PEXPIRE", key, "50") == ["1"]
-        until(lambda: server.call("EXISTS", key) == ["0"], "the session has expired", TIMEOUT_S)
+        until(lambda: server.call("EXISTS", key) == ["0"], "the session has expired")
         assert visitor.get(site, "/visit") == "1"
 
 
@@ -65,7 +65,7 @@ def test_an_express_session_made_through_one_node_is_used_through_another(
     visitor = Visitor()
 
     def wait_for(site: str, visits: str) -> None:
-        until(lambda: visitor.get(site, "/visits") == visits, f"{site} shows {visits} visits", TIMEOUT_S)
+        until(lambda: visitor.get(site, "/visits") == visits, f"{site} shows {visits} visits")
 
     with site_with(library, one) as first, site_with(library, other) as second:
         assert visitor.get(first, "/visit") == "1"
@@ -74,7 +74,7 @@ def test_an_express_session_made_through_one_node_is_used_through_another(
         wait_for(first, "2")
 
         assert Visitor().get(first, "/visit") == "1"
-        until(lambda: Visitor().get(second, "/all") == "[1,2]", "the store lists both sessions", TIMEOUT_S)
+        until(lambda: Visitor().get(second, "/all") == "[1,2]", "the store lists both sessions")
 
         visitor.get(first, "/logout")
         wait_for(second, "0")

@@ -8,10 +8,10 @@ from threading import Thread
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.faults.calls import until
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import traefik
-from tests.redis_suites.sites import TIMEOUT_S, Visitor, serving
+from tests.redis_suites.sites import Visitor, serving
+from tests.waiting import until
 
 pytestmark = pytest.mark.redis
 
@@ -62,12 +62,12 @@ def test_traefik_reads_routes_at_one_node_and_follows_changes_made_at_another(
 
     def wait_for(path: str, status: int, body: str) -> None:
         claim = f"{path} responds with {status} {body!r}"
-        until(lambda: Visitor().request(proxy, path) == (status, body), claim, TIMEOUT_S)
+        until(lambda: Visitor().request(proxy, path) == (status, body), claim)
 
     with backend("blue") as blue, backend("green") as green:
         settings = {SERVICE_URL: blue, **route("cart")}
         write(settings)
-        until(lambda: watched.call("EXISTS", *settings) == ["3"], "the route has replicated", TIMEOUT_S)
+        until(lambda: watched.call("EXISTS", *settings) == ["3"], "the route has replicated")
         with serving(proxy, command):
             wait_for("/cart", 200, "blue")
             write({SERVICE_URL: green})

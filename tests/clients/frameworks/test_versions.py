@@ -10,6 +10,7 @@ import pytest
 
 from tests.clients.environments import CHECKOUT, TIMEOUT_S, build_environment
 from tests.faults.conftest import MakeCluster
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -24,7 +25,7 @@ def test_djangos_own_suites_pass(requirement: str, make_cluster: MakeCluster, tm
     cluster.start()
     environment = build_environment(tmp_path / "venv", requirement)
     source = environment.unpack_source("django", "tests/cache", "tests/sessions_tests")
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     script = Path(__file__).with_name("django_suites.py")
     output = environment.run("-P", script, source / "tests", env={"KVGOSSIP_URL": cluster.nodes[0].url})
     print(output)

@@ -16,10 +16,11 @@ from kvgossip import Client
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.clients.frameworks import django_site
 from tests.clients.frameworks.django_site import PASSWORD
-from tests.clients.workers import TIMEOUT_S, workers
-from tests.faults.calls import converged, members, until
+from tests.clients.workers import workers
+from tests.faults.calls import converged, members
 from tests.faults.conftest import MakeCluster
 from tests.releases.release import RELEASES
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -43,13 +44,13 @@ def view(action):
 
 class Browser(requests.Session):
     def text(self, url: str) -> str:
-        response = self.get(url, timeout=TIMEOUT_S)
+        response = self.get(url, timeout=DEADLINE_S)
         assert response.status_code == 200, response.text[:2_000]
         return response.text
 
     def submit(self, url: str, **fields: str) -> None:
         fields["csrfmiddlewaretoken"] = self.cookies["csrftoken"]
-        response = self.post(url, fields, allow_redirects=False, timeout=TIMEOUT_S)
+        response = self.post(url, fields, allow_redirects=False, timeout=DEADLINE_S)
         assert (response.status_code, response.headers.get("Location")) == (302, "/"), response.text[:2_000]
 
     def login(self, worker: str, password: str = PASSWORD) -> None:
@@ -81,8 +82,8 @@ def old_release(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 def start(make_cluster: MakeCluster, count: int) -> LocalCluster:
     cluster = make_cluster(count)
     cluster.start()
-    cluster.wait_ready()
-    until(lambda: all(len(members(node)) == count for node in cluster.nodes), "the nodes have met", 60)
+    cluster.wait_ready(DEADLINE_S)
+    until(lambda: all(len(members(node)) == count for node in cluster.nodes), "the nodes have met")
     return cluster
 
 
@@ -150,7 +151,7 @@ def test_no_request_fails_when_a_node_is_killed_under_load(
         while not is_done.is_set():
             if rounds[number] % 5 == 0:
                 browser.cookies.clear()
-            response = browser.get(f"{urls[rounds[number] % 2]}/visit", timeout=TIMEOUT_S)
+            response = browser.get(f"{urls[rounds[number] % 2]}/visit", timeout=DEADLINE_S)
             # Django responds with 400 if a session disappears during a request.
             assert response.status_code in (200, 400), response.text[:2_000]
             rounds[number] += 1
@@ -161,11 +162,7 @@ def test_no_request_fails_when_a_node_is_killed_under_load(
 
         def wait_for_rounds(count: int) -> None:
             goal = max(rounds) + count
-            until(
-                lambda: min(rounds) >= goal or any(future.done() for future in browsers),
-                "browsers go on",
-                120,
-            )
+            until(lambda: min(rounds) >= goal or any(future.done() for future in browsers), "browsers go on")
 
         try:
             wait_for_rounds(20)
@@ -186,7 +183,7 @@ def test_an_account_needs_only_the_prefixes_of_sessions_and_cache(
     token = subprocess.run([*add, *permissions], capture_output=True, text=True, check=True).stdout.strip()
     cluster = make_cluster(1, flags=["--accounts", accounts])
     cluster.start()
-    cluster.wait_ready()
+    cluster.wait_ready(DEADLINE_S)
     with django_workers(tmp_path, cluster, *[{"KVGOSSIP_TOKEN": token}] * 2) as (first, second):
         browser = Browser()
         browser.login(first)

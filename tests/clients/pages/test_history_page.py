@@ -10,11 +10,11 @@ import pytest
 
 from kvgossip.service.history.parsing import parse_time_ms
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.bench.nodes import wait_until
 from tests.clients.pages.test_pages import FAINT_TEXTS, MARKUP, key_screen, page, sign_in
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts
+from tests.waiting import until
 
 pytestmark = pytest.mark.clients
 
@@ -106,7 +106,7 @@ def test_an_expired_version_needs_a_ttl_and_the_errors_of_the_node_are_shown(
     tab: Tab, server: RunningServer
 ) -> None:
     server.put("/v1/kv/app/lease?ttl=1", b"held")
-    wait_until(lambda: server.get("/v1/kv/app/lease").status == 404)
+    until(lambda: server.get("/v1/kv/app/lease").status == 404, "the value has expired")
     open_history(tab, server, "app/lease")
     tab.shows("An expired version needs one")
     restore(tab)

@@ -10,11 +10,11 @@ import pytest
 
 from kvgossip.cli.demo.lab import TUNING
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from tests.clients.browser import TIMEOUT_S
 from tests.clients.lab import TOUR, press
 from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import put
 from tests.faults.conftest import need
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -37,7 +37,7 @@ def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
 def open_lab(tab: Tab, count: int, *, width: int = 1280) -> Iterator[list[NodeProcess]]:
     with LocalCluster(count, flags=("--allow-faults",), tuning=TUNING) as cluster:
         cluster.start()
-        cluster.wait_ready(TIMEOUT_S)
+        cluster.wait_ready(DEADLINE_S)
         page = f"{cluster.nodes[0].url}/ui/lab"
         tab.open(page, width=width)
         members = "(await (await fetch('/v1/cluster/members')).json()).members"
@@ -50,7 +50,7 @@ def open_lab(tab: Tab, count: int, *, width: int = 1280) -> Iterator[list[NodePr
 
 def faults(node: NodeProcess, method: str = "GET") -> Any:
     url = f"{node.url}/v1/faults{'?after=0' if method == 'GET' else ''}"
-    with urlopen(Request(url, method=method), timeout=TIMEOUT_S) as response:
+    with urlopen(Request(url, method=method), timeout=DEADLINE_S) as response:
         return json.load(response)
 
 

@@ -17,6 +17,7 @@ from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
 
@@ -542,7 +543,7 @@ def test_a_rate_is_not_computed_across_a_restart_or_a_pause(tab: Tab, shop: Runn
 def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(tab: Tab) -> None:
     with LocalCluster(2) as cluster:
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         first, second = cluster.nodes
         tab.open(f"{first.url}/ui")
         tab.shows("All 2 nodes are healthy")
@@ -555,7 +556,7 @@ def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(tab:
 def test_the_last_state_stays_visible_while_the_node_is_unreachable(tab: Tab) -> None:
     with LocalCluster(2) as cluster:
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(DEADLINE_S)
         first, second = cluster.nodes
         tab.open(f"{first.url}/ui")
         tab.shows("All 2 nodes are healthy")

@@ -19,13 +19,12 @@ from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
 from tests.api.server import memory_node, serving
 from tests.clients.environments import build_environment
-from tests.faults.calls import until
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
 KEYS = 200
-TIMEOUT_S = 60
 UWSGI = "uwsgi --http-socket {address} --virtualenv {venv} --module application:wsgi --need-app --processes 3"
 GUNICORN = "gunicorn --bind {address} --workers 3 --timeout 120"
 SERVERS = {
@@ -43,15 +42,10 @@ SERVERS = {
     "gevent-forked": "python forking.py gevent {port}",
 }
 POOL = """
-import json, multiprocessing, sys, time
+import json, multiprocessing, sys
 import application
 from kvgossip import Conflict
-
-def until(claim):
-    deadline = time.monotonic() + 60
-    while not claim():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+from tests.waiting import until
 
 def conflict(_):
     application.clients[0].set("0", "other", if_absent=True)
@@ -113,7 +107,7 @@ def running(command, environment, directory, variables):
     log = directory / "log"
 
     def request(key):
-        connection = HTTPConnection(address, timeout=TIMEOUT_S)
+        connection = HTTPConnection(address, timeout=DEADLINE_S)
         try:
             connection.request("GET", f"/{key}")
             response = connection.getresponse()
@@ -138,7 +132,7 @@ def running(command, environment, directory, variables):
             start_new_session=True,
         )
     try:
-        until(is_responding, "the server answers", TIMEOUT_S)
+        until(is_responding, "the server answers")
         yield request
     finally:
         with suppress(ProcessLookupError):
@@ -157,7 +151,7 @@ def test_every_worker_reads_its_own_values_and_follows_every_change(name, enviro
             workers.update(result["pid"] for result in results)
             return results
 
-        until(lambda: load() and len(workers) > 1, "several workers serve", TIMEOUT_S)
+        until(lambda: load() and len(workers) > 1, "several workers serve")
         for version in ("second", "third", "fourth"):
             store(variables, {"flags/version": version})
             for pid in workers:
@@ -165,7 +159,6 @@ def test_every_worker_reads_its_own_values_and_follows_every_change(name, enviro
                 until(
                     lambda file=file, version=version: file.exists() and file.read_text().count(version) == 2,
                     f"worker {pid} is told of the {version} version",
-                    TIMEOUT_S,
                 )
         known = set(workers)
         assert {flag for result in load() if result["pid"] in known for flag in result["flags"]} == {"fourth"}
