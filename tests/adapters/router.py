@@ -5,13 +5,13 @@ import os
 import select
 import subprocess
 import sys
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any
 
+from tests.waiting import DEADLINE_S, until
+
 CLIENT = "c1"
-DEADLINE_S = 30.0
 
 Json = dict[str, Any]
 
@@ -61,11 +61,11 @@ class Router:
     def request(self, node_id: str, body: Json) -> Json:
         """Send a client request, and return the body of the response."""
         number = self.send(node_id, body)
-        deadline_s = time.monotonic() + DEADLINE_S
-        while number not in self._responses:
-            assert time.monotonic() < deadline_s, f"{node_id} does not answer {body}"
-            self.pump(0.05)
+        self.route_until(lambda: number in self._responses, f"{node_id} responds to {body}")
         return self._responses.pop(number)
+
+    def route_until(self, condition: Callable[[], bool], description: str) -> None:
+        until(lambda: condition() or self.pump(0.05), description, pause_s=0)
 
     def send(self, node_id: str, body: Json) -> int:
         """Send a client request without waiting, and return its message ID."""

@@ -4,13 +4,11 @@ import json
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.adapters.router import DEADLINE_S, Router
+from tests.adapters.router import Router
 from tests.suites import long
 
 START_S_MAX = 0.150
@@ -25,13 +23,6 @@ FAST = (
     "exchange_timeout_ms=300",
 )
 INIT = '{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}\n'
-
-
-def wait_for(router: Router, condition: Callable[[], bool], reason: str) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s, reason
-        router.pump(0.05)
 
 
 def read(router: Router, node_id: str, field: str) -> object:
@@ -55,17 +46,19 @@ def test_broadcasts_on_both_sides_of_a_partition_are_on_every_node_after_the_hea
         assert response.keys() == {"type", "msg_id", "in_reply_to"}, "Maelstrom refuses any field more"
         assert response["type"] == "broadcast_ok"
         for node_id in nodes:
-            wait_for(router, lambda node_id=node_id: has_messages(router, node_id, {0}), "no broadcast")  # type: ignore[misc]
+            router.route_until(lambda node_id=node_id: has_messages(router, node_id, {0}), "the broadcast")  # type: ignore[misc]
         router.partition(nodes[:2], nodes[2:])
         for number in range(1, 41):
             router.request(nodes[number % 5], {"type": "broadcast", "message": number})
         left, right = ({n for n in range(1, 41) if (n % 5 < 2) is is_left} for is_left in (True, False))
-        wait_for(router, lambda: has_messages(router, "n1", {0} | left), "the left side")
-        wait_for(router, lambda: has_messages(router, "n5", {0} | right), "the right side")
+        router.route_until(lambda: has_messages(router, "n1", {0} | left), "the left side")
+        router.route_until(lambda: has_messages(router, "n5", {0} | right), "the right side")
         assert router.dropped_count > 0
         router.heal()
         for node_id in nodes:
-            wait_for(router, lambda node_id=node_id: has_messages(router, node_id, set(range(41))), "lost")  # type: ignore[misc]
+            router.route_until(
+                lambda node_id=node_id: has_messages(router, node_id, set(range(41))), "all messages"
+            )  # type: ignore[misc]
 
 
 def test_a_set_is_the_union_of_what_was_added() -> None:
@@ -81,7 +74,7 @@ def test_a_set_is_the_union_of_what_was_added() -> None:
             assert isinstance(found, list)
             return sorted(map(json.dumps, found)) == sorted(map(json.dumps, elements))
 
-        wait_for(router, has_union, "the union")
+        router.route_until(has_union, "the union")
 
 
 @pytest.mark.long
@@ -93,7 +86,7 @@ def test_a_counter_is_the_sum_of_what_was_added_at_any_node() -> None:
         assert read(router, "n1", "value") == sum(range(-10, 20, 3)), "its own alone"
         router.heal()
         for node_id in router.node_ids:
-            wait_for(router, lambda node_id=node_id: read(router, node_id, "value") == 135, "the sum")  # type: ignore[misc]
+            router.route_until(lambda node_id=node_id: read(router, node_id, "value") == 135, "the sum")  # type: ignore[misc]
 
 
 @pytest.mark.long

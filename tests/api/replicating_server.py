@@ -9,8 +9,8 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from tests.api.server import RunningServer, serving
-from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 ADMIN = "a" * 40
 """The token of the account ``admin``."""

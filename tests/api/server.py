@@ -19,8 +19,9 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
+from tests.waiting import DEADLINE_S
 
-TIMEOUT_S = 10.0
+TIMEOUT_S = DEADLINE_S
 
 T = TypeVar("T")
 
@@ -62,7 +63,7 @@ class RunningServer:
         headers: dict[str, str] | None = None,
     ) -> HttpResult:
         """Send the target exactly as given; head and body in one piece, as most clients do."""
-        connection = _SingleWriteConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
+        connection = _SingleWriteConnection("127.0.0.1", self.port, timeout=DEADLINE_S)
         try:
             connection.request(method, target, body=body, headers=headers or {})
             response = connection.getresponse()
@@ -79,7 +80,7 @@ class RunningServer:
     def get(self, target: str) -> HttpResult:
         return self.call("GET", target)
 
-    def send_raw(self, data: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:
+    def send_raw(self, data: bytes, *, timeout_s: float = DEADLINE_S) -> bytes:
         """Send raw bytes, and return all output until the node closes the connection."""
         with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as sock:
             sock.sendall(data)
@@ -117,7 +118,7 @@ def serving(
             _run(loop, _stop(node, api))
     finally:
         loop.call_soon_threadsafe(loop.stop)
-        thread.join(TIMEOUT_S)
+        thread.join(DEADLINE_S)
         loop.close()
 
 
@@ -181,7 +182,7 @@ class _SingleWriteConnection(HTTPConnection):
 
 
 def _run(loop: asyncio.AbstractEventLoop, work: Coroutine[object, object, T]) -> T:
-    return asyncio.run_coroutine_threadsafe(work, loop).result(TIMEOUT_S)
+    return asyncio.run_coroutine_threadsafe(work, loop).result(DEADLINE_S)
 
 
 async def _start(node: Node, listening: socket.socket) -> ApiServer:

@@ -8,9 +8,10 @@ import pytest
 
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.node import Node
-from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.admin.test_members import QUICK, joined
 from tests.api.server import memory_node, serving
 from tests.docs.markdown import ROOT, read, rows, section
+from tests.waiting import until
 
 EVENTS = section(read("docs/reference/http.md"), "Membership events")
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]

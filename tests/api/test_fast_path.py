@@ -32,7 +32,8 @@ from kvgossip.runtime.node import Node
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.api.fast_path_fuzzing import DATE, IDLE_ITERATIONS, FakeTransport, compare
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 PUT = b"PUT /v1/kv/%b HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\n%b"
 GET = b"GET /v1/kv/%b HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -53,7 +54,7 @@ class BlockableDisk:
         write = MemoryStore.write
 
         def write_when_unblocked(store: MemoryStore, batch: Batch) -> None:
-            assert self.unblocked.wait(TIMEOUT_S)
+            assert self.unblocked.wait(DEADLINE_S)
             write(store, batch)
 
         patch.setattr(MemoryStore, "write", write_when_unblocked)
@@ -235,7 +236,7 @@ def test_client_that_does_not_read_gets_no_more_responses(
         with connected(server) as sock:
             for count in range(1, 50):
                 sock.sendall(GET % b"big")  # one at a time, without pipelining
-                wait_until(lambda c=count: len(fast_responses) == c or server.api.connection_count == 0)
+                until(lambda c=count: len(fast_responses) == c or server.api.connection_count == 0)
                 if server.api.connection_count == 0:
                     break
     assert 0 < fast_responses.count("HTTP/1.1 200 OK") <= 8  # the capacity of the socket buffers
@@ -249,10 +250,10 @@ def test_disconnect_during_pending_put_leaks_no_connection(disk: BlockableDisk) 
             sock.sendall(PUT % (b"a", b"x"))
             with connected(server) as other:
                 assert round_trip(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
-        wait_until(lambda: server.api.connection_count == 0)
-        wait_until(lambda: not server.api._connections.opened)
+        until(lambda: server.api.connection_count == 0)
+        until(lambda: not server.api._connections.opened)
         disk.unblocked.set()
-        wait_until(lambda: server.get("/v1/kv/a").status == 200)
+        until(lambda: server.get("/v1/kv/a").status == 200)
 
 
 # -- batched reads
@@ -428,7 +429,7 @@ def test_requests_are_counted_on_either_path(fast_responses: list[str]) -> None:
 
 def connected(server: RunningServer) -> socket.socket:
     """Open a connection, and complete one request on it."""
-    sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+    sock = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
     assert round_trip(sock, b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n").endswith(b"ok\n")
     return sock
 
@@ -436,10 +437,3 @@ def connected(server: RunningServer) -> socket.socket:
 def round_trip(sock: socket.socket, request: bytes) -> bytes:
     sock.sendall(request)
     return sock.recv(4_096)
-
-
-def wait_until(condition: object) -> None:
-    assert callable(condition)
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s

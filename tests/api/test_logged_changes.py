@@ -14,9 +14,9 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service import bulk_delete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.operations import write_each
-from tests.api.admin.test_backup import until
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import until
 
 EVERYTHING = "write,operate"
 COMMON_FIELDS = ("ts", "level", "event", "node", "cluster")

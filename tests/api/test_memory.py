@@ -13,8 +13,8 @@ import pytest
 from kvgossip.api.keys import watch
 from kvgossip.config import Tuning
 from kvgossip.runtime import stream_budget
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
-from tests.faults.calls import until
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 MB = 1_000_000
 LINE = b'{"key":"a","value":"' + b"x" * MB
@@ -47,7 +47,7 @@ def tracing_without_gc() -> Iterator[None]:
 def connect(server: RunningServer, target: str, accept: str = "*/*") -> socket.socket:
     """Send a GET from a client with a small receive buffer."""
     client = socket.socket()
-    client.settimeout(TIMEOUT_S)
+    client.settimeout(DEADLINE_S)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
     client.connect(("127.0.0.1", server.port))
     client.sendall(f"GET {target} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n\r\n".encode())
@@ -75,7 +75,7 @@ def test_a_failed_upload_releases_its_body(server: RunningServer, name: str, is_
     request = b"%b HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n%b" % FAILING[name]
     with tracing_without_gc():
         for _ in range(10):
-            with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as client:
+            with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as client:
                 client.sendall(request)
                 if is_reset:
                     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")

@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -54,7 +54,7 @@ def wait_for(cluster: LocalCluster, target: str, expected: object) -> None:
 
 def request(node: NodeProcess, method: str, target: str, body: bytes | None = None, **headers: str):
     host, _, port = node.api.partition(":")
-    connection = HTTPConnection(host, int(port), timeout=5)
+    connection = HTTPConnection(host, int(port), timeout=DEADLINE_S)
     try:
         connection.request(method, target, body, headers)
         response = connection.getresponse()
@@ -67,7 +67,7 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
     """Retry on a random one of ``nodes`` until a successful response arrives."""
     while True:
         host, _, port = rng.choice(nodes).api.partition(":")
-        connection = HTTPConnection(host, int(port), timeout=5)
+        connection = HTTPConnection(host, int(port), timeout=DEADLINE_S)
         try:
             connection.request(method, target, b"1" if "field=" in target else None, headers)
             if rng.random() >= RESPONSE_LOSS_RATE and connection.getresponse().status in (200, 201, 204):

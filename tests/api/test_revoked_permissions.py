@@ -1,8 +1,7 @@
 """Revoking a permission aborts the requests that use it, in a way that clients can detect."""
 
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +12,9 @@ from kvgossip.api.router import Router
 from kvgossip.model.permissions import Permission
 from kvgossip.security.auth import authenticator
 from tests.api.fake_authenticator import TrustingAuthenticator, authorization_for, request_as, trusting_node
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S, until
 
 LAST_CHUNK = b"0\r\n\r\n"
 LARGE_VALUE_COUNT = 24
@@ -34,7 +34,7 @@ def server() -> Iterator[RunningServer]:
 
 def start_request(server: RunningServer, permissions: str, head: str, body: bytes = b"") -> socket.socket:
     """Send a request. ``head`` is its first line without the version, and further headers."""
-    sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+    sock = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
     method_and_target, _, fields = head.partition("\r\n")
     sock.sendall(
         f"{method_and_target} HTTP/1.1\r\nHost: 127.0.0.1\r\n"
@@ -172,7 +172,7 @@ def test_accounts_reload_applies_to_fast_path_and_router(
     accounts = write_accounts(tmp_path / "accounts", ada=[token("sesame"), "write a/"])
     headers = {"Authorization": "Bearer sesame"}
     with serving(memory_node(accounts=accounts)) as server:
-        sock = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+        sock = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
 
         def status() -> bytes:
             sock.sendall(
@@ -188,10 +188,3 @@ def test_accounts_reload_applies_to_fast_path_and_router(
         write_accounts(accounts, bob=[token("other"), "write"])
         until(lambda: status() == b"401")
         sock.close()
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)

@@ -9,8 +9,7 @@ import pytest
 
 import kvgossip
 from tests.api.server import RunningServer, memory_node, serving
-
-TIMEOUT_S = 30.0
+from tests.waiting import DEADLINE_S
 
 
 class BlockingAdapter:
@@ -21,7 +20,7 @@ class BlockingAdapter:
         self.loop = loop
 
     def _wait(self, awaitable):
-        return asyncio.run_coroutine_threadsafe(awaitable, self.loop).result(TIMEOUT_S)
+        return asyncio.run_coroutine_threadsafe(awaitable, self.loop).result(DEADLINE_S)
 
     def _to_blocking(self, result):
         if inspect.isawaitable(result):
@@ -67,7 +66,7 @@ def loop():
     thread.start()
     yield loop
     loop.call_soon_threadsafe(loop.stop)
-    thread.join(TIMEOUT_S)
+    thread.join(DEADLINE_S)
     loop.close()
 
 

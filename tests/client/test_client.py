@@ -25,7 +25,7 @@ from kvgossip.client.http.async_pool import CONCURRENT_REQUESTS_MAX
 from kvgossip.client.web_session import read_with_token
 from tests.api.server import memory_node, serving
 from tests.cli.test_several_nodes import UNREACHABLE_URL, hang_up, stub_server
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 def test_a_value_comes_back_as_it_was_set(kv):

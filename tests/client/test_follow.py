@@ -15,7 +15,7 @@ from kvgossip.client.http import failover
 from kvgossip.node.watches import cursor
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.test_several_nodes import UNREACHABLE_URL
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 def url_of(server: RunningServer) -> str:

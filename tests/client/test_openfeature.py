@@ -11,7 +11,7 @@ from kvgossip import Client, UnreachableError
 from kvgossip.node.watches import cursor
 from kvgossip.openfeature import Flags
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 def test_flags_have_types_and_defaults_and_emit_change_events(server, monkeypatch):

@@ -9,16 +9,11 @@ from textwrap import dedent
 
 import pytest
 
+from tests.waiting import DEADLINE_S
+
 PREAMBLE = """
 import asyncio, ctypes, os, signal, sys, time
 from kvgossip import AsyncClient, Client
-
-def until(claim):
-    deadline = time.monotonic() + 30
-    while not claim():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
 def in_child(work, fork=os.fork):
     child = fork()
     if child == 0:
@@ -36,7 +31,7 @@ fork_in_c = ctypes.PyDLL(None).fork
 
 def run(server, program, before=""):
     code = dedent(before) + PREAMBLE + f"URL = 'http://127.0.0.1:{server.port}'\n" + dedent(program)
-    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=DEADLINE_S)
     assert result.returncode == 0, result.stderr
 
 

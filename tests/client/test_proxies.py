@@ -16,8 +16,8 @@ from kvgossip.client.http import failover
 from kvgossip.client.http.request import Request
 from tests.api.server import memory_node, serving
 from tests.cli.test_several_nodes import Handler, hang_up, problem, respond_with, stub_server, url_of
-from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S, until
 
 OTHER_PROBLEM = json.dumps({"type": "about:blank", "title": "Not Found", "status": 404}).encode()
 MISBEHAVIORS = {
@@ -96,7 +96,7 @@ def test_a_read_leaves_a_proxy_that_stalls_within_the_body(connect, server, monk
 
     def stall(handler):
         handler.wfile.write(b"HTTP/1.1 200 OK\r\nKv-Session: x\r\nContent-Length: 5\r\n\r\nwh")
-        has_ended.wait(20)
+        has_ended.wait(DEADLINE_S)
         handler.wfile.write(b"ile")
 
     with stub_server(stall) as proxy:
@@ -150,7 +150,7 @@ def test_follow_recovers_after_its_account_is_temporarily_removed(tmp_path, capl
             until(lambda: "keeps retrying" in caplog.text, "it is rejected")
             Client(url_of(node), token="other").set("flags/a", 1)
             write_accounts(accounts, ada=ada, bob=bob)
-            until(lambda: flags.get("a") == 1, "it follows again", 60)
+            until(lambda: flags.get("a") == 1, "it follows again")
 
 
 LIMITS = {403: "denied access", 413: "body as too large", 414: "URL", 429: "rate limit", 431: "headers"}

@@ -18,7 +18,7 @@ from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.transport import Transport
 from kvgossip.client.settings import resolve_settings
 from tests.cli.test_several_nodes import hang_up, stub_server, url_of
-from tests.client.conftest import TIMEOUT_S
+from tests.waiting import DEADLINE_S
 
 NODE = b"HTTP/1.1 200 OK\r\nKv-Session: s\r\nContent-Type: text/plain\r\n"
 
@@ -128,7 +128,7 @@ def test_bytes_that_arrive_on_an_idle_connection_do_not_answer_the_next_request(
 
     def respond(handler):
         handler.wfile.write(data + b"one")
-        if len(handler.server.requests) == 1 and has_read.wait(TIMEOUT_S):
+        if len(handler.server.requests) == 1 and has_read.wait(DEADLINE_S):
             handler.wfile.write(data + b"two")
 
     with stub_server(respond) as stub, Client(stub.url) as kv:
@@ -144,11 +144,11 @@ def test_bytes_that_the_event_loop_has_buffered_do_not_answer_the_next_request()
 
     def respond(handler):
         handler.wfile.write(data + b"one")
-        if len(handler.server.requests) == 1 and has_read.wait(TIMEOUT_S):
+        if len(handler.server.requests) == 1 and has_read.wait(DEADLINE_S):
             handler.wfile.write(data + b"two")
 
     async def read_twice(url):
-        async with asyncio.timeout(TIMEOUT_S), AsyncClient(url) as kv:
+        async with asyncio.timeout(DEADLINE_S), AsyncClient(url) as kv:
             assert await kv.get("a") == "one"
             ((connection,),) = kv._pool._current_pool().idle.values()
             assert connection.is_open

@@ -9,7 +9,7 @@ import pytest
 from kvgossip import Node
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.runtime import graceful_leave
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 async def count_visits(node_count: int, *, concurrency: int) -> int:
@@ -47,7 +47,7 @@ def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
                 node="b", peer_listen="127.0.0.1:0", seeds=seed, data_dir=tmp_path, allow_faults=True
             ) as node,
         ):
-            await until(lambda: node.members.get("a") == "alive")
+            await until_async(lambda: node.members.get("a") == "alive")
             node._node.faults.replace(to=[seed], from_=[seed])
             await node.set("a", 1)
             await node.set("b", 2)

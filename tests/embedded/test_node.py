@@ -11,7 +11,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import local_discovery, node
 from kvgossip.runtime.transport import link_opener
 from kvgossip.service import version_check
-from tests.runtime.peers import until
+from tests.waiting import until_async
 
 
 def test_an_embedded_node_supports_the_client_api():
@@ -45,10 +45,10 @@ def test_embedded_nodes_discover_each_other_through_the_default_ports():
         async with Node(node="a", seeds="127.0.0.1") as first, Node(node="b", seeds="127.0.0.1") as second:
             await first.set("flags/a", 1)
             async with second.follow("flags/") as flags:
-                await until(lambda: flags.get("a") == 1)
+                await until_async(lambda: flags.get("a") == 1)
             await first.close()
             async with Node(node="c", seeds="127.0.0.1") as third:
-                await until(lambda: second.members.get("c") == third.members.get("b") == "alive")
+                await until_async(lambda: second.members.get("c") == third.members.get("b") == "alive")
                 assert await third.get("flags/a") == 1
 
     asyncio.run(main())
@@ -98,6 +98,6 @@ def test_a_default_peer_port_rejects_public_peers(monkeypatch, caplog):
             assert first._node.settings.peer_address(bound) == str(bound)
             async with Node(node="b", peer_listen="127.0.0.1:0", seeds=str(bound)) as second:
                 assert not second._node.has_joined
-                await until(lambda: "peer-refused" in caplog.text)
+                await until_async(lambda: "peer-refused" in caplog.text)
 
     asyncio.run(main())

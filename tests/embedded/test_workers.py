@@ -18,8 +18,8 @@ from kvgossip.errors import KvGossipError
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from tests.runtime.peers import until
 from tests.suites import long
+from tests.waiting import until, until_async
 
 
 @pytest.fixture(autouse=True)
@@ -58,7 +58,7 @@ def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
         nodes = [Node(node=name, seeds="127.0.0.1") for name in "abcde"]
         async with AsyncExitStack() as stack:
             await asyncio.gather(*map(stack.enter_async_context, nodes))
-            await until(lambda: all(node.members.keys() == set("abcde") for node in nodes), timeout_s=60)
+            await until_async(lambda: all(node.members.keys() == set("abcde") for node in nodes))
 
     asyncio.run(main())
 
@@ -91,7 +91,7 @@ def test_each_event_reaches_logging_at_its_level(records: pytest.LogCaptureFixtu
     log = EmbeddedLog(node="a", cluster=None, scans_ports=False)
     for name in expected:
         log.write(Event(name, {}))
-    asyncio.run(until(lambda: levels(records, "disk-full"), timeout_s=60))
+    until(lambda: levels(records, "disk-full"))
     log.close()
     assert {name: levels(records, name) for name in expected} == {n: [v] for n, v in expected.items()}
 
@@ -105,7 +105,7 @@ def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not
 ) -> None:
     async def main() -> None:
         async with Node(seeds=seed.format(ports[-1])):
-            await until(lambda: levels(records, "peer-unreachable"), timeout_s=60)
+            await until_async(lambda: levels(records, "peer-unreachable"))
 
     asyncio.run(main())
     assert set(levels(records, "peer-unreachable")) == {level}

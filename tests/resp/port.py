@@ -14,10 +14,9 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.server import TIMEOUT_S, RunningServer, serving
-from tests.faults.calls import until
+from tests.api.server import RunningServer, serving
+from tests.waiting import DEADLINE_S, until
 
-SOCKET_TIMEOUT_S = 60.0
 """It covers a whole ``sendall``, which takes seconds for a large pipeline under backpressure."""
 
 
@@ -91,13 +90,13 @@ class Port:
         return self.http.node
 
     def connect(self, context=None):
-        sock = socket.create_connection(("127.0.0.1", self.port), timeout=SOCKET_TIMEOUT_S)
+        sock = socket.create_connection(("127.0.0.1", self.port), timeout=DEADLINE_S)
         client = Client(sock if context is None else context.wrap_socket(sock, server_hostname="localhost"))
         self.clients.callback(client.close)
         return client
 
     def run(self, work):
-        return asyncio.run_coroutine_threadsafe(work, self.http.loop).result(TIMEOUT_S)
+        return asyncio.run_coroutine_threadsafe(work, self.http.loop).result(DEADLINE_S)
 
 
 @contextmanager

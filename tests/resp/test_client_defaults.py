@@ -11,9 +11,9 @@ from kvgossip.cli.cluster.status_format import describe_status
 from kvgossip.config import Tuning
 from kvgossip.resp import server, unsupported
 from kvgossip.service.keyspace import sets
-from tests.faults.calls import until
 from tests.resp.port import encode, redis_port
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 TOKEN = "t" * 40
 

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from tests.faults.calls import until
 from tests.resp.port import cluster, redis_port
+from tests.waiting import until
 
 
 def partition(isolated, others):
@@ -17,7 +17,7 @@ def partition(isolated, others):
 
 def heal(ports):
     ports[0].http.call("DELETE", "/v1/faults")
-    until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged", 60)
+    until(lambda: len({port.http.get("/v1/status").json()["root"] for port in ports}) == 1, "converged")
 
 
 def test_both_protocols_read_each_others_values():
@@ -75,7 +75,7 @@ def test_an_nx_write_that_is_replaced_in_order_is_no_conflict():
 def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path):
     with cluster(3, [tmp_path / "0", tmp_path / "1"]) as ports:
         client = ports[0].connect()
-        until(lambda: client("waitaof 1 0 0") == [1, 1], "the disks are known", 60)
+        until(lambda: client("waitaof 1 0 0") == [1, 1], "the disks are known")
         assert client.pipeline(*["incr n"] * 500, "wait 2 0", "wait 9 0", "waitaof 1 2 0")[-3:] == [
             2,
             2,

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from kvgossip.model.database_names import decode_name, encode_name
 from kvgossip.model.ids import Kind, make_collection_key, make_key
-from tests.faults.calls import until
 from tests.resp.port import cluster, redis_port
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 TOKEN = "t" * 40
 PIECES = [b"a", b"\0", b"00", b"\xff", b"\xc3", b"\xbc", "\ufffd".encode(), b"@kvgossip-db/", b"0/", b"1/"]

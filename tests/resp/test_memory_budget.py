@@ -7,8 +7,8 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.resp import memory_budget, pipeline
-from tests.faults.calls import until
 from tests.resp.port import encode, redis_port
+from tests.waiting import until
 
 VALUE = b"v" * 500_000
 LARGE_READ = ("mget", *["k"] * 30)

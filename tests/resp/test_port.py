@@ -14,10 +14,10 @@ from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth import authenticator
 from tests.docs.markdown import read, section
-from tests.faults.calls import until
 from tests.resp.port import Error, encode, redis_port
 from tests.security.accounts import password, token, write_accounts
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import until
 
 TOKEN = "t" * 40
 

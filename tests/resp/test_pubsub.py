@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvgossip.errors import StoreError
-from tests.faults.calls import until
 from tests.resp.port import cluster, encode, redis_port
 from tests.resp.test_cluster import partition
 from tests.resp.test_port import TOKEN, accounts  # noqa: F401
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

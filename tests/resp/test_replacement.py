@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.faults.calls import until
 from tests.resp.port import cluster, redis_port
 from tests.resp.test_cluster import heal, partition
+from tests.waiting import until
 
 
 @pytest.fixture

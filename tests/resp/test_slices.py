@@ -12,9 +12,8 @@ from kvgossip.resp import pipeline
 from kvgossip.resp.client_state import CommandMode, RedisCommand
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.runtime import graceful_leave
-from tests.api.server import TIMEOUT_S
-from tests.faults.calls import until
 from tests.resp.port import encode, redis_port
+from tests.waiting import DEADLINE_S, until
 
 
 class Gate:
@@ -51,7 +50,7 @@ def suspend_transaction(port, gate):
     client = port.connect()
     client.pipeline("multi", "incr a", "gate", "incr a", "set b 1")
     client.sock.sendall(encode("exec"))
-    assert gate.is_reached.wait(TIMEOUT_S)
+    assert gate.is_reached.wait(DEADLINE_S)
     return client
 
 
@@ -90,12 +89,12 @@ def test_the_failure_of_an_earlier_commit_discards_the_transaction(port, gate, m
         if not batch.changes or is_writing.is_set():
             return write(batch)
         is_writing.set()
-        gate.is_reached.wait(TIMEOUT_S)
+        gate.is_reached.wait(DEADLINE_S)
         raise CommitRefusedError("no")
 
     monkeypatch.setattr(port.node._store, "write", fail_once)
     port.connect().sock.sendall(encode("set", "a", 10))
-    assert is_writing.wait(TIMEOUT_S)
+    assert is_writing.wait(DEADLINE_S)
     client = suspend_transaction(port, gate)
     assert client.read().startswith("READONLY")
     assert client.pipeline("incr a", "get b") == [1, None]
@@ -115,7 +114,7 @@ def test_a_shutdown_discards_a_transaction_that_does_not_finish(gate, monkeypatc
 def test_a_long_read_never_sees_a_part_of_a_transaction(port, gate):
     reader = port.connect()
     reader.sock.sendall(encode("gate", "a", "b"))
-    assert gate.is_reached.wait(TIMEOUT_S)
+    assert gate.is_reached.wait(DEADLINE_S)
     port.connect().sock.sendall(b"multi\r\nset a 1\r\nset b 1\r\nexec\r\n")
     other = port.connect()
     # A repeated read may share the transaction's commit, which then waits for the gate.

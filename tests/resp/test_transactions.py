@@ -8,8 +8,8 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.resp import pipeline
 from kvgossip.resp.commands import transactions
-from tests.api.server import TIMEOUT_S
 from tests.resp.port import redis_port
+from tests.waiting import DEADLINE_S
 
 
 @pytest.fixture
@@ -44,12 +44,12 @@ def test_a_write_is_neither_acknowledged_nor_visible_before_it_is_durable(port, 
         port.node._require_engine()._writer, "submit", lambda batch: (pending.append(batch), is_writing.set())
     )
     writer.sock.sendall(b"set k v\r\nget k\r\n")
-    assert is_writing.wait(TIMEOUT_S)
+    assert is_writing.wait(DEADLINE_S)
     assert reader("get k") is None
     writer.sock.setblocking(False)
     with pytest.raises(BlockingIOError):
         writer.sock.recv(1)
-    writer.sock.settimeout(TIMEOUT_S)
+    writer.sock.settimeout(DEADLINE_S)
     monkeypatch.undo()
     port.http.loop.call_soon_threadsafe(port.node._require_engine()._writer.submit, pending[0])
     assert [writer.read(), writer.read(), reader("get k")] == ["OK", b"v", b"v"]

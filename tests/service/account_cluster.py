@@ -9,11 +9,11 @@ from unittest.mock import patch
 
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.settings import Settings
-from tests.api.server import TIMEOUT_S, HttpResult
-from tests.faults.calls import until
+from tests.api.server import HttpResult
 from tests.resp.port import Client, Port, redis_port
 from tests.runtime.nodes import FAST_TUNING
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S, until
 
 ACCOUNTS = {"admin": [token("admin"), "write", "operate"], "app": [token("app"), "write app/"]}
 
@@ -93,7 +93,7 @@ def login_statuses(secret: str, *ports: Port) -> list[int]:
 
 def open_request(port: Port, target: str, secret: str | None = None) -> socket.socket:
     """Send a GET on a connection that stays open, and wait for the start of a successful response."""
-    sock = port.clients.enter_context(socket.create_connection(("127.0.0.1", port.http.port), TIMEOUT_S))
+    sock = port.clients.enter_context(socket.create_connection(("127.0.0.1", port.http.port), DEADLINE_S))
     authorization = f"Authorization: Bearer {secret}\r\n" if secret else ""
     sock.sendall(f"GET {target} HTTP/1.1\r\nHost: 127.0.0.1\r\n{authorization}\r\n".encode())
     assert sock.recv(13) == b"HTTP/1.1 200 "

@@ -20,7 +20,6 @@ from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 from tests.api.history.test_history import time_between_writes
-from tests.faults.calls import until
 from tests.resp.port import Port
 from tests.runtime.nodes import FAST_TUNING
 from tests.security.accounts import token
@@ -33,6 +32,7 @@ from tests.service.account_cluster import (
     redis_as,
     wait_replicating,
 )
+from tests.waiting import until
 
 FORGED = json.dumps({"name": "forged", "length": 1, "lines": {token("forged"): 1, "operate": 1}}).encode()
 

@@ -19,9 +19,8 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.operations import Increment, Touch, Write
 from tests.api.fake_authenticator import TrustingAuthenticator
 from tests.api.fast_path_fuzzing import DATE, FakeTransport
-from tests.api.server import TIMEOUT_S, memory_node, serving
-from tests.faults.calls import until
-from tests.runtime.peers import until as soon
+from tests.api.server import memory_node, serving
+from tests.waiting import DEADLINE_S, until, until_async
 
 NAMES = (b"a/1", b"a/2", b"b/1")
 
@@ -84,7 +83,7 @@ async def compare(seed):
 
     try:
         for _ in range(40):
-            await soon(is_converged)
+            await until_async(is_converged)
             key, expires_ms = (
                 make_key(Kind.KV, rng.choice(NAMES)),
                 rng.choice((0, 0, real_now().wall_ms + 10**6)),
@@ -100,7 +99,7 @@ async def compare(seed):
                 )
             )
             await rng.choice((node, other)).change([change])
-            await soon(is_converged)
+            await until_async(is_converged)
             offset_ms = rng.choice((0, 0, 0, 2 * 10**6))  # all values expire, and come back
             if authenticator is not None and rng.random() < 0.2:
                 authenticator.revoked.clear() if authenticator.revoked else authenticator.revoke(
@@ -198,7 +197,7 @@ def test_a_read_right_after_any_change_returns_that_change():
         other.put(path, b"repaired")
         assert warm(node_a, path).status == 404
         node_a.call("DELETE", "/v1/faults")
-        until(lambda: node_a.node.replica.get(b"\1k") is not None, "it is repaired", 60)
+        until(lambda: node_a.node.replica.get(b"\1k") is not None, "it is repaired")
         assert warm(node_a, path).body == b"repaired"
 
         lost = encode_session(node_a.node.secret, Session(NodeClock({7: ((1, 1),)})), INITIAL_HORIZON)
@@ -206,7 +205,7 @@ def test_a_read_right_after_any_change_returns_that_change():
             "behind"
         }
 
-        asyncio.run_coroutine_threadsafe(node_a.node.drain(), node_a.loop).result(TIMEOUT_S)
+        asyncio.run_coroutine_threadsafe(node_a.node.drain(), node_a.loop).result(DEADLINE_S)
         assert node_a.get(path).problem == "not-ready"
 
 
@@ -214,7 +213,7 @@ def test_hits_count_in_the_metrics_and_keep_the_order_of_a_pipeline():
     with serving(memory_node()) as server:
         server.put("/v1/kv/k", b"old")
         get = b"GET /v1/kv/k HTTP/1.1\r\nHost: n\r\n\r\n"
-        with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as sock:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:
             for _ in range(5):
                 sock.sendall(get)
                 assert sock.recv(4_096).endswith(b"old")

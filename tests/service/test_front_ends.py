@@ -19,6 +19,7 @@ from kvgossip.model.tokens.session_token import Session, decode_session, encode_
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.service.errors import Reason
+from tests.waiting import DEADLINE_S
 
 TEXT, JSON, BYTES = "text/plain", "application/json", "application/octet-stream"
 ELEMENT = {"set": "member", "map": "field"}
@@ -262,7 +263,11 @@ async def use_everything(kv):
 def test_the_embedded_node_returns_what_the_client_returns():
     async def main():
         # One batch waits for 1,200 consecutive commits, which can exceed the default timeout under load.
-        async with running() as (embedded, _), running() as (_, url), AsyncClient(url, timeout=60) as client:
+        async with (
+            running() as (embedded, _),
+            running() as (_, url),
+            AsyncClient(url, timeout=DEADLINE_S) as client,
+        ):
             assert await use_everything(embedded) == await use_everything(client)
             assert embedded._node.key_feed.count == 0
 

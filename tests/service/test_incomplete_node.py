@@ -20,9 +20,8 @@ from kvgossip.model.ids import Kind, make_key
 from kvgossip.node.lifecycle import bootstrap, copy_progress
 from kvgossip.node.replica import Replica
 from kvgossip.service.keyspace import staging
-from tests.api.server import TIMEOUT_S
-from tests.faults.calls import until
 from tests.resp.port import Error, redis_port
+from tests.waiting import DEADLINE_S, until
 
 REMEDY = "kvgossip declare-complete"
 LINES = {"Accept": "application/x-ndjson"}
@@ -263,7 +262,7 @@ def test_an_embedded_node_follows_the_rule(incomplete):
 
 
 def test_becoming_incomplete_ends_watches_and_drops_cached_misses(incomplete):
-    with redis_port() as port, urlopen(f"{url_of(port)}/v1/kv?watch", timeout=TIMEOUT_S) as stream:
+    with redis_port() as port, urlopen(f"{url_of(port)}/v1/kv?watch", timeout=DEADLINE_S) as stream:
         assert json.loads(stream.readline())["event"] == "present"
         until(lambda: port.http.get("/v1/kv/x") and port.node.read_cache.hit_count, "the miss is cached")
         incomplete.append(port.node.replica)
@@ -341,7 +340,7 @@ def test_a_watch_command_waits_until_the_copy_is_declared_complete(tmp_path):
             assert not first.done()
         finally:
             assert main(["declare-complete", "--url", url_of(port)]) == ExitCode.OK
-        assert first.result(TIMEOUT_S)["key"] == "k"
+        assert first.result(DEADLINE_S)["key"] == "k"
         events.close()
         assert port.http.call("POST", "/v1/cluster/declare-complete").json()["was_incomplete"] is False
     with redis_port(data_dir=tmp_path) as port:

@@ -11,7 +11,6 @@ from kvgossip.model.member import AccountMode
 from kvgossip.runtime import accounts as runtime_accounts
 from kvgossip.security.auth import authenticator
 from tests.api.server import read_to_end
-from tests.faults.calls import until
 from tests.resp.port import Port
 from tests.security.accounts import token
 from tests.service.account_cluster import (
@@ -24,6 +23,7 @@ from tests.service.account_cluster import (
     states,
     wait_replicating,
 )
+from tests.waiting import until
 
 RESCUE = [token("rescue"), "write", "operate"]
 

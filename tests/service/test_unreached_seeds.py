@@ -14,7 +14,7 @@ from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
 from kvgossip.node.replica import Replica
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import until
 
 OLD_WRITES = NodeClock({7: ((1, 5),)})
 

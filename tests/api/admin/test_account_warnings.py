@@ -20,10 +20,10 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.admin.test_backup import until
 from tests.api.admin.test_bootstrapping_nodes import Captured, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 ADMIN = [token("sesame"), "write", "operate"]
 

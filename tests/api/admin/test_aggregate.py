@@ -1,7 +1,5 @@
 """``/v1/cluster/aggregate`` on a single node, and its parameter validation."""
 
-import time
-
 import pytest
 
 from kvgossip.cli.data import aggregate
@@ -9,18 +7,20 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.aggregate import METRICS
 from tests.api.server import RunningServer
+from tests.waiting import until
 
 PATH = "/v1/cluster/aggregate"
-FIRST_EPOCH_TIMEOUT_S = 15.0
 
 
 def wait_for_first_epoch(server: RunningServer) -> None:
-    deadline = time.monotonic() + FIRST_EPOCH_TIMEOUT_S
-    while (response := server.get(f"{PATH}?metric=keys")).status != 200:
-        assert (response.status, response.problem) == (503, "not-ready")
-        assert response.headers["retry-after"] == "1"
-        assert time.monotonic() < deadline, "no epoch has ended"
-        time.sleep(0.05)
+    def has_ended() -> bool:
+        response = server.get(f"{PATH}?metric=keys")
+        if response.status != 200:
+            assert (response.status, response.problem) == (503, "not-ready")
+            assert response.headers["retry-after"] == "1"
+        return response.status == 200
+
+    until(has_ended, "the first epoch has ended")
 
 
 def test_every_metric_is_served_and_unknown_metric_error_lists_valid_ones(server: RunningServer) -> None:

@@ -5,7 +5,6 @@ import json
 import socket
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,17 +17,11 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.node.write_path.metadata import read_clock
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks import disk_space
-from tests.api.server import TIMEOUT_S, RunningServer, disk_node, memory_node, read_to_end, serving
+from tests.api.server import RunningServer, disk_node, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 VALUE = b"x" * 500_000
 REQUEST = b"GET /v1/backup HTTP/1.1\r\nHost: x\r\n\r\n"
-
-
-def until(condition: Callable[[], bool], timeout_s: float = 20.0) -> None:
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.005)
 
 
 def fill(server: RunningServer) -> None:
@@ -41,7 +34,7 @@ def stalled_backup_client(server: RunningServer) -> socket.socket:
     """Request a backup and read only the start of the response."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-    sock.settimeout(20)
+    sock.settimeout(DEADLINE_S)
     sock.connect(("127.0.0.1", server.port))
     sock.sendall(REQUEST)
     assert sock.recv(12) == b"HTTP/1.1 200"
@@ -168,7 +161,7 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
             counts.append(len(entries))
         has_ended.set()
         for worker in workers:
-            worker.join(TIMEOUT_S)
+            worker.join(DEADLINE_S)
     assert counts == sorted(counts)
     assert counts[0] < counts[-1]
 

@@ -13,8 +13,8 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
-from tests.api.admin.test_backup import until
 from tests.api.server import RunningServer, disk_node, memory_node, serving
+from tests.waiting import until
 
 Captured = pytest.CaptureFixture[str]
 

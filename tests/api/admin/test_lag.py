@@ -11,10 +11,10 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.interface.status import Lag, LagReason, Stall, StallCause
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.replica import Replica
-from tests.api.admin.test_backup import until
 from tests.api.admin.test_bootstrapping_nodes import Captured, bootstrapping_node, run
 from tests.api.server import RunningServer, memory_node, serving
 from tests.runtime.disk.test_stall import hung_disk, port, recover, stall  # noqa: F401
+from tests.waiting import until
 
 BEHIND = Lag(LagReason.REPLICATION, 14_237, 3_900_000, 5_000, 1_400_000, 447.3, 124_000.0, 31_450, 0)
 UNKNOWN = replace(BEHIND, missing_entries=None, missing_bytes=None, remaining_ms=None)

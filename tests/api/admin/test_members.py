@@ -1,8 +1,7 @@
 """Membership over HTTP: listings, event streams, peer sampling and administration."""
 
 import json
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from http.client import HTTPConnection, HTTPResponse
@@ -19,7 +18,8 @@ from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.runtime import member_feed
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S, until
 
 QUICK = Tuning(probe_interval_ms=200, probe_timeout_ms=80, seed_interval_ms=300, vitals_interval_ms=100)
 
@@ -28,7 +28,7 @@ Member = dict[str, object]
 
 class EventStreamClient:
     def __init__(self, server: RunningServer, path: str = "/v1/cluster/events") -> None:
-        self._connection = HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_S)
+        self._connection = HTTPConnection("127.0.0.1", server.port, timeout=DEADLINE_S)
         self._connection.request("GET", path)
         self.response: HTTPResponse = self._connection.getresponse()
         assert self.line() == ": listening", "a client knows at once that it is connected"
@@ -67,13 +67,6 @@ def members_of(server: RunningServer, path: str = "/v1/cluster/members") -> dict
     assert isinstance(members, list)
     members.sort(key=lambda member: member["state"] == "alive")
     return {str(member["name"]): member for member in members}
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)
 
 
 @contextmanager
@@ -120,7 +113,7 @@ def test_member_listing_includes_metadata_and_measurements(n1: RunningServer) ->
         )
         assert 0 <= cast(float, member_info["link_round_trip_ms"]) < 1_000
         assert 0 <= cast(float, member_info["phi"]) < 300
-        assert cast(int, member_info["heard_ms_ago"]) < TIMEOUT_S * 1_000
+        assert cast(int, member_info["heard_ms_ago"]) < DEADLINE_S * 1_000
         assert member_info["wire_version"] == FEATURES
 
 

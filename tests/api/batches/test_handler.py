@@ -23,6 +23,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.write_batcher import Reply
 from kvgossip.service import pipeline
 from tests.api.server import HttpResult, RunningServer, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 Line = dict[str, object]
 
@@ -242,7 +243,7 @@ def receive_until(raw: socket.socket, marker: bytes) -> bytes:
 
 
 def test_result_is_streamed_before_next_line_arrives(server: RunningServer) -> None:
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:
         raw.sendall(HEAD + b"Expect: 100-continue\r\n\r\n")
         receive_until(raw, b"HTTP/1.1 200 OK\r\n")
         for number in range(1, 4):
@@ -311,12 +312,10 @@ def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.Monke
             return read_many(keys)
 
         monkeypatch.setattr(server.node.replica, "read_many", count)
-        with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             raw.sendall(HEAD + b"\r\n" + chunk(b'{"op":"get","key":"big"}\n' * 500))
-            deadline_s = time.monotonic() + 10
-            while not read_count:
-                assert time.monotonic() < deadline_s
+            until(lambda: read_count)
             settled_s, seen = time.monotonic(), -1
             while time.monotonic() < settled_s + 0.3:
                 if read_count != seen:
@@ -328,15 +327,13 @@ def test_disconnect_leaks_no_connection_and_logs_no_error(caplog: pytest.LogCapt
     lines_sent = b'{"op":"put","key":"a","value":"1"}\n' * 300 + b'{"op"'
     with serving(memory_node()) as server:
         for number in range(4):
-            with socket.create_connection(("127.0.0.1", server.port), timeout=10) as raw:
+            with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:
                 raw.sendall(HEAD + b"\r\n" + chunk(lines_sent))
                 if number % 2:
                     receive_until(raw, b'"line":1,')
                 if number >= 2:  # close with RST instead of FIN
                     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        deadline_s = time.monotonic() + 10
-        while server.api.connection_count:
-            assert time.monotonic() < deadline_s
+        until(lambda: not server.api.connection_count)
         assert server.get("/v1/kv/a").status == 200
     assert not caplog.records
 

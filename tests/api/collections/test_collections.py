@@ -6,6 +6,7 @@ import pytest
 
 from kvgossip.node.watches.changes import RecentChanges
 from tests.api.server import RunningServer
+from tests.waiting import until
 
 
 def delete(server: RunningServer, target: str):
@@ -152,8 +153,7 @@ def lines(server: RunningServer, *operations: object) -> list[dict]:
 
 
 def wait_until_expired(server: RunningServer, target: str) -> None:
-    while server.get(target).status != 404:
-        pass
+    until(lambda: server.get(target).status == 404)
 
 
 def test_touch_of_element_is_rejected_without_affecting_other_lines(server: RunningServer) -> None:

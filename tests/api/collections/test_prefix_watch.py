@@ -9,8 +9,9 @@ from kvgossip.node.watches import cursor
 from kvgossip.node.watches.changes import RecentChanges
 from tests.api.keys.test_watch import open_watch
 from tests.api.server import RunningServer, memory_node, serving
-from tests.cli.bench.nodes import running_cluster, wait_until
+from tests.cli.bench.nodes import running_cluster
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 
 def summary(events):
@@ -64,15 +65,15 @@ def test_a_delete_that_arrives_after_a_later_ttl_is_reported():
         first, second = cluster.nodes
         first.put("/v1/map/m?field=f", b"1")
         first.call("POST", "/v1/map/m?ttl=600")
-        wait_until(lambda: "kv-expires" in second.get("/v1/map/m").headers)
-        wait_until(lambda: first.get("/readyz").body == second.get("/readyz").body == b"ok\n")
+        until(lambda: "kv-expires" in second.get("/v1/map/m").headers)
+        until(lambda: first.get("/readyz").body == second.get("/readyz").body == b"ok\n")
         second.call("POST", "/v1/faults", b'{"drop_to": ["n1"], "drop_from": ["n1"]}')
         first.call("DELETE", "/v1/map/m")
         second.call("POST", "/v1/map/m?ttl=900")
         [put], resume_token = poll(second, "m")
         second.call("DELETE", "/v1/faults")
-        wait_until(lambda: second.get("/v1/map/m?field=f").status == 404)
-        wait_until(lambda: poll(second, "m", resume_token)[0])
+        until(lambda: second.get("/v1/map/m?field=f").status == 404)
+        until(lambda: poll(second, "m", resume_token)[0])
         assert poll(second, "m", resume_token)[0][0]["stamp"] > put["stamp"]
 
 

@@ -11,11 +11,11 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert, revert_plan
 from kvgossip.service.history.parsing import format_time, parse_time_ms
-from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.admin.test_members import QUICK, joined
 from tests.api.fake_authenticator import request_as, trusting_node
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until as wait_until
 from tests.resp.port import redis_port
+from tests.waiting import until
 
 NUMBERS = count()
 
@@ -33,7 +33,7 @@ def time_between_writes(server):
     """A time after all writes so far, and before all that follow."""
     node = server.node
     at_ms = node.replica.wall_ms(node.now())
-    wait_until(lambda: node.replica.wall_ms(node.now()) > at_ms, "the clock moves")
+    until(lambda: node.replica.wall_ms(node.now()) > at_ms, "the clock moves")
     return format_time(at_ms)
 
 

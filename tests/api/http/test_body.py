@@ -1,7 +1,6 @@
 """Request bodies are limited regardless of their declared length, and rejected ones store nothing."""
 
 import socket
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 from kvgossip.api.http import body
 from kvgossip.config import CONTENT_TYPE_BYTES_MAX, VALUE_BYTES_MAX
 from tests.api.server import RunningServer, read_to_end
+from tests.waiting import DEADLINE_S, until
 
 
 def chunks(size: int) -> Iterator[bytes]:
@@ -36,19 +36,14 @@ def test_a_chunked_body_needs_no_length(server: RunningServer) -> None:
     assert server.get("/v1/kv/chunked").body == b"x" * VALUE_BYTES_MAX
 
 
-def send_until(sock: socket.socket, data: bytes, *, deadline_s: float) -> None:
-    while time.monotonic() < deadline_s:
-        sock.sendall(data)
-
-
 @pytest.mark.long
 def test_an_endless_chunked_body_is_read_up_to_the_limit_and_closed(server: RunningServer) -> None:
     head = b"PUT /v1/kv/endless HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"10000\r\n" + b"x" * 0x10000 + b"\r\n"
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:
         sock.sendall(head)
         with pytest.raises((BrokenPipeError, ConnectionResetError)):
-            send_until(sock, chunk, deadline_s=time.monotonic() + 10)
+            until(lambda: sock.sendall(chunk), "the node closes the connection", pause_s=0)
     assert server.get("/v1/kv/endless").status == 404
 
 
@@ -61,7 +56,7 @@ def test_declared_length_over_limit_is_rejected_before_body(server: RunningServe
 
 def test_expect_header_gets_100_continue(server: RunningServer) -> None:
     head = b"PUT /v1/kv/expect HTTP/1.1\r\nHost: n\r\nContent-Length: 3\r\nExpect: 100-Continue\r\n"
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:
         sock.sendall(head + b"Connection: close\r\n\r\n")
         assert sock.recv(100) == b"HTTP/1.1 100 Continue\r\n\r\n"
         sock.sendall(b"abc")
@@ -219,7 +214,7 @@ def test_a_half_sent_body_is_408_and_closed(server: RunningServer, monkeypatch: 
 
 
 def test_truncated_body_stores_nothing(server: RunningServer) -> None:
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:
         sock.sendall(b"PUT /v1/kv/cut HTTP/1.1\r\nHost: n\r\nContent-Length: 10\r\n\r\nabc")
         sock.shutdown(socket.SHUT_WR)
         read_to_end(sock)

@@ -13,7 +13,8 @@ from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.routes.openapi_components import HEADERS
 from kvgossip.api.routes.table import METHODS
 from kvgossip.runtime.addresses.origin import Origin
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S
 
 EVIL = "http://evil.example"
 APP = "https://app.example"
@@ -224,7 +225,7 @@ def test_rejection_does_not_wait_for_body(strict: RunningServer) -> None:
 
 
 def test_origin_is_checked_after_fast_path_request_on_same_connection(strict: RunningServer) -> None:
-    with socket.create_connection(("127.0.0.1", strict.port), timeout=TIMEOUT_S) as raw:
+    with socket.create_connection(("127.0.0.1", strict.port), timeout=DEADLINE_S) as raw:
         for field, status in (("Accept: */*", b"20"), (f"Origin: {EVIL}", b"403")):
             head = f"PUT /v1/kv/plain HTTP/1.1\r\nHost: n\r\n{field}\r\nContent-Length: 1\r\n\r\nx"
             raw.sendall(head.encode())

@@ -11,8 +11,9 @@ from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.api.routes.route import Route
 from kvgossip.api.routes.table import ROUTES
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
 from tests.security.accounts import token, write_accounts
+from tests.waiting import DEADLINE_S
 
 DIGITS = "9" * 5_000
 """Exceeds the digit limit of ``int``."""
@@ -65,7 +66,7 @@ def faults_server() -> Iterator[RunningServer]:
 def status_of(server: RunningServer, method: str, target: str, headers: dict[str, str]) -> int:
     """The status of the response; 0 if the node closes the connection without one."""
     lines = "".join(f"{name}: {text}\r\n" for name, text in (DEFAULT_HEADERS | headers).items())
-    with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as client:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as client:
         client.sendall(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode("utf-8", "surrogateescape"))
         if "Content-Length" in headers:
             client.shutdown(socket.SHUT_WR)  # the body never comes

@@ -23,7 +23,8 @@ from kvgossip.api.http_server.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MA
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.transport.websocket import BACKLOG
 from tests.api.fast_path_fuzzing import IDLE_ITERATIONS, FakeTransport
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S
 
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
 GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -49,7 +50,7 @@ class Client:
         """Send data, and wait until there is output."""
         for piece in pieces:
             self.connection.data_received(piece)
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(DEADLINE_S):
             while not self.transport.output:
                 await asyncio.sleep(0)
         await asyncio.sleep(0)  # the connection looks for the next request

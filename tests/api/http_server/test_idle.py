@@ -16,7 +16,8 @@ from kvgossip.api.http_server.connection import Connection
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.runtime.event_loop import _loop_factory
 from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 GET = b"GET /v1/kv/missing HTTP/1.1\r\nHost: n\r\n\r\n"
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -33,7 +34,7 @@ def production_event_loop() -> Iterator[None]:
 
 
 def dial(server: RunningServer) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+    return socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
 
 
 def round_trip(sock: socket.socket, request: bytes = GET) -> bytes:
@@ -47,15 +48,13 @@ def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
     async def do() -> None:
         step()
 
-    asyncio.run_coroutine_threadsafe(do(), server.api._acceptor.get_loop()).result(TIMEOUT_S)
+    asyncio.run_coroutine_threadsafe(do(), server.api._acceptor.get_loop()).result(DEADLINE_S)
 
 
 def only_connection(server: RunningServer) -> Connection:
     """Wait until exactly one connection is left, and return it."""
     open_now = server.api._connections._active
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while len(open_now) != 1:
-        assert time.monotonic() < deadline_s
+    until(lambda: len(open_now) == 1)
     return next(iter(open_now))
 
 
@@ -177,8 +176,7 @@ def test_shutdown_serves_received_requests_and_awaits_partial_body() -> None:
         for sock in (idle, requesting, sending):
             round_trip(sock, LIVEZ)
         sending.sendall(PUT % b"a" + b"o")
-        while server.node.measures.requests["/livez", "GET", 200] < 3:
-            pass
+        until(lambda: server.node.measures.requests["/livez", "GET", 200] >= 3)
         loop = server.api._acceptor.get_loop()
 
         async def stop() -> None:
@@ -188,7 +186,7 @@ def test_shutdown_serves_received_requests_and_awaits_partial_body() -> None:
             sending.sendall(b"k")
             await closing
 
-        asyncio.run_coroutine_threadsafe(stop(), loop).result(TIMEOUT_S)
+        asyncio.run_coroutine_threadsafe(stop(), loop).result(DEADLINE_S)
         assert idle.recv(1) == b""
         for sock, status in ((requesting, b"200"), (sending, b"201")):
             response = read_to_end(sock)
@@ -212,7 +210,7 @@ def test_shutdown_lets_slow_reader_finish_response(
 
         def has_unsent() -> bool:
             """Read the flag on the node's thread, which modifies it."""
-            return asyncio.run_coroutine_threadsafe(read_unsent(), loop).result(TIMEOUT_S)
+            return asyncio.run_coroutine_threadsafe(read_unsent(), loop).result(DEADLINE_S)
 
         while not has_unsent():
             slow.sendall(GET.replace(b"missing", b"big"))
@@ -225,7 +223,7 @@ def test_shutdown_lets_slow_reader_finish_response(
             assert not stopping.done()
         output = read_to_end(slow)
         started_s = time.monotonic()
-        stopping.result(TIMEOUT_S)
+        stopping.result(DEADLINE_S)
         assert time.monotonic() < started_s + SHUTDOWN_TIMEOUT_S / 2
     responses = output.split(b"HTTP/1.1 200 ")[1:]
     assert responses
@@ -290,5 +288,4 @@ def test_event_stream_ends_on_disconnect(server: RunningServer) -> None:
     assert b"text/event-stream" in send_and_half_close(
         server, b"GET /v1/cluster/events HTTP/1.1\r\nHost: n\r\n\r\n"
     )
-    while server.api.connection_count:
-        pass
+    until(lambda: not server.api.connection_count)

@@ -8,6 +8,7 @@ import pytest
 from kvgossip.api.http.body import BODY_TIMEOUT_S
 from kvgossip.api.http_server import connection, head_parser
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S, until
 
 
 def test_a_half_sent_request_has_at_most_15_seconds() -> None:
@@ -112,7 +113,7 @@ def test_tunnels_and_upgrades_are_not_opened(server: RunningServer) -> None:
 def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvgossip.api.connections.CONNECTIONS_MAX", 3)
     with serving(memory_node()) as server:
-        sockets = [socket.create_connection(("127.0.0.1", server.port), timeout=10) for _ in range(3)]
+        sockets = [socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) for _ in range(3)]
         for sock in sockets:  # a response proves that the connection is counted
             sock.sendall(b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n")
             assert sock.recv(12) == b"HTTP/1.1 200"
@@ -121,10 +122,8 @@ def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> 
         assert b"/problems/too-many-connections" in response
         for sock in sockets:
             sock.close()
-        deadline_s = time.monotonic() + 10
         last = b"GET /livez HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n"
-        while not server.send_raw(last).startswith(b"HTTP/1.1 200"):
-            assert time.monotonic() < deadline_s
+        until(lambda: server.send_raw(last).startswith(b"HTTP/1.1 200"))
 
 
 @pytest.mark.long
@@ -132,19 +131,17 @@ def test_client_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(connection, "WRITE_TIMEOUT_S", 0.3)
     with serving(memory_node()) as server:
         server.put("/v1/kv/big", b"x" * (1 << 20))
-        with socket.create_connection(("127.0.0.1", server.port), timeout=10) as sock:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             sock.sendall(b"GET /v1/kv/big HTTP/1.1\r\nHost: n\r\n\r\n" * 20)
-            deadline_s = time.monotonic() + 10
-            while server.api.connection_count and time.monotonic() < deadline_s:
-                pass
-            assert server.api.connection_count == 0
+            until(lambda: server.node.measures.requests["/v1/kv/", "GET", 200], "the node responds")
+            until(lambda: server.api.connection_count == 0, "the client is disconnected")
 
 
 def test_closing_lets_a_request_in_flight_finish() -> None:
     node = memory_node()
     with serving(node) as server:
-        sock = socket.create_connection(("127.0.0.1", server.port), timeout=10)
+        sock = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
         sock.sendall(
             b"PUT /v1/kv/last HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
         )

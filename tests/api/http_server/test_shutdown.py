@@ -5,7 +5,8 @@ import socket
 
 import pytest
 
-from tests.api.server import TIMEOUT_S, memory_node, read_to_end, serving
+from tests.api.server import memory_node, read_to_end, serving
+from tests.waiting import DEADLINE_S
 
 REQUEST = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
 
@@ -14,7 +15,7 @@ def test_draining_node_is_live_but_rejects_requests() -> None:
     with serving(memory_node()) as server:
         assert server.get("/readyz").status == 200
         loop = server.api._acceptor.get_loop()
-        asyncio.run_coroutine_threadsafe(server.node.drain(), loop).result(TIMEOUT_S)
+        asyncio.run_coroutine_threadsafe(server.node.drain(), loop).result(DEADLINE_S)
         assert server.get("/readyz").status == 503
         assert server.get("/readyz").problem == "not-ready"
         assert server.put("/v1/kv/a", b"1").status == 503
@@ -27,7 +28,7 @@ def test_request_racing_with_listener_close_gets_response(is_late: bool) -> None
     """After a reset, a connected client could not tell whether its request had been applied."""
 
     async def connect_and_stop() -> socket.socket:
-        client = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+        client = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
         if not is_late:
             client.sendall(REQUEST)
         stopping = asyncio.create_task(server.api.close())  # the connection is not accepted yet
@@ -40,5 +41,5 @@ def test_request_racing_with_listener_close_gets_response(is_late: bool) -> None
 
     with serving(memory_node()) as server:
         loop = server.api._acceptor.get_loop()
-        with asyncio.run_coroutine_threadsafe(connect_and_stop(), loop).result(TIMEOUT_S) as client:
+        with asyncio.run_coroutine_threadsafe(connect_and_stop(), loop).result(DEADLINE_S) as client:
             assert read_to_end(client).startswith(b"HTTP/1.1 200 ")

@@ -19,9 +19,9 @@ from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.transport.tcp import Progress
 from kvgossip.security.tls import contexts
 from tests.api.fast_path_fuzzing import FakeTransport
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, read_to_end, serving
-from tests.runtime.peers import until
+from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.security.certificates import write_authority, write_certificate
+from tests.waiting import DEADLINE_S, until
 
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
@@ -53,7 +53,7 @@ def context(directory: Path) -> ssl.SSLContext:
 
 
 def dial(server: RunningServer, context: ssl.SSLContext) -> ssl.SSLSocket:
-    raw = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+    raw = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
     return context.wrap_socket(raw, server_hostname="localhost")
 
 
@@ -65,7 +65,7 @@ def round_trip(sock: socket.socket, request: bytes) -> bytes:
 def test_values_are_written_and_read_over_a_kept_connection(
     secured: RunningServer, context: ssl.SSLContext
 ) -> None:
-    client = HTTPSConnection("localhost", secured.port, timeout=TIMEOUT_S, context=context)
+    client = HTTPSConnection("localhost", secured.port, timeout=DEADLINE_S, context=context)
     big = bytes(range(256)) * (VALUE_BYTES_MAX // 256)
     for key, value in (("small", b"a"), ("big", big)):
         client.request("PUT", f"/v1/kv/{key}", value)
@@ -130,13 +130,13 @@ def test_shutdown_lets_slow_reader_finish_response(
             opened._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)
         slow.sendall(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n")
         requests = node.measures.requests
-        asyncio.run(until(lambda: requests["/v1/kv/", "GET", 200] == 1))
+        until(lambda: requests["/v1/kv/", "GET", 200] == 1)
         loop = server.loop
         stopping = asyncio.run_coroutine_threadsafe(server.api.close(), loop)
         time.sleep(0.4)  # longer than the node waits for clients that have read everything
         assert not stopping.done()
         response = read_to_end(slow)
-        stopping.result(TIMEOUT_S)
+        stopping.result(DEADLINE_S)
     assert response.endswith(b"\r\n\r\n" + b"x" * VALUE_BYTES_MAX)
 
 
@@ -148,21 +148,21 @@ def test_client_connected_before_listener_closes_gets_response(
 ) -> None:
     """The client has not started its handshake when the listener closes."""
     for name in ("SHUTDOWN_LINGER_S", "SHUTDOWN_TIMEOUT_S"):  # on a busy host, a handshake takes longer
-        monkeypatch.setattr(f"kvgossip.runtime.listeners.listener.{name}", TIMEOUT_S)
+        monkeypatch.setattr(f"kvgossip.runtime.listeners.listener.{name}", DEADLINE_S)
 
     def handshake_and_request(raw: socket.socket) -> bytes:
         with context.wrap_socket(raw, server_hostname="localhost") as client:
             return round_trip(client, LIVEZ)
 
     async def connect_and_stop() -> bytes:
-        raw = socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S)
+        raw = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)
         _, response = await asyncio.gather(server.api.close(), asyncio.to_thread(handshake_and_request, raw))
         return response
 
     node = memory_node(tls_cert=directory / "node.pem")
     with serving(node, make_loop) as server:
         loop = server.loop
-        response = asyncio.run_coroutine_threadsafe(connect_and_stop(), loop).result(TIMEOUT_S)
+        response = asyncio.run_coroutine_threadsafe(connect_and_stop(), loop).result(DEADLINE_S)
         assert response.startswith(b"HTTP/1.1 200 ")
 
 
@@ -201,7 +201,7 @@ def test_a_client_that_does_not_read_loses_the_connection(
         head = b"PUT /v1/kv/big HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % VALUE_BYTES_MAX
         assert round_trip(sock, head + b"x" * VALUE_BYTES_MAX).startswith(b"HTTP/1.1 201 ")
         sock.sendall(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n" * 40)
-        asyncio.run(until(lambda: server.api.connection_count == 0))
+        until(lambda: server.api.connection_count == 0)
         assert node.measures.requests["/v1/kv/", "GET", 200] < 40
 
 
@@ -240,7 +240,7 @@ def test_renewed_certificate_is_served_without_dropping_connections(
             with dial(server, context) as new:
                 return fingerprint(new) != before
 
-        asyncio.run(until(is_renewed))
+        until(is_renewed)
         assert round_trip(old, LIVEZ).startswith(b"HTTP/1.1 200 ")
 
 

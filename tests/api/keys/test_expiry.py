@@ -7,6 +7,7 @@ import pytest
 from kvgossip.node.interface.effects import Now
 from kvgossip.service.validation import TTL_S_MAX
 from tests.api.server import RunningServer
+from tests.waiting import until
 
 
 def advance_clock(server: RunningServer, monkeypatch: pytest.MonkeyPatch, later_ms: int) -> None:
@@ -32,9 +33,7 @@ def test_value_reports_expiry_and_then_disappears(
 
 def test_put_after_expiry_creates_key_without_ttl(server: RunningServer) -> None:
     server.put("/v1/kv/recreated?ttl=0.001", b"x")
-    deadline_s = time.monotonic() + 5
-    while server.get("/v1/kv/recreated").status != 404:
-        assert time.monotonic() < deadline_s
+    until(lambda: server.get("/v1/kv/recreated").status == 404)
     assert server.put("/v1/kv/recreated", b"y").status == 201
     assert "kv-expires" not in server.get("/v1/kv/recreated").headers
 

@@ -10,6 +10,7 @@ import pytest
 from kvgossip.node.read_path import scan
 from kvgossip.service import ranges
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import until
 
 NAMES = ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a0", "b", "b/", "c//d", "ä/1", "\x00", "\U0001f600"]
 KINDS = ["kv", "mv"]
@@ -25,8 +26,7 @@ def server(request_path_mode: None) -> Iterator[RunningServer]:
                 server.put(f"/v1/{kind}/{dead}", b"x")
                 server.call("DELETE", f"/v1/{kind}/{dead}")
             server.put(f"/v1/{kind}/expired?ttl=0.001", b"x")
-        while server.get("/v1/mv/expired").status == 200:
-            pass
+        until(lambda: server.get("/v1/mv/expired").status != 200)
         yield server
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.api.server import HttpResult, RunningServer
+from tests.waiting import until
 
 KINDS = ("kv", "mv")
 
@@ -29,8 +30,7 @@ def test_error_reports_deleted_key(server: RunningServer, kind: str) -> None:
 def test_error_reports_expired_value(server: RunningServer, kind: str) -> None:
     target = f"/v1/{kind}/why/expired"
     etag = server.put(f"{target}?ttl=0.001", b"1").headers["etag"]
-    while server.get(target).status == 200:
-        pass
+    until(lambda: server.get(target).status != 200)
     assert "the value has expired" in failure_detail(server.put(target, b"2", If_Match=etag))
 
 

@@ -4,7 +4,8 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.api.server import TIMEOUT_S, HttpResult, RunningServer
+from tests.api.server import HttpResult, RunningServer
+from tests.waiting import DEADLINE_S, until
 
 KINDS = ("kv", "mv")
 UNKNOWN_ETAG = '"0123456789abcdef0123456789abcdef"'
@@ -46,8 +47,7 @@ def test_asterisk_matches_any_existing_value(server: RunningServer, kind: str) -
 
 def test_expired_value_counts_as_absent(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
     server.put("/v1/kv/expired?ttl=0.001", b"x")
-    while server.get("/v1/kv/expired").status == 200:
-        pass
+    until(lambda: server.get("/v1/kv/expired").status != 200)
     assert server.put("/v1/kv/expired", b"y", If_None_Match="*").status == 201
 
 
@@ -111,7 +111,7 @@ def test_a_malformed_list_is_400_and_changes_nothing(server: RunningServer, head
 
 def test_repeated_headers_form_one_etag_list(server: RunningServer) -> None:
     etag = server.put("/v1/kv/lines", b"x").headers["etag"]
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_S)
+    connection = HTTPConnection("127.0.0.1", server.port, timeout=DEADLINE_S)
     connection.putrequest("GET", "/v1/kv/lines")
     connection.putheader("If-None-Match", UNKNOWN_ETAG)
     connection.putheader("If-None-Match", etag)

@@ -15,8 +15,9 @@ from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.read_path import range_delete, scan
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.write_batcher import Reply
-from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.admin.test_members import QUICK, joined
 from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S, until
 
 KINDS = ["kv", "mv"]
 
@@ -152,7 +153,7 @@ def test_delete_stops_when_client_disconnects(server: RunningServer, monkeypatch
     monkeypatch.setattr(scan, "STEP_ROWS", 1)
     monkeypatch.setattr(range_delete, "KEYS_PER_COMMIT", 1)
     begin = server.node.begin_writes
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as client:
 
         def half_close_first(writes: Sequence[Write], reply: Reply) -> None:
             with suppress(OSError):
@@ -183,7 +184,7 @@ def test_delete_stops_when_cli_is_killed(server: RunningServer, monkeypatch: pyt
     command = subprocess.Popen(
         [sys.executable, "-m", "kvgossip", "delete", "--prefix", "killed/", "--yes", "--url", url]
     )
-    command.wait(30)
+    command.wait(DEADLINE_S)
     remaining = [200, 0]
     while remaining[0] != remaining[-1]:  # a running delete would change the count between polls
         remaining = [count(server, "kv", "killed/") for _ in range(50)]

@@ -14,7 +14,7 @@ from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.node.gc import coordinator
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import DEADLINE_S, until
 
 
 def session_of(response):
@@ -272,7 +272,7 @@ def test_a_short_stream_has_the_session_in_its_headers_too(server):
 
 def test_interactive_batch_with_session_does_not_deadlock(server):
     """The client sends the second line only after it has received the first result."""
-    with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as client:
         head = "POST /v1/batch HTTP/1.1\r\nHost: a\r\nKv-Session: new\r\nTransfer-Encoding: chunked\r\n\r\n"
         line = b'{"op": "put", "key": "slow", "value": "1"}\n'
         client.sendall(head.encode())

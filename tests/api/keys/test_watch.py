@@ -17,8 +17,8 @@ from kvgossip.node.watches.delivery import WatchStep
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime import watch_feed
 from kvgossip.service import watch
-from tests.api.server import TIMEOUT_S, RunningServer, memory_node, serving
-from tests.faults.calls import until
+from tests.api.server import RunningServer, memory_node, serving
+from tests.waiting import DEADLINE_S, until
 
 
 class EventReader:
@@ -47,7 +47,7 @@ class EventReader:
 
 @contextmanager
 def open_watch(server: RunningServer, target: str, **headers: str) -> Iterator[EventReader]:
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_S)
+    connection = HTTPConnection("127.0.0.1", server.port, timeout=DEADLINE_S)
     try:
         connection.request("GET", target, headers={name.replace("_", "-"): headers[name] for name in headers})
         response = connection.getresponse()

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from tests.api.server import memory_node, serving
-from tests.faults.calls import until
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")

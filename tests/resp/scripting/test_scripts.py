@@ -10,12 +10,11 @@ from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.resp.commands import transactions
 from kvgossip.resp.scripting import cache, interpreter
 from kvgossip.service.keyspace import generic
-from tests.api.server import TIMEOUT_S
-from tests.faults.calls import until
 from tests.resp.port import cluster, encode, redis_port
 from tests.security.accounts import token, write_accounts
 from tests.service.test_incomplete_node import interrupted
 from tests.suites import long
+from tests.waiting import DEADLINE_S, until
 
 CALL = "return redis.call(unpack(ARGV))"
 LOOP = "while true do end"
@@ -299,6 +298,6 @@ def test_the_process_inherits_nothing_and_ends_with_its_parent():
             variables = (directory / "environ").read_text().split("\0")
             assert {variable.partition("=")[0] for variable in variables} <= {"", "LD_LIBRARY_PATH"}
             process.stdin.close()  # as the kernel does when the node is killed
-            assert process.wait(TIMEOUT_S) == 0
+            assert process.wait(DEADLINE_S) == 0
         finally:
             process.kill()
