@@ -35,7 +35,7 @@ _DATE = b"\r\nDate: "
 _STATUSES = (200, 204, 404)
 _COLLECTION_TARGET = re.compile(
     r"(?P<path>/v1/(?:map|set)/)(?P<name>[^?]++)"
-    r"(?:[?&](?:field|member|count|sum|prefix|limit)(?:=[^&]*+)?)*+"
+    r"(?>[?&](?:field|member|count|sum|prefix|limit)(?:=[^&]*+)?)*+"
 )
 """A read of a set or map that neither waits nor watches."""
 

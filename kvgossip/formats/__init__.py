@@ -10,6 +10,10 @@ A *flat* file has only simple assignments, without nesting. ``import`` stores it
 unless ``--typed`` is given, because applications written for release 0.4.0 expect that. ``apply`` keeps their
 types, and ``diff`` accepts both forms.
 
+The regular expressions repeat possessively, so that they need linear time and constant memory. A repeated
+group must be atomic and must not capture, as in ``(?>a|bc)*+``. Before Python 3.11.5, any other group can
+keep the input that its last, failed iteration consumed (CPython gh-100061 and gh-106052).
+
 In reading order: ``parsed`` has the options, results and limits. ``detect`` is the entry point, and decodes
 the file with ``text_lines``. ``text_formats`` chooses one of the parsers, which are named ``*_file``, and
 ``tree`` flattens its result into keys. ``kubernetes`` and ``spring_profiles`` interpret the documents of

@@ -114,8 +114,8 @@ _ONLY_PUNCTUATION = r"[-.\[\]]++(?!\w)"  # such as YAML's ---
 _NAME = rf"(?:{_EXPORT})?(?!{_ONLY_PUNCTUATION})(?P<name>[\w.\[\]-]++){_BLANKS}"  # export db.hosts[0]
 _SEPARATOR = r"(?P<separator>[=:])"
 
-_DOUBLE_QUOTED = r'"(?P<double_quoted>(?:[^"\\]++|\\.)*+)"'  # "a \" b"
-_SINGLE_QUOTED = r"'(?P<single_quoted>(?:[^'\\]++|\\.)*+)'"  # 'a \' b'
+_DOUBLE_QUOTED = r'"(?P<double_quoted>(?>[^"\\]++|\\.)*+)"'  # "a \" b"
+_SINGLE_QUOTED = r"'(?P<single_quoted>(?>[^'\\]++|\\.)*+)'"  # 'a \' b'
 _NEXT_ASSIGNMENT = rf"{_BLANK}++[\w.-]++="  # the B= in A="1" B="2"
 _AFTER_QUOTE = rf"{_BLANKS}(?:\#|{_LINE_END})|{_NEXT_ASSIGNMENT}"
 _QUOTED = rf"(?:{_DOUBLE_QUOTED}|{_SINGLE_QUOTED})(?={_AFTER_QUOTE})"

@@ -63,11 +63,11 @@ _ACCUMULATING = {
 }
 """Matches the options of which every occurrence counts, in lower case and with ``-`` for ``_``."""
 
-_PHP_DOUBLE_QUOTED = r'"(?:[^"\\]++|\\"(?![\r\n]|\Z)|\\[^"]|\\(?="))*+"'  # may end as in "C:\dir\"
-_PHP_UNQUOTED = r"""(?:[^"';$\n]++|\$.?)++"""  # any character after $ is literal
+_PHP_DOUBLE_QUOTED = r'"(?>[^"\\]++|\\"(?![\r\n]|\Z)|\\[^"]|\\(?="))*+"'  # may end as in "C:\dir\"
+_PHP_UNQUOTED = r"""(?>[^"';$\n]++|\$.?)++"""  # any character after $ is literal
 _PHP_PART = re.compile(rf"""{_PHP_DOUBLE_QUOTED}|'[^']*+'|{_PHP_UNQUOTED}""")
 _PHP_ESCAPE = re.compile(r'\\([\\"$])')
-_MYSQL_VALUE = r"""(?:[^"'#\n]++|"(?:[^"\\\n]++|\\.?)*+"?|'(?:[^'\\\n]++|\\.?)*+'?)*+"""
+_MYSQL_VALUE = r"""(?>[^"'#\n]++|"(?>[^"\\\n]++|\\.?)*+"?|'(?>[^'\\\n]++|\\.?)*+'?)*+"""
 _MYSQL_ESCAPE = re.compile(r"""\\([btnrs\\"'])""")
 _MYSQL_ESCAPED_CHARS = dict(zip("btnrs", "\b\t\n\r ", strict=True))
 _STATEMENTS = {
@@ -79,7 +79,7 @@ _STATEMENTS = {
         ) (?:\n|\Z)""",
         re.VERBOSE,
     )
-    for dialect, comment, value in (("mysql", "#", _MYSQL_VALUE), ("php", ";", f"(?:{_PHP_PART.pattern})*+"))
+    for dialect, comment, value in (("mysql", "#", _MYSQL_VALUE), ("php", ";", f"(?>{_PHP_PART.pattern})*+"))
 }
 
 

@@ -45,13 +45,13 @@ from kvgossip.formats.tree import (
 
 _DECODER = json.JSONDecoder(object_pairs_hook=Fields)
 _BLANK = re.compile(r"[ \t\n\r]*")
-_STRING = r'"(?:[^"\\]++|\\.)*+"?'
-_UP_TO_NEXT_VALUE = re.compile(rf'(?:[^",\[{{]++|{_STRING})*+(?:(?P<object>\{{)|.)?', re.DOTALL)
+_STRING = r'"(?>[^"\\]++|\\.)*+"?'
+_UP_TO_NEXT_VALUE = re.compile(rf'(?>[^",\[{{]++|{_STRING})*+(?:(?P<object>\{{)|.)?', re.DOTALL)
 _UP_TO_COMMENT = re.compile(
-    rf'(?:[^"/]++|{_STRING}|/(?![/*]))*+(?P<ignored>//[^\r\n]*+|/\*.*?\*/)?(?(ignored)|.*)', re.DOTALL
+    rf'(?>[^"/]++|{_STRING}|/(?![/*]))*+(?P<ignored>//[^\r\n]*+|/\*.*?\*/)?(?(ignored)|.*)', re.DOTALL
 )
 _UP_TO_TRAILING_COMMA = re.compile(
-    rf'(?:[^",\[{{]++|{_STRING}|[\[{{]\s*+,?|,(?:\s*+,)++|,(?!\s*+[\]}}]))*+(?P<ignored>,)?', re.DOTALL
+    rf'(?>[^",\[{{]++|{_STRING}|[\[{{]\s*+,?|,(?>\s*+,)++|,(?!\s*+[\]}}]))*+(?P<ignored>,)?', re.DOTALL
 )
 
 
@@ -253,7 +253,7 @@ def _read_etcd_key(item: Fields) -> ParsedKey:
 # -- settings
 
 
-_STRING_OR_NEWLINE = re.compile(r'"(?:[^"\\]++|\\.)*+"(?P<colon>\s*+:)?|\n')
+_STRING_OR_NEWLINE = re.compile(r'"(?>[^"\\]++|\\.)*+"(?P<colon>\s*+:)?|\n')
 
 
 def _read_json_config(text: str, options: ReadOptions) -> ParsedFile:

@@ -25,11 +25,11 @@ from kvgossip.formats.tree import Member, Table
 
 _UNESCAPED_WINDOWS_PATH = re.compile(r"\b[A-Za-z]:\\\w")
 _LOGICAL_LINE = re.compile(
-    r"[ \t\f]*+(?:(?P<comment>[#!])[^\r\n]*+|(?P<property>(?:[^\\\r\n]++|\\(?:\r\n|.|\Z))*+))(?:\r\n|.|\Z)",
+    r"[ \t\f]*+(?:(?P<comment>[#!])[^\r\n]*+|(?P<property>(?>[^\\\r\n]++|\\(?:\r\n|.|\Z))*+))(?:\r\n|.|\Z)",
     re.DOTALL,
 )
 _ESCAPE_OR_CONTINUATION = re.compile(r"(\\[^\r\n])|\\(?:\r\n|[\r\n]|\Z)[ \t\f]*+")
-_PROPERTY = re.compile(r"((?:[^\\=: \t\f]++|\\.)*+)[ \t\f]*+[=:]?[ \t\f]*+(.*)", re.DOTALL)
+_PROPERTY = re.compile(r"((?>[^\\=: \t\f]++|\\.)*+)[ \t\f]*+[=:]?[ \t\f]*+(.*)", re.DOTALL)
 
 
 def read_properties(text: str, options: ReadOptions) -> ParsedFile:

@@ -25,9 +25,9 @@ _Path = tuple[str, ...]
 
 _TOKEN = re.compile(
     r"""
-      "{3} (?: [^"\\]++ | \\. | "(?!"") )*+ "{0,5}    # multi-line basic string
-    | '{3} (?: [^']++ | '(?!'') )*+ '{0,5}            # multi-line literal string
-    | " (?: [^"\\\n]++ | \\. )*+ "?                   # basic string
+      "{3} (?> [^"\\]++ | \\. | "(?!"") )*+ "{0,5}    # multi-line basic string
+    | '{3} (?> [^']++ | '(?!'') )*+ '{0,5}            # multi-line literal string
+    | " (?> [^"\\\n]++ | \\. )*+ "?                   # basic string
     | ' [^'\n]*+ '?                                   # literal string
     | \# [^\n]*+                                      # comment
     | [\[\]{}.,=\n]

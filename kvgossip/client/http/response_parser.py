@@ -29,7 +29,6 @@ CHUNK_LINE_BYTES_MAX = 4 << 10
 """The limit on the line before a chunk, and on each trailer."""
 TRAILERS_MAX = 100
 
-# Groups are not repeated possessively, which gives wrong results before Python 3.11.5.
 _TEXT = rb"[^\0\r\n]*+"
 _STATUS_LINE = rb"HTTP/1\.([0-9]) +([1-9][0-9][0-9])(?:[ \t]%b)?\r?\n" % _TEXT
 _HEAD = re.compile(_STATUS_LINE + rb"(?:[!-9;-~]++:%b\r?\n)*\r?\n" % _TEXT)
