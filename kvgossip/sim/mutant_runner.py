@@ -89,7 +89,10 @@ def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
     source = mutant.source()
     with tempfile.TemporaryDirectory(prefix="kvgossip-mutant-") as directory:
         copy = Path(directory) / PACKAGE.name
-        shutil.copytree(PACKAGE, copy, ignore=shutil.ignore_patterns("__pycache__"))
+        # The cached bytecode of the other modules stays valid, because the copy keeps modification times.
+        shutil.copytree(
+            PACKAGE, copy, ignore=shutil.ignore_patterns(f"{Path(mutant.path).stem}.*.pyc*", "*.pyc.*")
+        )
         (copy / mutant.path).write_text(source)
         path = os.pathsep.join(filter(None, [directory, os.environ.get("PYTHONPATH")]))
         yield directory, {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
