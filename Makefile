@@ -1,25 +1,41 @@
 # Everything that a person or CI runs. `make` alone lists it.
 # A fresh machine needs Python 3.11 to 3.14 and make; the rest is installed into .venv.
 
+# PYTHON only creates .venv, which then keeps that interpreter until `make clean`.
 PYTHON ?= python3
+OLDEST_PYTHON ?= python3.11
+NEWEST_PYTHON ?= python3.14
 VENV := .venv
 BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Without cached bytecode, every worker compiles the tests again, and every process that a test starts compiles the package.
 # PYTHONUNBUFFERED would hide errors that users get when buffered output is flushed.
-PYTEST := PYTHONDONTWRITEBYTECODE= PYTHONUNBUFFERED= $(BIN)/python -m pytest $(PYTEST_FLAGS)
+export PYTHONDONTWRITEBYTECODE :=
+export PYTHONUNBUFFERED :=
+PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
+BRIEF := --brief -o console_output_style=classic
+# Three workers keep two cores busy, since many tests wait for a node.
+QUICK := -n 3 --dist worksteal $(BRIEF)
 CORE := tests/model tests/wire tests/protocol tests/node
+JOBS ?= $(shell getconf _NPROCESSORS_ONLN)
+# Each day has its own thousand seeds.
+FIRST_SEED ?= $(shell echo $$(($$(date +%s) / 86400 * 1000)))
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-core test-long test-sim test-faults test-faults-long test-clients test-redis test-redis-programs test-docker test-kubernetes test-image test-package test-extended gate format lint types generate generated seeds mutants fuzz-http fuzz-frames fuzz-paths clean
+.PHONY: help setup demo test test-oldest test-newest test-core test-long test-sim test-mutants test-sweep test-faults test-faults-long test-clients test-redis test-redis-programs test-docker test-kubernetes test-image test-package test-extended gate format lint types generate generated seeds mutants fuzz-http fuzz-frames fuzz-paths clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
 
+# Without python3-venv, Debian's Python leaves an environment that has no pip.
+$(BIN)/python:
+	@$(PYTHON) -m venv --clear $(VENV) || { rm -rf $(VENV); exit 1; }
+
+$(VENV)/pyvenv.cfg: | $(BIN)/python ;
+
 # What a node needs, without the development tools.
-$(VENV)/.installed: pyproject.toml
+$(VENV)/.installed: pyproject.toml $(VENV)/pyvenv.cfg
 	@echo "Installing kvgossip into $(VENV) ..."
-	@$(PYTHON) -m venv $(VENV)
 	@PYTHONWARNINGS=ignore $(PIP_INSTALL) --editable .
 	@touch $@
 
@@ -34,20 +50,36 @@ setup: $(VENV)/.ready ## install kvgossip and the development tools into .venv
 demo: $(VENV)/.installed ## run five real nodes through a network partition, and verify that they converge
 	@$(BIN)/kvgossip demo
 
-# Three workers keep two cores busy, since many tests wait for a node.
-test: setup ## the tests to run after each change, two to three minutes on two cores
-	$(PYTEST) -n 3 --dist worksteal
+test: setup ## the tests to run after each change; CONTRIBUTING.md has the time of each suite
+	@$(PYTEST) $(QUICK)
 
-test-core: setup ## the tests of model, wire, protocol and node, about a minute on two cores
-	$(PYTEST) -n 2 --dist worksteal $(CORE)
+test-oldest: ## `make test` on OLDEST_PYTHON, with the lowest declared version of each dependency
+	$(OLDEST_PYTHON) -m venv --clear build/oldest
+	build/oldest/bin/python scripts/lowest_versions.py >build/oldest/requirements.txt
+	build/oldest/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement build/oldest/requirements.txt
+	PYTHONWARNINGS=ignore build/oldest/bin/pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps --editable .
+	build/oldest/bin/python -m pytest $(PYTEST_FLAGS) $(QUICK)
 
-test-long: setup ## whole clusters, older releases and other slow tests, 10 to 20 minutes
+test-newest: ## `make test` on NEWEST_PYTHON, with the newest version of each dependency
+	rm -rf build/newest
+	$(MAKE) test VENV=build/newest PYTHON=$(NEWEST_PYTHON)
+
+test-core: setup ## the tests of model, wire, protocol and node
+	$(PYTEST) -n 2 --dist worksteal $(BRIEF) $(CORE)
+
+test-long: setup ## whole clusters, older releases and other slow tests
 	ALL_EXAMPLES=1 $(PYTEST) -n 3 --dist worksteal -m '(long or hypothesis) and not extended' $(addprefix --ignore ,$(CORE) tests/sim)
 
-test-sim: setup ## the slow tests of the core and the simulator, with many seeds, 10 to 20 minutes
-	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m '(long or hypothesis) and not extended' tests/sim $(CORE)
+test-sim: setup ## the slow tests of the core and the simulator, and the seeds that once found a bug
+	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m '(long or hypothesis or seeds) and not extended' tests/sim $(CORE)
 
-test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime), about a quarter of an hour
+test-mutants: setup ## replay every mutant, and require that its checker catches it
+	$(BIN)/kvgossip sim mutants --replay -j $(JOBS)
+
+test-sweep: setup ## 1,000 seeds that differ from day to day, or from FIRST_SEED
+	$(BIN)/kvgossip sim check --first $(FIRST_SEED) --seeds 1000 -j $(JOBS)
+
+test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime)
 	$(PYTEST) -n 3 --dist loadgroup -m 'faults and not extended' -rs tests/faults
 
 test-clients: setup ## with curl, requests, Node.js, nginx and a browser
@@ -59,16 +91,16 @@ test-redis: setup ## the suites of Valkey, redis-py and Django, and other Redis 
 test-redis-programs: setup ## all programs of the Redis guide's table (.ci/run redis-programs installs them)
 	$(PYTEST) -n 2 -m redis_programs -rs tests/redis_suites
 
-test-docker: setup ## the cluster in containers (root; docker, docker-compose, debootstrap), about 5 minutes
+test-docker: setup ## the cluster in containers (root; docker, docker-compose, debootstrap)
 	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m docker -rs tests/docker
 
-test-kubernetes: setup ## the procedures of docs/operations/containers.md on a real Kubernetes (.ci/run kubernetes installs it), about 5 minutes
+test-kubernetes: setup ## the procedures of docs/operations/containers.md on a real Kubernetes (.ci/run kubernetes installs it)
 	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m kubernetes -x -rs tests/kubernetes
 
-test-image: setup ## the quick part of the suite in the image, on its Python 3.13 (needs what test-docker needs), about 3 minutes
+test-image: setup ## the tests of the compiled libraries, in the image (needs what test-docker needs)
 	PIP="$(CURDIR)/$(BIN)/python -m pip" docker/test.sh
 
-test-package: setup ## the package, built and installed from each of its forms; about a minute and a half
+test-package: setup ## the package, built and installed from each of its forms
 	$(PYTEST) -m 'package and not extended' tests/packaging
 
 test-extended: setup ## the costly variants that the other suites leave out (.ci/run extended installs what they need); run them before a release
@@ -96,10 +128,10 @@ generate: setup ## regenerate the synchronous client from the asyncio one
 
 seeds: setup ## the seeds that once found a bug, and 200 others; run them before you land a change to the core
 	$(PYTEST) -n 2 -m seeds tests/sim
-	$(BIN)/kvgossip sim check --first 1000 --seeds 200 -j 2
+	$(BIN)/kvgossip sim check --first 1000 --seeds 200 -j $(JOBS)
 
 mutants: setup ## verify that the simulator's checkers catch injected bugs; writes reports/mutants.md
-	$(BIN)/kvgossip sim mutants
+	$(BIN)/kvgossip sim mutants -j $(JOBS)
 
 fuzz-http: setup ## twenty minutes of requests drawn from the OpenAPI document
 	$(BIN)/python -m tests.api.fuzzing --seconds 1200

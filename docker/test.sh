@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the fast tests inside the image, with its Python and its packages. Has the same requirements as docker/build.sh --no-registry.
+# Run tests inside the image, with its Python and its packages. Has the same requirements as docker/build.sh --no-registry.
 #
 #   docker/test.sh                    run the tests listed below
 #   docker/test.sh tests/sim -k disk  pass other arguments to pytest
@@ -8,8 +8,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The layers that use compiled libraries. The simulator's seeds cover the pure Python of `protocol` and `node`.
-QUICK=(tests/model tests/wire tests/store tests/api tests/sim/test_seeds.py --ignore=tests/api/test_openapi.py)
+# These use the image's builds of RocksDB, msgpack, xxhash and llhttp. `make test-oldest` and `test-newest` cover the rest.
+QUICK=(tests/model/encoding tests/wire tests/store/rocks tests/api/http_server)
 
 [ $# -gt 0 ] || set -- "${QUICK[@]}"
 

@@ -15,10 +15,12 @@ from tests.suites import mark_unsampled_cases
 
 SUITES_ON_DEFAULT_PORTS = {"docker", "faults", "kubernetes"}
 """These start nodes on the default ports of their own containers and network namespaces."""
+TESTS_PER_DOT = 200
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail the run if any test is skipped")
+    parser.addoption("--brief", action="store_true", help=f"print one dot for {TESTS_PER_DOT} passed tests")
 
 
 @pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its seed
@@ -65,6 +67,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         pytest.skip("needs Linux")
+
+
+def pytest_report_teststatus(report: pytest.TestReport, config: pytest.Config) -> tuple[str, str, str] | None:
+    if config.getoption("brief", False) and report.when == "call" and report.passed:
+        passed = config.pluginmanager.get_plugin("terminalreporter").stats.get("passed", ())
+        if len(passed) % TESTS_PER_DOT and not hasattr(report, "wasxfail"):
+            return "passed", "", ""
+    return None
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from kvgossip.cli.main import main
 from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.ttl.cluster import START_MS, STEP_MS, WAIT, WAIT_MS, Cluster
 from kvgossip.sim.ttl.search import (
@@ -53,12 +54,10 @@ def test_a_counterexample_hides_only_longer_ones_of_the_same_rule() -> None:
     assert minimal_counterexamples([padded, other_rule, short]) == [short, other_rule]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("flag", ["--depth", "--jobs"])
-def test_zero_is_rejected(flag: str) -> None:
-    result = subprocess.run([*COMMAND, flag, "0"], capture_output=True, text=True)
-    assert result.returncode == 2
-    assert flag in result.stderr
+def test_zero_is_rejected(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sim", "ttl", flag, "0"]) == 2
+    assert flag in capsys.readouterr().err
 
 
 @pytest.mark.long
