@@ -4,7 +4,6 @@ Partitions the namespace's loopback interface with a packet filter, then limits 
 bucket. Prints ``ok`` if the links behave correctly.
 """
 
-import asyncio
 import subprocess
 from random import Random
 
@@ -28,11 +27,11 @@ async def check_link_is_aborted_and_redialed_after_a_partition() -> None:
         await until_async(
             lambda: not first.transport.connected_peers() and not second.transport.connected_peers(),
         )
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + 2  # long enough for TCP's backoff to double a few times
-        while loop.time() < end_s:
-            first.send(second, b"lost")
-            await asyncio.sleep(0.1)
+        first.send(second, b"lost")
+        state = first.transport._peers[second.address]
+        await until_async(
+            lambda: state.dials_in_flight >= 2, "a new dial that does not wait for TCP's backoff"
+        )
         shell("iptables -F")
         await until_async(lambda: first.connected[second.address] == 2)
         assert first.transport.counters()["links_silent"] == 1

@@ -21,6 +21,10 @@ from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import PeerSocket, bind
 from kvgossip.security.tls.contexts import PortTls
+from tests.waiting import DEADLINE_S, until_async
+
+NEVER_S = 20 * DEADLINE_S
+"""A value for a timer that must play no part in a test: any wait fails before it fires."""
 
 
 async def until(condition: Callable[[], bool], *, timeout_s: float = 8.0) -> None:
@@ -101,6 +105,12 @@ def run_with_two(scenario: Callable[[LoopbackPeer, LoopbackPeer], Coroutine[None
             await scenario(first, second)
 
     run(main())
+
+
+async def wait_ticks(peer: LoopbackPeer, count: int) -> None:
+    """Let the transport of ``peer`` run its periodic checks ``count`` more times."""
+    last = peer.transport._tick_count + count
+    await until_async(lambda: peer.transport._tick_count >= last, f"{count} ticks")
 
 
 def hang_dials(peer: LoopbackPeer) -> None:

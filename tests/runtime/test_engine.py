@@ -32,7 +32,8 @@ from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes
-from tests.waiting import until_async
+from tests.runtime.peers import NEVER_S
+from tests.waiting import DEADLINE_S, until_async
 
 
 class StubReplica:
@@ -94,7 +95,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
     calls: list[str],
 ) -> None:
     if not stall_s:  # a busy host must not look like a stall
-        monkeypatch.setattr(engine_module, "STALL_THRESHOLD_S", 10.0)
+        monkeypatch.setattr(engine_module, "STALL_THRESHOLD_S", DEADLINE_S)
 
     async def main() -> None:
         replica = StubReplica(due_ms=int((time.monotonic() + due_s) * 1_000))
@@ -114,7 +115,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
             await until_async(lambda: "timer" in replica.calls)
             engine._loop.remove_reader(local)
         assert replica.calls == calls
-        await engine.stop(1.0)
+        await engine.stop(DEADLINE_S)
 
     run(main())
 
@@ -136,7 +137,7 @@ def test_no_input_reaches_the_replica_while_the_store_is_closed(monkeypatch: pyt
 
         timers: list[asyncio.Handle | None] = []
         monkeypatch.setattr(store, "close", close)
-        assert await engine.stop(60.0)
+        assert await engine.stop(DEADLINE_S)
         assert (replica.calls, timers) == ([], [None])
 
     run(main())
@@ -173,7 +174,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
     monkeypatch: pytest.MonkeyPatch, run: Callable[[Coroutine[None, None, None]], None]
 ) -> None:
     """Ten clients begin while the commit of ten others is in flight. From then on all share each commit."""
-    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", 60.0)  # a busy machine must not end the wait
+    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)  # a busy machine must not end the wait
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -181,7 +182,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
             await start_nodes(stack, node)
             sizes = commit_sizes(node, monkeypatch)
             write, gate = node._store.write, threading.Event()
-            monkeypatch.setattr(node._store, "write", lambda batch: gate.wait(60) and write(batch))
+            monkeypatch.setattr(node._store, "write", lambda batch: gate.wait(DEADLINE_S) and write(batch))
             engine, results = node._require_engine(), []
 
             def put(key: str, count: int) -> None:
@@ -211,7 +212,7 @@ def test_closed_loop_clients_converge_on_shared_commits(
 
 def test_nothing_is_staged_during_the_commit_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     """Staging would lengthen each iteration, so that steady load always waited the maximum delay."""
-    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", 60.0)
+    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", NEVER_S)
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -302,7 +303,7 @@ def test_deferred_callback_runs_between_two_commits(monkeypatch: pytest.MonkeyPa
             def blocked_write(batch: Batch) -> None:
                 if batch.changes:
                     commit_started.set()
-                    gate.wait(10)
+                    gate.wait(DEADLINE_S)
                 write(batch)
 
             monkeypatch.setattr(node._store, "write", blocked_write)
@@ -316,7 +317,8 @@ def test_deferred_callback_runs_between_two_commits(monkeypatch: pytest.MonkeyPa
             second = asyncio.create_task(node.write("second", "v"))
             engine = node._require_engine()
             engine.call_between_commits(record_visible_keys)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0)  # submits the second write
+            await until_async(lambda: not engine._is_pump_scheduled)
             assert not seen
             gate.set()
             await asyncio.gather(first, second)

@@ -22,7 +22,10 @@ def test_drained_node_hands_off_its_writes_and_is_marked_as_left() -> None:
             await asyncio.gather(*(third.write(f"k{index}", "v") for index in range(300)))
             await third.drain()
             assert not third.is_ready
+            # Only what it sent before the drain returned can tell the others.
+            third.faults.replace(to=[first.peer, second.peer], from_=[])
             await until_async(lambda: states(first)["n3"] == states(second)["n3"] == "left")
+            third.faults.replace(to=[], from_=[])
             await until_async(lambda: first.root == second.root == third.root)
             assert third.read("k0") is not None, "reads go on until the stop"
             await third.stop()

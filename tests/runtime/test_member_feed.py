@@ -9,6 +9,7 @@ from kvgossip.model.member import Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import Event, MemberEvent
 from kvgossip.runtime import member_feed
 from kvgossip.runtime.member_feed import EndReason, MemberEventKind, MemberFeed
+from tests.waiting import DEADLINE_S
 
 ALL = frozenset(MemberEventKind)
 
@@ -31,7 +32,9 @@ def test_subscription_receives_only_its_kinds_in_order() -> None:
         subscription = members.subscribe(frozenset({MemberEventKind.DOWN, MemberEventKind.CHANGE}))
         for name in ("member-down", "member-alive", "member-restarted", "member-changed", "member-left"):
             members.publish(event(name))
-        return [received.name for _ in range(3) if (received := await subscription.next(1)) is not None]
+        return [
+            received.name for _ in range(3) if (received := await subscription.next(DEADLINE_S)) is not None
+        ]
 
     assert asyncio.run(main()) == ["member-down", "member-restarted", "member-changed"]
 
@@ -41,7 +44,7 @@ def test_next_times_out_without_events_and_wakes_on_publish() -> None:
         members = feed()
         subscription = members.subscribe(ALL)
         assert await subscription.next(0.01) is None
-        waiting = asyncio.create_task(subscription.next(10))
+        waiting = asyncio.create_task(subscription.next(DEADLINE_S))
         await asyncio.sleep(0)
         members.publish(event("member-joined"))
         received = await waiting
@@ -61,10 +64,12 @@ def test_only_the_slow_subscription_is_dropped(
         slow, fast = members.subscribe(ALL), members.subscribe(ALL)
         for index in range(1, 6):
             members.publish(event("member-alive", index))
-            assert await fast.next(1) is not None
+            assert await fast.next(DEADLINE_S) is not None
         assert slow.end_reason is EndReason.SLOW
         assert fast.end_reason is None
-        taken = [received.member.name for _ in range(3) if (received := await slow.next(1)) is not None]
+        taken = [
+            received.member.name for _ in range(3) if (received := await slow.next(DEADLINE_S)) is not None
+        ]
         assert taken == ["n1", "n2", "n3"], "what was queued before is still told"
         assert slow.is_finished
 
@@ -75,7 +80,7 @@ def test_close_ends_current_and_future_subscriptions() -> None:
     async def main() -> None:
         members = feed()
         early = members.subscribe(ALL)
-        waiting = asyncio.create_task(early.next(10))
+        waiting = asyncio.create_task(early.next(DEADLINE_S))
         await asyncio.sleep(0)
         members.close()
         assert await waiting is None
@@ -103,7 +108,9 @@ def test_failing_hook_is_logged_and_does_not_affect_others() -> None:
         members.publish(event("member-down", 5))
         members.publish(event("member-alive", 6))
         assert seen == ["n4", "n5"]
-        assert [received.name for _ in range(3) if (received := await subscription.next(1)) is not None]
+        assert [
+            received.name for _ in range(3) if (received := await subscription.next(DEADLINE_S)) is not None
+        ]
 
     asyncio.run(main())
     assert [published.name for published in logged] == ["member-hook-failed"] * 2

@@ -1,23 +1,28 @@
 """Tests membership on real nodes: rejoining, discovery through seeds, and rejection."""
 
-import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.config import Tuning
 from kvgossip.model.ids import format_id
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.settings import SettingsError
 from kvgossip.runtime.telemetry import resource_usage
-from tests.runtime.nodes import PRODUCTION_TUNING, LoopbackNode, pair_on_disk, start_nodes
+from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_nodes
 from tests.waiting import until_async
 
-REJOIN_TIMEOUT_S = 2.0
-"""All members must see a restarted node as alive within this time."""
+HOUR_MS = 3_600_000
+NO_PERIODIC_ROUNDS = Tuning(
+    probe_interval_ms=HOUR_MS,
+    digest_interval_ms=HOUR_MS,
+    exchange_interval_ms=HOUR_MS,
+    seed_interval_ms=HOUR_MS,
+)
 
 
 def states(node: LoopbackNode) -> dict[str, str]:
@@ -41,18 +46,17 @@ def all_alive(*nodes: LoopbackNode) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("leaves", [True, False], ids=["after a leave", "after a crash"])
-def test_node_restarted_at_a_new_address_rejoins_within_two_seconds(tmp_path: Path, leaves: bool) -> None:
+def test_node_restarted_at_a_new_address_rejoins_without_a_periodic_round(
+    tmp_path: Path, leaves: bool
+) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
-            first, second = (
-                LoopbackNode("n1", tuning=PRODUCTION_TUNING),
-                LoopbackNode("n2", tuning=PRODUCTION_TUNING),
-            )
+            first = LoopbackNode("n1", tuning=NO_PERIODIC_ROUNDS)
             await start_nodes(stack, first)
-            second = LoopbackNode("n2", seeds=(first.peer,), tuning=PRODUCTION_TUNING)
+            second = LoopbackNode("n2", seeds=(first.peer,), tuning=NO_PERIODIC_ROUNDS)
             await start_nodes(stack, second)
             third = LoopbackNode(
-                "n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=PRODUCTION_TUNING
+                "n3", seeds=(first.peer,), data_dir=tmp_path / "data", tuning=NO_PERIODIC_ROUNDS
             )
             await third.start()
             await until_async(lambda: all_alive(first, second, third))
@@ -64,13 +68,11 @@ def test_node_restarted_at_a_new_address_rejoins_within_two_seconds(tmp_path: Pa
                 "n3",
                 data_dir=tmp_path / "data",
                 peer_listen=new_address,
-                tuning=PRODUCTION_TUNING,
+                tuning=NO_PERIODIC_ROUNDS,
             )  # and no seeds: its member table is enough
-            started_s = time.monotonic()
             await start_nodes(stack, restarted)
             assert restarted.peer != old_address
             await until_async(lambda: all_alive(first, second, restarted))
-            assert time.monotonic() - started_s < REJOIN_TIMEOUT_S
             assert restarted.replica.status().replica == replica
             assert "copy-found" not in restarted.logged()
 

@@ -15,7 +15,8 @@ from kvgossip.runtime import startup
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.store.rocks import database
-from tests.api.server import TIMEOUT_S, disk_node, serving
+from tests.api.server import disk_node, serving
+from tests.waiting import DEADLINE_S
 
 MIB = 1 << 20
 V1, V2 = "cgroup cgroup rw,memory", "cgroup2 cgroup2 rw"
@@ -90,9 +91,9 @@ def test_the_idle_writer_thread_keeps_no_batch():
         writer.submit(batch)
         del batch
         try:
-            await asyncio.wait_for(is_freed.wait(), TIMEOUT_S)
+            await asyncio.wait_for(is_freed.wait(), DEADLINE_S)
         finally:
-            await writer.stop(TIMEOUT_S)
+            await writer.stop(DEADLINE_S)
 
     asyncio.run(commit_and_wait_until_freed())
 

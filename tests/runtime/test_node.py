@@ -28,7 +28,7 @@ from tests.runtime.nodes import (
     start_cluster,
     start_nodes,
 )
-from tests.waiting import until_async
+from tests.waiting import DEADLINE_S, until_async
 
 
 def test_standalone_node_serves_writes_and_reads() -> None:
@@ -123,10 +123,10 @@ def test_stop_returns_even_if_the_disk_hangs(monkeypatch: pytest.MonkeyPatch) ->
     async def main() -> None:
         node = LoopbackNode("n1")
         await node.start()
-        monkeypatch.setattr(node._store, "write", lambda batch: released.wait(10))
+        monkeypatch.setattr(node._store, "write", lambda batch: released.wait())
         write = asyncio.create_task(node.put(kv("a"), Value(b"v")))
         await asyncio.sleep(0)
-        async with asyncio.timeout(3):
+        async with asyncio.timeout(DEADLINE_S):
             await node.stop()
         result = await write
         assert isinstance(result, Rejected)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.conftest import cannot_run
+from tests.waiting import DEADLINE_S
 
 NAMESPACE = ("unshare", "--net", "--map-root-user")
 ROOT = Path(__file__).parents[2]
@@ -28,6 +29,6 @@ def test_links_survive_a_partition_and_low_bandwidth() -> None:
     setup = "ip link set lo mtu 1500 && ip link set lo up"
     script = f"{setup} && {sys.executable} -m tests.runtime.partitioned_network"
     done = subprocess.run(
-        [*NAMESPACE, "sh", "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=60
+        [*NAMESPACE, "sh", "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=2 * DEADLINE_S
     )
     assert done.stdout.strip() == "ok", done.stderr

@@ -10,6 +10,7 @@ from kvgossip.runtime.addresses.address_discovery import CONFIRMATIONS_MAX, Addr
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.event_loop import run
 from tests.runtime.peers import LoopbackPeer
+from tests.waiting import until_async
 
 PEER = Endpoint("10.0.0.1", 7701)
 LOCAL_IP = "10.0.0.2"
@@ -112,8 +113,6 @@ def test_remote_lookup_requires_the_cluster_secret() -> None:
 
 def test_links_are_reopened_after_an_address_change() -> None:
     async def main() -> None:
-        from tests.waiting import until_async
-
         async with LoopbackPeer() as first, LoopbackPeer() as second:
             first.send(second)
             await until_async(lambda: len(second.received) == 1)

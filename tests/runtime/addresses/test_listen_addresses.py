@@ -16,6 +16,7 @@ from kvgossip.runtime.addresses.address_discovery import (
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.runtime.transport.websocket import bind
+from tests.waiting import DEADLINE_S
 
 LOOPBACK = next(name for name, address in interface_addresses() if str(address) == "127.0.0.1")
 
@@ -51,7 +52,7 @@ def test_ipv6_wildcard_listens_on_both_families(address: str) -> None:
     with closing(bind(Endpoint.parse(address))) as listener:
         port = Endpoint.from_socket(listener).port
         for host in ("127.0.0.1", "::1"):
-            socket.create_connection((host, port), timeout=5).close()
+            socket.create_connection((host, port), timeout=DEADLINE_S).close()
             accepted, client = listener.accept()
             accepted.close()
             assert normalize_ip(client[0]) == host

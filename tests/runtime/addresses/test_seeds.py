@@ -13,8 +13,9 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses
 from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import peer_state
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.runtime.peers import LoopbackPeer
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.suites import long
 from tests.waiting import until_async
 
@@ -36,7 +37,7 @@ def set_dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[SetDnsRecords]:
             return real_getaddrinfo(host, port, *args, **options)  # type: ignore[arg-type]
         hosts = records[host]
         if hosts is HANGS:
-            finished.wait(60)
+            finished.wait()
         if not hosts:
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (resolved, port or 0)) for resolved in hosts]
@@ -44,6 +45,14 @@ def set_dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[SetDnsRecords]:
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     yield records.update
     finished.set()
+
+
+@pytest.fixture
+def no_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make anything that waits for a hanging lookup hang too."""
+    monkeypatch.setattr("kvgossip.runtime.addresses.resolver.LOOKUP_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(DnsResolver.resolve, "__defaults__", (NEVER_S,))
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
 
 
 def with_seeds(
@@ -89,6 +98,7 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("no_timeouts")
 def test_hanging_lookups_do_not_delay_other_seeds(
     set_dns: SetDnsRecords,
 ) -> None:
@@ -109,6 +119,7 @@ def test_hanging_lookups_do_not_delay_other_seeds(
     run(main())
 
 
+@pytest.mark.usefixtures("no_timeouts")
 def test_peer_is_dialed_by_name_while_other_lookups_hang(
     set_dns: SetDnsRecords,
 ) -> None:
@@ -126,6 +137,7 @@ def test_peer_is_dialed_by_name_while_other_lookups_hang(
 
 
 @pytest.mark.parametrize("lost", [None, HANGS])
+@pytest.mark.usefixtures("no_timeouts")
 def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
     set_dns: SetDnsRecords, lost: list[str] | None
 ) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from threading import Event as Gate
 
@@ -16,7 +17,7 @@ from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.store import CompactionResult, RocksStore
 from tests.store.rows import SEED
-from tests.waiting import until_async
+from tests.waiting import DEADLINE_S, until_async
 
 
 @asynccontextmanager
@@ -56,8 +57,7 @@ def test_compaction_runs_again_after_any_failure(tmp_path: Path, monkeypatch: py
         async with running_compactor(store) as (compactor, logged):
             for number, reason in enumerate(["DB already closed", "Input/output error", None], start=1):
                 assert compactor.request() == number
-                while not has_finished(compactor, number):
-                    await asyncio.sleep(0.005)
+                await until_async(partial(has_finished, compactor, number))
                 assert compactor.last is not None
                 assert reason is None or reason in str(compactor.last.error)
             assert compactor.last is not None
@@ -100,7 +100,7 @@ def test_request_during_a_compaction_schedules_another(
         gate = Gate()
 
         def compact() -> CompactionResult:
-            gate.wait(10.0)
+            gate.wait(DEADLINE_S)
             return CompactionResult(1, 2)
 
         monkeypatch.setattr(store, "compact", compact)
@@ -110,7 +110,7 @@ def test_request_during_a_compaction_schedules_another(
             assert compactor.request() == compactor.request() == 2
             gate.set()
             await until_async(lambda: has_finished(compactor, 2))
-            await asyncio.sleep(0.05)
+            assert not compactor._requested.is_set(), "no third compaction follows"
             assert not compactor.is_running
             assert compactor.counters() == {"compactions": 2, "compaction_freed_bytes": 2}
 

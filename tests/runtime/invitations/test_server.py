@@ -33,6 +33,7 @@ from kvgossip.security.tls.certificate import (
 )
 from tests.runtime.nodes import LoopbackNode, start_nodes
 from tests.security.certificates import write_certificate
+from tests.waiting import DEADLINE_S
 
 SECRET = b"a secret of the cluster\n"
 APPLICANT, OTHER = "a" * 32, "b" * 32
@@ -132,7 +133,7 @@ def test_requests_without_the_key_get_404(tmp_path: Path) -> None:
 
     def status(node: LoopbackNode, path: str, body: bytes, proof: str) -> int:
         host, port = Endpoint.parse(node.peer)
-        connection = HTTPSConnection(host, port, context=new_client_context(), timeout=10)
+        connection = HTTPSConnection(host, port, context=new_client_context(), timeout=DEADLINE_S)
         connection.request("POST", path, body, {PROOF_HEADER: proof})
         found = connection.getresponse().status
         connection.close()
@@ -288,7 +289,7 @@ def test_client_never_reconnects_after_authenticating_the_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By default ``http.client`` reconnects, and could reach a different server."""
-    monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", 5.0)
+    monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", DEADLINE_S)
 
     async def main() -> None:
         async with inviting_node(tmp_path) as (node, store):

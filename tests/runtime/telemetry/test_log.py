@@ -14,6 +14,7 @@ from kvgossip.model.member import MemberState
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.telemetry.log import _LEVELS, BURST, QUEUED_LINES_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
+from tests.waiting import DEADLINE_S
 
 
 class Terminal(io.StringIO):
@@ -29,7 +30,7 @@ class BlockedStream(io.StringIO):
         self.unblocked = threading.Event()
 
     def write(self, text: str) -> int:
-        self.unblocked.wait(10)
+        self.unblocked.wait(DEADLINE_S)
         return super().write(text)
 
 
@@ -67,7 +68,8 @@ def test_an_empty_account_is_left_out_only_on_a_terminal() -> None:
     assert lines_of(file)[0]["account"] == ""
 
 
-def test_rate_limit_applies_per_event_name() -> None:
+def test_rate_limit_applies_per_event_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvgossip.runtime.telemetry.log.monotonic", lambda: 0.0)
     stream = io.StringIO()
     log = Log(node="n1", cluster="c", stream=stream)
     for _ in range(BURST * 5):
@@ -75,7 +77,7 @@ def test_rate_limit_applies_per_event_name() -> None:
     log.write(Event("member-down", {}))
     log.close()
     names = [line["event"] for line in lines_of(stream)]
-    assert BURST <= names.count("frame-refused") <= BURST + 2
+    assert names.count("frame-refused") == BURST
     assert names[-1] == "member-down"
 
 
@@ -84,6 +86,7 @@ def test_blocked_stream_does_not_block_logging() -> None:
     log = Log(node="n1", cluster="c", stream=stream)
     for index in range(QUEUED_LINES_MAX * 2):
         log.write(Event(f"event-{index}", {}))
+    assert not stream.getvalue(), "the first write is still blocked"
     stream.unblocked.set()
     log.close()
 

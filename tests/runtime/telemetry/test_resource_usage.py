@@ -4,28 +4,28 @@ import asyncio
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kvgossip.runtime.telemetry import resource_usage
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
+from tests.waiting import DEADLINE_S
 
 
-@pytest.mark.long
 @pytest.mark.linux
-def test_cpu_and_memory_use_are_measured() -> None:
-    meter, started_s = ResourceMeter(None, lambda: 0), time.monotonic()
-    deadline_s = time.process_time() + 0.2
-    while time.process_time() < deadline_s:
-        pass
-    expected_permille = 200 / (time.monotonic() - started_s)  # less than a full core on a busy host
-    assert meter.read().cpu_permille == pytest.approx(expected_permille, rel=0.3)
+def test_cpu_and_memory_use_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks = SimpleNamespace(process_time=lambda: 3.0, monotonic=lambda: 100.0)
+    monkeypatch.setattr(resource_usage, "time", clocks)
+    meter = ResourceMeter(None, lambda: 0)
+    clocks.process_time, clocks.monotonic = lambda: 3.5, lambda: 102.0
+    assert meter.read().cpu_permille == 250
     assert 10 << 20 < meter.read().memory_bytes < 8 << 30
 
 
 def test_disk_is_reported_full_below_the_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource_usage, "DISK_WAIT_S", 60.0)
+    monkeypatch.setattr(resource_usage, "DISK_WAIT_S", DEADLINE_S)
     meter = ResourceMeter(tmp_path, lambda: 0)
     asyncio.run(meter.measure_disk())
     assert meter.read().disk_free_bytes > 0
@@ -43,7 +43,7 @@ def test_a_hung_file_system_blocks_one_thread_and_not_the_loop(
 
     def hang(path: Path) -> int:
         calls.append(path)
-        responds.wait(60)
+        responds.wait(DEADLINE_S)
         return 7
 
     async def main() -> None:

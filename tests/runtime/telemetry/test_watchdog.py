@@ -1,7 +1,5 @@
 """Tests the event loop watchdog and its lag histogram."""
 
-import time
-
 import pytest
 
 from kvgossip.node.interface.effects import Event
@@ -9,13 +7,11 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog
 from kvgossip.runtime.telemetry.metrics import DURATION_BOUNDS_S, Histogram
 from kvgossip.runtime.telemetry.watchdog import Watchdog
-from tests.waiting import until_async
+from tests.waiting import until, until_async
 
 
 def hold_the_loop_until_noticed(watchdog: Watchdog, stalls: int) -> None:
-    deadline_s = time.monotonic() + 10
-    while watchdog.stall_count < stalls:
-        assert time.monotonic() < deadline_s, "nobody noticed"
+    until(lambda: watchdog.stall_count >= stalls, "the watchdog notices the stall")
 
 
 def test_each_stall_is_counted_and_logged_once_with_its_stack(

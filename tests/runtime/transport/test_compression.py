@@ -21,7 +21,7 @@ from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
 from tests.runtime.nodes import LoopbackNode, start_nodes
 from tests.runtime.peers import LoopbackPeer
-from tests.waiting import until_async
+from tests.waiting import DEADLINE_S, until_async
 
 TEXT = b'{"user": "ada", "plan": "trial"}' * 1_000
 ALWAYS = LinkPolicy(compression=Compression.ALWAYS)
@@ -143,7 +143,7 @@ def test_compression_yields_to_other_tasks_between_large_frames() -> None:
             for index in range(5):  # the send queue drops a copy of a frame that is still waiting
                 first.send(second, TEXT + b"%d" % index, is_bulk=True)
             seen = set()
-            async with asyncio.timeout(60):
+            async with asyncio.timeout(DEADLINE_S):
                 while len(second.frames) < 6:
                     seen.add(first.transport.counters()["frames_sent"])
                     await asyncio.sleep(0)

@@ -1,6 +1,5 @@
 """Tests whether a secret mismatch is attributed to this node or to its peer."""
 
-import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
@@ -8,11 +7,11 @@ import pytest
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import connection_log
+from kvgossip.runtime.transport import connection_log, peer_state
 from kvgossip.runtime.transport.connection_log import DECISION_DELAY_S, SecretMismatchDetector
 from kvgossip.runtime.transport.handshake import HandshakeError
 from kvgossip.runtime.transport.rejection_messages import SECRETS_DIFFER, SECRETS_DIFFER_OR_INTERCEPTED
-from tests.runtime.peers import LoopbackPeer
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.waiting import until_async
 
 ADDRESSES = [Address(f"10.0.0.{index}:7701") for index in range(1, 5)]
@@ -113,7 +112,12 @@ def test_other_rejections_are_not_deferred() -> None:
 def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connection_log, "DECISION_DELAY_S", 0.3)
+    monkeypatch.setattr(connection_log, "DECISION_DELAY_S", NEVER_S)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
+
+    def has_rejections(peer: LoopbackPeer, count: int) -> bool:
+        """True once ``count`` outbound and as many inbound handshakes have failed."""
+        return len(peer.failed) == len(peer.transport._log._logged_rejections) == count
 
     async def main() -> None:
         async with AsyncExitStack() as stack:
@@ -124,8 +128,14 @@ def test_node_that_missed_a_rotation_logs_once_and_members_name_it(
                     if other is not member:
                         member.send(other)
                 outdated.send(member)
-            await until_async(lambda: bool(outdated.events) and all(member.events for member in members))
-            await asyncio.sleep(0.3)  # there could be more
+            await until_async(lambda: all(len(member.connected) == 2 for member in members))
+            await until_async(
+                lambda: has_rejections(outdated, 3) and all(has_rejections(m, 1) for m in members)
+            )
+            detectors = [peer.transport._log.secret_mismatch for peer in (*members, outdated)]
+            for detector in detectors:
+                detector._deadline_s = 0.0
+            await until_async(lambda: not any(detector._deferred for detector in detectors))
             assert outdated.event_names() == ["secret-differs"]
             reason = outdated.transport.rejection_reason
             assert reason is not None

@@ -15,7 +15,7 @@ from kvgossip.runtime.transport import connector, link_opener, peer_state, trans
 from kvgossip.runtime.transport.connector import CONCURRENT_DIALS_MAX, OVERLAP_SPACING_S
 from kvgossip.runtime.transport.handshake import Handshake, PeerHello, TlsMode
 from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialedSocket, PeerSocket
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
 from tests.waiting import until_async
 
 HELLO, PROOF, WELCOME, REFUSE = b"\x01", b"\x03", b"\x04", b"\x05"
@@ -29,13 +29,8 @@ def quick_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "_TICK_S", 0.01)
     monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", 0.0)
     monkeypatch.setattr(connector, "OVERLAP_SPACING_S", 0.0)
-    monkeypatch.setattr(connector, "STARVED_S", 60.0)
-    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 60.0)
-
-
-async def wait_ten_ticks(peer: LoopbackPeer) -> None:
-    count = peer.transport._tick_count
-    await until_async(lambda: peer.transport._tick_count >= count + 10)
+    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
 
 
 @pytest.mark.parametrize("is_header_ignored", [False, True], ids=["present release", "older acceptor"])
@@ -133,7 +128,7 @@ def test_overlapping_dials_result_in_one_link(
 
 @pytest.mark.usefixtures("quick_overlap")
 @pytest.mark.parametrize(
-    ("starved_s", "count"), [(60.0, CONCURRENT_DIALS_MAX), (-1.0, 1)], ids=["", "starved"]
+    ("starved_s", "count"), [(NEVER_S, CONCURRENT_DIALS_MAX), (-1.0, 1)], ids=["", "starved"]
 )
 def test_concurrent_dials_to_one_peer_are_bounded(
     monkeypatch: pytest.MonkeyPatch, starved_s: float, count: int
@@ -144,7 +139,7 @@ def test_concurrent_dials_to_one_peer_are_bounded(
         hang_dials(first)
         first.send(second)
         await until_async(lambda: first.transport.counters()["dials"] >= count)
-        await wait_ten_ticks(first)
+        await wait_ticks(first, 10)
         assert first.transport.counters()["dials"] == count
 
     run_with_two(main)

@@ -17,8 +17,9 @@ from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
+from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.websocket import DialedSocket
-from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
 from tests.suites import long
 from tests.waiting import until_async
 
@@ -54,13 +55,13 @@ def test_silent_link_is_aborted_and_reopened_after_the_partition_heals() -> None
 
 
 @pytest.mark.linux
-@pytest.mark.usefixtures("quick_silence")
-@pytest.mark.parametrize("acknowledged_s", [0.0, 30.0])
+@pytest.mark.parametrize("acknowledged_s", [0.0, 30 * NEVER_S])
 def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     monkeypatch: pytest.MonkeyPatch, acknowledged_s: float
 ) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", acknowledged_s)
-    monkeypatch.setattr(transport, "IDLE_TICK_S", 0.1)
+    monkeypatch.setattr(link_module, "PING_AFTER_S", NEVER_S)
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", 3 * NEVER_S)
     pings = 0
     ping = DialedSocket.ping
 
@@ -74,9 +75,15 @@ def test_pings_keep_a_link_alive_but_are_skipped_while_tcp_acknowledges(
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + 1.2
-        await until_async(lambda: loop.time() > end_s)
+        link = first.transport._peers.link_to(second.address)
+        assert link is not None
+        await until_async(lambda: not tcp.read_progress(link._sock.get_extra_info("socket")).has_unacked_data)
+        now_s = asyncio.get_running_loop().time()
+        action = link.poll_keepalive(now_s + 2 * NEVER_S)
+        assert action is (KeepaliveAction.NONE if acknowledged_s else KeepaliveAction.PING)
+        if action is KeepaliveAction.PING:
+            await until_async(lambda: not link.keepalive.is_awaiting_response, "the pong")
+        assert link.poll_keepalive(now_s + 6 * NEVER_S) is KeepaliveAction.NONE
         assert first.transport.counters()["links_silent"] == 0
         assert first.transport.connected_peers() == [second.address]
         assert (pings > 0) == (acknowledged_s == 0)
@@ -117,12 +124,16 @@ def test_frozen_peer_is_detected_despite_tcp_acks_and_reconnects_when_resumed(
     run(main())
 
 
-@pytest.mark.usefixtures("quick_silence")
 def test_local_stall_does_not_abort_links() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second)
         await until_async(lambda: len(second.frames) == 1)
-        time.sleep(0.9)  # blocks the entire process, like SIGSTOP
+        link = first.transport._peers.link_to(second.address)
+        assert link is not None
+        # After a long SIGSTOP, the last send and the overdue tick are both far in the past.
+        link.keepalive._silent_since_s -= NEVER_S
+        first.transport._tick_due_s = asyncio.get_running_loop().time() - NEVER_S
+        first.transport._tick()
         first.send(second, b"awake")
         await until_async(lambda: second.frames[-1] == b"awake")
         assert first.transport.counters()["links_silent"] == 0
@@ -177,7 +188,7 @@ def test_reader_yields_between_expensive_frames(monkeypatch: pytest.MonkeyPatch)
 def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frame_scheduler, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
     monkeypatch.setattr(frame_scheduler, "thread_time", lambda: 0.0)
-    monkeypatch.setattr(frame_scheduler, "WAIT_S_MAX", 60.0)
+    monkeypatch.setattr(frame_scheduler, "WAIT_S_MAX", NEVER_S)
 
     async def main() -> None:
         async with LoopbackPeer() as receiver, LoopbackPeer() as first, LoopbackPeer() as second:
@@ -223,8 +234,8 @@ def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
 @pytest.mark.parametrize("is_reply", [True, False])
 def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
     monkeypatch.setattr(link_module, "ACKED_GRACE_S", 0.0)
-    monkeypatch.setattr(link_module, "REPLY_WINDOW_S", 30.0)
-    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", 30.0)
+    monkeypatch.setattr(link_module, "REPLY_WINDOW_S", NEVER_S)
+    monkeypatch.setattr(link_module, "SILENCE_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 1.0)
     monkeypatch.setattr(transport, "IDLE_TICK_S", 0.1)
     pings: list[DialedSocket] = []
@@ -255,7 +266,7 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
 def test_idle_link_is_closed_gracefully(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link_module, "IDLE_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(transport, "FULL_CHECK_TICKS", 3)
     monkeypatch.setattr(link_module, "PING_AFTER_S", 0.1)
     monkeypatch.setattr(transport, "IDLE_TICK_S", 0.02)
 
@@ -265,6 +276,7 @@ def test_idle_link_is_closed_gracefully(
         second.send(first, b"a reply")
         link = second.transport._peers.link_to(first.address)
         assert link is not None
+        monkeypatch.setattr(link_module, "IDLE_TIMEOUT_S", 0.3)
         await until_async(lambda: second.transport._peers.link_to(first.address) is not link)
         assert not link.is_lost
 

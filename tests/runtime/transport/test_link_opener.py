@@ -1,16 +1,15 @@
 """Tests that simultaneous connects result in exactly one link, even if a dial hangs."""
 
 import asyncio
-import time
 from random import Random
 
 import pytest
 
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import link_opener, peer_state
+from kvgossip.runtime.transport import connector, link_opener, peer_state, websocket
 from kvgossip.runtime.transport.link_opener import LinkOpener
 from kvgossip.runtime.transport.websocket import AcceptedSocket, DialedSocket
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two, wait_ticks
 from tests.waiting import until_async
 
 
@@ -98,8 +97,9 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
 ) -> None:
     """The lower address waits only for a dial that has sent its proof, and cancels any other."""
     assert link_opener.OUTBOUND_WAIT_S < peer_state.QUEUE_TIMEOUT_S
-    monkeypatch.setattr(link_opener, "OUTBOUND_WAIT_S", 60.0)
-    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", 60.0)
+    monkeypatch.setattr(link_opener, "OUTBOUND_WAIT_S", NEVER_S)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         lower, higher = sorted((first, second), key=lambda peer: peer.address)
@@ -119,23 +119,29 @@ def test_inbound_link_does_not_wait_for_a_hung_outbound_dial(
 def test_handshake_hangs_during_a_partition_and_then_completes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
+    """The dial outlives the frames that wait for it, and no second dial joins it."""
+    assert peer_state.QUEUE_TIMEOUT_S < link_opener.OPENING_TIMEOUT_S
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", 0.0)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
-        started_s = time.monotonic()
         second.faults.replace(to=[first.address], from_=[first.address])
         first.send(second)
+        state = first.transport._peers[second.address]
+        await until_async(lambda: second.transport._listener._pending, "the connection")
+        await until_async(lambda: first.transport._connector.is_in_handshake(state))
+        monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.0)
         await until_async(lambda: bool(first.failed))
         assert first.event_names() == ["peer-unreachable"]
         assert not second.connected
         first.send(second, b"lost")
         await until_async(lambda: first.failed[second.address] == 2)
-        await until_async(lambda: time.monotonic() > started_s + 3)
+        await wait_ticks(first, 3)
         second.faults.replace(to=[], from_=[])
         await until_async(lambda: first.connected[second.address] == 1)
-        assert first.transport.counters()["dials"] == 1, (
-            "a frame waits for two seconds, the handshake for ten"
-        )
+        assert first.transport.counters()["dials"] == 1
         first.send(second, b"there")
         await until_async(lambda: second.frames == [b"there"])
         assert first.event_names() == ["peer-unreachable", "peer-reached"]

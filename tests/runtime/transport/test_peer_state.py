@@ -9,7 +9,7 @@ from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.telemetry.watchdog import LoopLag
 from kvgossip.runtime.transport import peer_state
 from kvgossip.runtime.transport.connector import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
-from tests.runtime.peers import LoopbackPeer, hang_dials, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two
 from tests.waiting import until_async
 
 
@@ -58,7 +58,7 @@ def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> 
 def test_old_hung_dial_does_not_shorten_the_queue_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.8)
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
 
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         higher, lower = sorted((first, second), key=lambda peer: peer.address, reverse=True)
@@ -66,16 +66,17 @@ def test_old_hung_dial_does_not_shorten_the_queue_timeout(
         higher.send(lower, b"first")
         lower.send(higher)  # connects in the direction that does not hang
         await until_async(lambda: lower.frames == [b"first"])
-        await until_async(lambda: time.monotonic() > started_s + 1)
+        monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.4)
+        loop, dialed_s = asyncio.get_running_loop(), higher.transport._peers[lower.address].last_dial_s
+        await until_async(lambda: loop.time() > dialed_s + 0.4, "the dial is older than the queue timeout")
         hang_dials(lower)
         await higher.transport._peers[lower.address].link.close()  # type: ignore[union-attr]
         await until_async(lambda: not higher.transport.connected_peers())
         sent_s = time.monotonic()
         higher.send(lower, b"second")
         await until_async(lambda: bool(higher.failed))
-        assert time.monotonic() - sent_s > 0.7
+        assert time.monotonic() - sent_s > 0.35
 
-    started_s = time.monotonic()
     run_with_two(main)
 
 

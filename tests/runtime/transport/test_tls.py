@@ -24,7 +24,7 @@ from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, ReloadableTls
 from tests.middleboxes import Decrypter
 from tests.runtime.nodes import LoopbackNode
-from tests.runtime.peers import LoopbackPeer
+from tests.runtime.peers import NEVER_S, LoopbackPeer
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import until_async
 
@@ -287,10 +287,21 @@ def test_remote_lookup_requires_tls_if_the_port_does(tmp_path: Path) -> None:
     run(main())
 
 
-def test_stalled_handshakes_are_bounded_in_time_and_number(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", 1.0)
+def test_stalled_handshakes_time_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", 0.05)
+
+    async def main() -> None:
+        async with LoopbackPeer(tls=tls(tmp_path, "a")) as first:
+            address = ("127.0.0.1", first.port)
+            with socket.create_connection(address), socket.create_connection(address) as started:
+                started.send(b"\x16\x03\x01")
+                await until_async(lambda: first.transport.counters()["openings_failed"] == 2)
+
+    run(main())
+
+
+def test_stalled_handshakes_are_bounded_in_number(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(websocket, "OPENING_TIMEOUT_S", NEVER_S)
 
     async def main() -> None:
         async with (
@@ -306,7 +317,6 @@ def test_stalled_handshakes_are_bounded_in_time_and_number(
             await until_async(lambda: first.transport.counters()["openings_failed"] == 9)
             second.send(first, b"through")
             await until_async(lambda: first.frames == [b"through"])
-            await until_async(lambda: first.transport.counters()["openings_failed"] == len(outsiders))
             for outsider in outsiders:
                 outsider.close()
 

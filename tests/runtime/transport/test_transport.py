@@ -10,11 +10,11 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import connector, peer_state
+from kvgossip.runtime.transport import connector, link_opener, peer_state
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
-from tests.runtime.peers import LoopbackPeer, run_with_two
+from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
 from tests.waiting import until_async
 
 
@@ -145,7 +145,10 @@ def test_rejected_dial_leaks_no_connection() -> None:
     run(main())
 
 
-def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
+def test_closed_port_fails_without_a_timeout_and_is_redialed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr(link_opener, "OPENING_TIMEOUT_S", NEVER_S)
+
     async def main() -> None:
         async with LoopbackPeer() as first:
             async with LoopbackPeer() as gone:
@@ -155,7 +158,10 @@ def test_closed_port_fails_fast_and_is_reconnected_within_two_seconds() -> None:
             first.send(gone.address)
             await until_async(lambda: first.failed[gone.address] == 2)
             assert first.event_names() == ["peer-unreachable"]
+            state, now_s = first.transport._peers[gone.address], asyncio.get_running_loop().time()
+            assert state.next_dial_s < now_s + 2, "the next dial is scheduled without a long backoff"
             async with LoopbackPeer(port=gone.port) as restarted:
+                state.next_dial_s = now_s
                 await until_async(lambda: first.connected[gone.address] == 1)
                 first.send(restarted, b"now")
                 await until_async(lambda: restarted.frames == [b"now"])
@@ -278,10 +284,9 @@ def test_subnet_is_never_dialed() -> None:
 def test_one_reconnected_peer_triggers_a_redial_of_all_others(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    monkeypatch.setattr(connector, "RETRY_S", 60.0)
-    monkeypatch.setattr(connector, "RETRY_S", 60.0)
-    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", 60.0)
-    monkeypatch.setattr(connector, "STARVED_S", 60.0)
+    monkeypatch.setattr(connector, "RETRY_S", NEVER_S)
+    monkeypatch.setattr(connector, "OVERLAP_INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(connector, "STARVED_S", NEVER_S)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.3)
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_LAG_FACTOR", 0)
     monkeypatch.setattr(connector, "CONNECT_ROUND_TRIPS", 0)

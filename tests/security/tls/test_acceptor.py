@@ -14,7 +14,9 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.security.tls import acceptor
 from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
+from tests.runtime.peers import NEVER_S
 from tests.security.certificates import write_certificate
+from tests.waiting import DEADLINE_S, until_async
 
 Run = Callable[[Coroutine[None, None, None]], None]
 
@@ -44,7 +46,7 @@ def start_acceptor(
         Greeter,
         context=context or (lambda: certificate.server),
         pending_max=10,
-        handshake_timeout_s=5.0,
+        handshake_timeout_s=NEVER_S,
         shutdown_timeout_s=1.0,
     )
 
@@ -79,10 +81,9 @@ def test_pending_handshake_completes_after_close(certificate: Certificate, run: 
         listener = socket.create_server(("127.0.0.1", 0))
         port, acceptor = listener.getsockname()[1], start_acceptor(listener, certificate)
         raw = socket.create_connection(("127.0.0.1", port))
-        while not acceptor._pending:
-            await asyncio.sleep(0)
+        await until_async(lambda: acceptor._pending)
         acceptor.close()
-        draining = asyncio.create_task(acceptor.drain(5.0))
+        draining = asyncio.create_task(acceptor.drain(DEADLINE_S))
         reader, writer = await asyncio.open_connection(sock=raw, ssl=certificate.client, server_hostname="")
         assert await reader.readexactly(5) == b"hello"
         await draining
@@ -102,7 +103,7 @@ def test_garbage_after_the_tls_first_byte_is_dropped(certificate: Certificate, r
         writer.write(b"\x16 is all that is right here")
         response = await reader.read()
         assert response[:1] in (b"", b"\x15")
-        await acceptor.drain(5.0)
+        await acceptor.drain(DEADLINE_S)
         assert acceptor.failed_count == 1
         writer.close()
         acceptor.close()
