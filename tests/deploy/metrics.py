@@ -1,7 +1,6 @@
 """Checks PromQL expressions against the metrics that a real node exports."""
 
 import re
-import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -9,6 +8,7 @@ import promql_parser
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.resp.port import redis_port
+from tests.waiting import until
 
 SUFFIXES = {
     "counter": ("_total",),
@@ -41,11 +41,8 @@ def series_of_a_node() -> dict[str, set[str]]:
         server = port.http
         port.connect().pipeline("PING", "GET")  # one command and one error
         server.put("/v1/kv/a", b"1")
+        until(lambda: b"kvgossip_keys" in server.get("/metrics").body, "the scrubber's first pass")
         text = server.get("/metrics").body.decode()
-        deadline_s = time.monotonic() + 20
-        while "kvgossip_keys" not in text:  # until the scrubber's first pass ends
-            assert time.monotonic() < deadline_s
-            text = server.get("/metrics").body.decode()
     found = dict(ON_DISK)
     for family in text_string_to_metric_families(text):
         labels = {label for sample in family.samples for label in sample.labels}

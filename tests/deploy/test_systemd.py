@@ -13,6 +13,7 @@ from kvgossip.cli.host.serve import OPEN_FILES_MAX
 from kvgossip.cli.main import build_parser
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from tests.deploy.documents import DOCKER, settings_of
+from tests.waiting import DEADLINE_S
 
 DIRECTORY = DOCKER / "systemd"
 UNIT = DIRECTORY / "kvgossip.service"
@@ -62,7 +63,9 @@ def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
         if os.environ.get("CI"):
             pytest.fail(missing)
         pytest.skip(missing)
-    return subprocess.run([found, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(
+        [found, *arguments], capture_output=True, text=True, timeout=DEADLINE_S, check=False
+    )
 
 
 def test_systemd_understands_every_line(tmp_path: Path) -> None:

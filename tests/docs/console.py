@@ -9,7 +9,6 @@ import os
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,9 +17,7 @@ from threading import Timer
 from types import TracebackType
 from typing import Self
 
-TIMEOUT_S = 60.0
-COMMAND_TIMEOUT_S = 60.0
-"""A command that takes longer is killed together with its shell, so that the test cannot hang."""
+from tests.waiting import DEADLINE_S, until
 
 _BLOCK = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
@@ -90,7 +87,7 @@ class Shell:
         self._process.stdin.write(f"{command}\nprintf '\\n{sentinel}\\n'\n")
         self._process.stdin.flush()
         lines: list[str] = []
-        watchdog = Timer(COMMAND_TIMEOUT_S, self._kill)
+        watchdog = Timer(DEADLINE_S, self._kill)  # so that the test cannot hang
         watchdog.start()
         try:
             for line in self._process.stdout:
@@ -110,8 +107,14 @@ class Shell:
         """Retry a command until its output matches. One without expected output must exit with status 0."""
         command = step.command if step.expected else f"{step.command}\necho status $?"
         expected = step.expected or ("status 0",)
-        deadline_s = time.monotonic() + TIMEOUT_S
-        output = self.run(command)
-        while not output_matches(expected, output):
-            assert time.monotonic() < deadline_s, f"{command}\nwanted {expected}\ngot {output}"
-            output = self.run(command)
+
+        def check_output() -> bool:
+            if not output_matches(expected, output := self.run(command)):
+                raise _UnexpectedOutputError(output)
+            return True
+
+        until(check_output, f"{expected} from {command}", ignoring=_UnexpectedOutputError)
+
+
+class _UnexpectedOutputError(Exception):
+    """Carries the output of the last attempt into the report of a failure."""

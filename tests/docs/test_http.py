@@ -15,6 +15,7 @@ from tests.api.server import memory_node, serving
 from tests.docs.console import output_matches
 from tests.docs.markdown import read, rows, scripts, section
 from tests.docs.nodes import has_curl, run_section
+from tests.waiting import DEADLINE_S
 
 PAGE = read("docs/reference/http.md")
 
@@ -67,7 +68,9 @@ def test_shell_snippets_print_the_documented_output() -> None:
             (lines,) = scripts(section(PAGE, title))
             lines = lines.replace("127.0.0.1:7700", f"127.0.0.1:{server.port}")
             environment = {**os.environ, "NO_PROXY": "127.0.0.1"}
-            process = subprocess.run(["bash", "-c", lines], env=environment, capture_output=True, timeout=60)
+            process = subprocess.run(
+                ["bash", "-c", lines], env=environment, capture_output=True, timeout=DEADLINE_S
+            )
             assert output_matches(expected, process.stdout.decode()), (title, process)
 
 

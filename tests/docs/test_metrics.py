@@ -14,6 +14,7 @@ from kvgossip.api.http import health
 from tests.api.server import RunningServer, disk_node, memory_node, serving
 from tests.docs.markdown import read, rows, section
 from tests.security.accounts import token, write_accounts
+from tests.waiting import until
 
 LABELS_ALLOWED = {"state", "kind", "direction", "peer", "le", "version", "python", "reason"}
 LABELS_ALLOWED |= {"members", "path", "method", "status", "result", "port"}
@@ -21,10 +22,8 @@ LABELS_ALLOWED |= {"members", "path", "method", "status", "result", "port"}
 
 def scrape_all(server: RunningServer) -> str:
     """Scrape once the first background scan has finished and published its metrics."""
-    deadline_s = time.monotonic() + 20
-    while "kvgossip_keys" not in (text := scrape(server)):
-        assert time.monotonic() < deadline_s
-    return text
+    until(lambda: "kvgossip_keys" in scrape(server), "the first scan")
+    return scrape(server)
 
 
 def scrape(server: RunningServer) -> str:
@@ -169,20 +168,19 @@ def test_invalid_reloaded_file_is_reported_until_it_is_fixed(tmp_path: Path) -> 
     name = 'kvgossip_files_refused{kind="accounts"}'
     with serving(memory_node(accounts=accounts, open_metrics=True, log_to=log)) as server:
         assert sample(scrape(server), name) == 0
-        for text, expected in (("nonsense", 1), (good, 0)):
-            accounts.write_text(text)
-            deadline_s = time.monotonic() + 20
-            while sample(scrape(server), name) != expected:
-                assert time.monotonic() < deadline_s
+        accounts.write_text("nonsense")
+        until(lambda: sample(scrape(server), name) == 1, "the file is refused")
+        accounts.write_text(good)
+        until(lambda: sample(scrape(server), name) == 0, "the file is accepted")
     assert '"accounts-refused"' in log.getvalue()
 
 
 def test_remaining_certificate_lifetime_is_exported_by_port() -> None:
     node = memory_node()
     now_s = time.time()
-    node.certificate_terms = lambda: [("clients", now_s, now_s + 100), ("nodes", 0.0, now_s - 100)]  # type: ignore[method-assign]
+    node.certificate_terms = lambda: [("clients", now_s, now_s + 86_400), ("nodes", 0.0, now_s - 100)]  # type: ignore[method-assign]
     with serving(node) as server:
         text = scrape(server)
-    assert 0 < sample(text, 'kvgossip_certificate_remaining_seconds{port="clients"}') <= 100
+    assert 0 < sample(text, 'kvgossip_certificate_remaining_seconds{port="clients"}') <= 86_400
     assert sample(text, 'kvgossip_certificate_remaining_seconds{port="nodes"}') <= -100
-    assert 99 < sample(text, 'kvgossip_certificate_lifetime_seconds{port="clients"}') < 101
+    assert 86_399 < sample(text, 'kvgossip_certificate_lifetime_seconds{port="clients"}') < 86_401

@@ -15,6 +15,6 @@ def test_curl_reads_what_redis_cli_has_written(tmp_path: Path) -> None:
     (serve,), (write, get) = scripts(text), parse_steps(text)
     with shell(tmp_path, {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer}) as terminal:
         terminal.run(f"{serve.strip()} > log 2>&1 &")
-        terminal.perform(ConsoleStep(f"kvgossip check --url http://{api} --wait 30", ()))
+        terminal.perform(ConsoleStep(f"curl -s http://{api}/readyz", ("ok",)))
         terminal.perform(write)
         terminal.perform(get)
