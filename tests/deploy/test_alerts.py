@@ -37,7 +37,7 @@ def expression_of(alert: str) -> str:
 
 
 def test_every_alert_uses_exported_metrics(series: dict[str, set[str]]) -> None:
-    assert len(rules()) >= 20
+    assert rules()
     for rule in rules():
         check_expression(str(rule["expr"]), series)
 

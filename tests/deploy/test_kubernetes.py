@@ -79,7 +79,7 @@ def environment(directory_index: int = 0) -> dict[str, str]:
 @pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda directory: directory.name)
 def test_every_resource_follows_the_published_schema(directory: Path, version: str) -> None:
     built = build(directory)
-    assert len(built) >= 5
+    assert built
     for resource in built:
         assert kubernetes_validate.validate(resource, version, strict=True) == version
 

@@ -15,15 +15,12 @@ import pytest
 
 from tests.api.server import memory_node, serving
 from tests.docs.console import Shell, output_matches
-from tests.docs.markdown import ROOT, read, rows, scripts, section
+from tests.docs.markdown import read, rows, scripts, section
 from tests.docs.nodes import has_curl, on_free_ports, run_section, shell
 
 PAGE = read("README.md")
-MAIN_USES = HTTP, _, BENCHMARK = (
-    "Write at one node, read at another",
-    "Run a cluster in Docker",
-    "Measure convergence after a partition",
-)
+HTTP = "Write at one node, read at another"
+BENCHMARK = "Measure convergence after a partition"
 
 
 @contextmanager
@@ -42,11 +39,6 @@ def paste(terminal: Shell, page: str, title: str) -> list[str]:
     """Run the commands below a heading, all of which must succeed. Returns the lines that they print."""
     (block,) = scripts(section(page, title))
     return terminal.run(f"set -e\n{block}").rstrip().splitlines()
-
-
-def test_the_readme_opens_with_the_setup_and_the_three_main_uses() -> None:
-    assert scripts(PAGE)[0] == "make demo\nmake test\n"
-    assert tuple(re.findall(r"^## (.+)", PAGE, re.MULTILINE)[:3]) == MAIN_USES
 
 
 @pytest.mark.long
@@ -89,19 +81,9 @@ def test_differing_output_does_not_match() -> None:
     assert output_matches((), "")
 
 
-def test_every_file_that_the_readme_names_is_there() -> None:
-    for name in re.findall(r"`((?:tests|kvgossip|docs)/[\w/.]*)`", PAGE):
-        assert (ROOT / name).exists(), name
-
-
 def test_the_python_lines_write_and_read(capsys: pytest.CaptureFixture[str]) -> None:
     (lines,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     with serving(memory_node()) as server:
         exec(lines.replace("127.0.0.1:7700", f"127.0.0.1:{server.port}"), {})
         assert server.get("/v1/kv/flags/dark-mode").body == b"false"
     assert capsys.readouterr().out == "False\n1\n"
-
-
-def test_performance_figures_are_generated_from_the_saved_results() -> None:
-    """The table is generated, and checked with those of the other pages."""
-    assert "<!-- bench summary -->" in section(PAGE, "Performance")

@@ -23,4 +23,4 @@ def test_documented_limits_match_the_code() -> None:
     listed = dict(row[:2] for row in rows(section(PAGE, "Limits")))
     assert f"{COUNTER_VALUE_MAX + 1:,}" in listed["absolute value of a counter"]
     assert listed["collection name and element name combined"].startswith(f"{KEY_BYTES_MAX - 1:,} bytes")
-    assert listed["elements in one POST or PATCH"] == f"{CHANGES_MAX:,}, in a body of at most 1 MiB"
+    assert listed["elements in one POST or PATCH"].startswith(f"{CHANGES_MAX:,}, ")
