@@ -4,7 +4,8 @@ The programs ``applications/sentinel_clients.*`` take a client's name and the no
 they set ``app:CLIENT:N`` in database 1, and print ``written N`` or ``failed ERROR``. Subscribers also publish
 N, and print ``received N``. They use TLS and an account with few permissions, except for Predis.
 
-No test asserts a duration. With ``-s``, they print the pauses that the Redis guide lists.
+All clients that can do so share one cluster and one fault. With ``-s``, the tests print the pauses that
+the Redis guide lists.
 """
 
 import signal
@@ -20,6 +21,7 @@ import pytest
 import redis
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
+from kvgossip.resp.commands import sentinel
 from tests.faults.conftest import MakeCluster, need
 from tests.redis_suites import installation
 from tests.redis_suites.runs import isolated_variables
@@ -53,9 +55,7 @@ class Program:
         lines = [(at_s, *line.split(" ", 1)) for at_s, line in list(self._lines) if at_s >= since_s]
         return [(at_s, rest) for at_s, word, rest in lines if word == kind]
 
-    def wait_until_working(self) -> None:
-        since_s = time.monotonic()
-
+    def wait_until_working(self, since_s: float) -> None:
         def is_working() -> bool:
             assert self.process.poll() is None, f"{self.name} has exited"
             return all(len(self.events(kind, since_s)) >= ROUNDS_PER_PHASE for kind in self._kinds)
@@ -76,6 +76,13 @@ class Program:
     def _read(self) -> None:
         for line in self.process.stdout:
             self._lines.append((time.monotonic(), line.rstrip("\n")))
+
+
+def wait_until_all_work(programs: Sequence[Program]) -> None:
+    """Wait until each program has completed another ``ROUNDS_PER_PHASE`` rounds."""
+    since_s = time.monotonic()
+    for program in programs:
+        program.wait_until_working(since_s)
 
 
 @contextmanager
@@ -152,14 +159,14 @@ class Deployment:
                 until(lambda: client.mget(keys) == [number.encode() for number in numbers], claim)
 
 
-def cases() -> Iterator[object]:
-    for fault in ("crash", "restart", "freeze"):
-        for names in (SUBSCRIBERS, ("django-redis",), ("predis",)):
-            marks = [] if (fault, names) == ("crash", SUBSCRIBERS) else [pytest.mark.extended]
-            yield pytest.param(fault, names, id="-".join([fault, *names]), marks=marks)
-
-
-@pytest.mark.parametrize(("fault", "names"), list(cases()))
+@pytest.mark.parametrize("fault", ["crash", "restart", "freeze"])
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param((*SUBSCRIBERS, "django-redis"), id="secure"),
+        pytest.param(("predis",), id="predis", marks=pytest.mark.extended),
+    ],
+)
 def test_clients_move_on_and_every_acknowledged_write_survives(
     fault: str, names: Sequence[str], make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -169,21 +176,16 @@ def test_clients_move_on_and_every_acknowledged_write_survives(
         variables["TIMEOUT_S"] = "1"
     with ExitStack() as stack:
         programs = [stack.enter_context(running(name, deployment.servers, variables)) for name in names]
-
-        def wait_for_clients() -> None:
-            for program in programs:
-                program.wait_until_working()
-
-        wait_for_clients()
+        wait_until_all_work(programs)
         since_s = time.monotonic()
-        getattr(deployment, fault)(wait_for_clients)
+        getattr(deployment, fault)(lambda: wait_until_all_work(programs))
     for program in programs:
         program.print_pauses(fault, since_s)
         deployment.wait_for_writes_of(program)
 
 
-@pytest.mark.extended
-def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path) -> None:
+def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sentinel, "DISCOVERY_WINDOW_S", DEADLINE_S)  # a client may be slow to connect
     accounts = write_accounts(tmp_path / "accounts", app=[token(TOKEN), "write"])
     certificate = write_certificate(tmp_path / "node.pem")
     variables = {"TOKEN": TOKEN, "CA": str(write_authority(tmp_path))}
@@ -192,15 +194,12 @@ def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path) -> None:
         ports = [stack.enter_context(redis_port(name, **settings)) for name in ("n1", "n2")]
         servers = [Server(f"127.0.0.1:{port.port}") for port in ports]
         programs = [stack.enter_context(running(name, servers, variables)) for name in SUBSCRIBERS]
-        for program in programs:
-            program.wait_until_working()
+        wait_until_all_work(programs)
         stack.enter_context(hung_disk(ports[0].node)).time_out()
         # The nodes are not joined, so a message arrives only if its subscriber has moved too.
-        for program in programs:
-            program.wait_until_working()
+        wait_until_all_work(programs)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM], ids=["crash", "stop"])
 def test_traefik_follows_changes_after_the_loss_of_its_node(
     fault: signal.Signals, make_cluster: MakeCluster, tmp_path: Path
