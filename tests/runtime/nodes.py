@@ -19,7 +19,6 @@ from tests.waiting import until_async
 FAST_TUNING = Tuning(
     exchange_interval_ms=1_000, probe_interval_ms=300, probe_timeout_ms=100, seed_interval_ms=500
 )
-PRODUCTION_TUNING = Tuning()
 
 
 class LoopbackNode(Node):

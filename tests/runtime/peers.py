@@ -1,7 +1,6 @@
 """Test support: transports on loopback whose handlers record their calls."""
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from os import urandom
@@ -25,14 +24,6 @@ from tests.waiting import DEADLINE_S, until_async
 
 NEVER_S = 20 * DEADLINE_S
 """A value for a timer that must play no part in a test: any wait fails before it fires."""
-
-
-async def until(condition: Callable[[], bool], *, timeout_s: float = 8.0) -> None:
-    """Wait until ``condition`` holds, and fail the test on timeout."""
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline_s, "it did not come true in time"
-        await asyncio.sleep(0.005)
 
 
 class LoopbackPeer:

@@ -94,6 +94,7 @@ def test_node_joins_if_any_of_its_seeds_is_up() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("quick_redial")
 def test_two_groups_merge_through_a_seed_that_starts_late() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -111,6 +111,7 @@ def test_remote_lookup_requires_the_cluster_secret() -> None:
     run(main())
 
 
+@pytest.mark.usefixtures("quick_redial")
 def test_links_are_reopened_after_an_address_change() -> None:
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer() as second:

@@ -55,6 +55,13 @@ def no_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", NEVER_S)
 
 
+@pytest.fixture
+def quick_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let ``start`` return without waiting for seeds that will not respond."""
+    monkeypatch.setattr("kvgossip.runtime.node.SEED_CHECK_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("kvgossip.runtime.node.WRITER_ID_CHECK_TIMEOUT_S", 0.0)
+
+
 def with_seeds(
     seeds: tuple[str, ...], events: list[Event], scenario: Callable[[SeedResolver], Awaitable[None]]
 ) -> None:
@@ -99,6 +106,7 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("no_timeouts")
+@pytest.mark.usefixtures("quick_start")
 def test_hanging_lookups_do_not_delay_other_seeds(
     set_dns: SetDnsRecords,
 ) -> None:
@@ -138,6 +146,7 @@ def test_peer_is_dialed_by_name_while_other_lookups_hang(
 
 @pytest.mark.parametrize("lost", [None, HANGS])
 @pytest.mark.usefixtures("no_timeouts")
+@pytest.mark.usefixtures("quick_redial")
 def test_peer_is_dialed_at_its_cached_address_when_dns_fails(
     set_dns: SetDnsRecords, lost: list[str] | None
 ) -> None:
@@ -173,6 +182,7 @@ def test_seed_resolved_at_startup_is_contacted_by_ip_address(set_dns: SetDnsReco
 @pytest.mark.long
 @pytest.mark.linux
 @pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
+@pytest.mark.usefixtures("quick_start")
 def test_wait_for_seeds_keeps_an_empty_node_unready_until_dns_finds_the_data(
     set_dns: SetDnsRecords, stale: list[str] | None
 ) -> None:
@@ -203,6 +213,7 @@ def test_unresolved_name_counts_as_a_seed_while_all_seeds_requires_all_seeds() -
 
 @pytest.mark.long
 @pytest.mark.parametrize("host", ["127.0.0.1", "slow.example"], ids=["handshake", "name lookup"])
+@pytest.mark.usefixtures("quick_start")
 def test_an_empty_node_is_unready_while_it_connects_to_a_seed(set_dns: SetDnsRecords, host: str) -> None:
     set_dns({"slow.example": HANGS})
 

@@ -108,6 +108,7 @@ def test_nothing_is_compressed_for_a_peer_that_offers_no_known_mode(offered: str
     assert Compression.ALWAYS.negotiate(offered) is Compression.NEVER
 
 
+@pytest.mark.usefixtures("quick_redial")
 def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
     async def main() -> None:
         async with LoopbackPeer(policy=ALWAYS) as first, LoopbackPeer() as second:

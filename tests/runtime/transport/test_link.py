@@ -215,6 +215,7 @@ def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatc
     run(main())
 
 
+@pytest.mark.usefixtures("quick_redial")
 def test_maximum_size_frame_passes_and_a_larger_one_closes_the_link() -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         first.send(second, b"x" * FRAME_BYTES_MAX, is_bulk=True)

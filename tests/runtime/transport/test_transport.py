@@ -86,6 +86,7 @@ def test_a_node_that_reaches_itself_never_tries_that_address_again() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("undelayed_mismatch_log")
 def test_cluster_and_secret_mismatches_are_logged_once_on_both_sides() -> None:
     async def main() -> None:
         async with (
