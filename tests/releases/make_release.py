@@ -1,11 +1,12 @@
 """Generates the fixtures of a release: its source, and data directories with every kind of data.
 
-    python -m tests.releases.make_release 0.5.0
+    python -m tests.releases.make_release 0.6.0
 
 The data is written by the release's own code. Two directories are kept: ``stopped`` is from a graceful
 shutdown, and ``killed`` from a crash, so its last writes are only in the WAL. A third node also wrote, then
 left and was forgotten. Some tombstones have already been garbage collected. If the release has
 ``kvgossip mirror``, a third directory is the destination of a mirror, whose state file is kept too.
+Replicated accounts have two more directories, which ``accounts/stored.py`` describes.
 
 The directories store each other's peer address, which a node dials when it opens one. The nodes therefore use
 otherwise unused loopback addresses (on Linux, all of 127.0.0.0/8 is loopback).
@@ -25,6 +26,7 @@ from unittest.mock import patch
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, members, status
+from tests.releases.accounts.stored import ARCHIVED, write_replicated_accounts
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, alive, wait_tombstones_collected
 from tests.releases.redis_values import (
     check_redis_databases,
@@ -463,9 +465,13 @@ def main(name: str) -> None:
         contents = write_data(release, directory)
         if release.has_client:
             write_pickles(release, directory)
+        if release.has_replicated_accounts:
+            peers = f"127.77.0.4:{PEER_PORT}", f"127.77.0.5:{PEER_PORT}"
+            write_replicated_accounts(release.build(directory), directory, peers)
         with tarfile.open(release.data, "w:gz") as archive:
             mirror = (DESTINATION, STATE_FILE) if release.has_mirror else ()
-            for part in ("secret", *contents.directories, *mirror):
+            accounts = ARCHIVED if release.has_replicated_accounts else ()
+            for part in ("secret", *contents.directories, *mirror, *accounts):
                 archive.add(directory / part, part)
     release.contents.write_text(contents.to_json())
     for path in (release.source, release.data, release.contents):

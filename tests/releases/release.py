@@ -3,7 +3,7 @@
 Each release has a directory next to this file:
 
     source.tar.gz   its package from ``git archive``, because a clone may lack the history
-    data.tar.gz     data directories that it wrote, their cluster secret, and the state file of a mirror
+    data.tar.gz     data directories that it wrote, their cluster secret, a mirror's state file, and accounts
     data.json       the expected contents of those directories
     pickles.json    objects that its Python client pickled
 
@@ -11,9 +11,9 @@ Each release has a directory next to this file:
 0.3.0 and the last release in one cluster with the current code, or the one whose peculiarity they are about.
 Nodes older than 0.3.0 are rejected (``test_refused.py``).
 
-To add a release such as 0.6.0, add it to ``RELEASES`` with its commit, and generate its directory:
+To add a release such as 0.7.0, add it to ``RELEASES`` with its commit, and generate its directory:
 
-    python -m tests.releases.make_release 0.6.0
+    python -m tests.releases.make_release 0.7.0
 
 Then add its new Python names to ``contract/names.txt``.
 
@@ -50,6 +50,9 @@ class Release:
     has_ttl_histories: bool = True
     """Whether it writes disk format 7 for a counter, set or map with a TTL."""
     has_mirror: bool = True
+    has_mirror_markers: bool = True
+    """Whether the destination of a mirror records its source."""
+    has_replicated_accounts: bool = True
 
     @property
     def directory(self) -> Path:
@@ -98,6 +101,8 @@ RELEASES = (
         has_redis_databases=False,
         has_ttl_histories=False,
         has_mirror=False,
+        has_mirror_markers=False,
+        has_replicated_accounts=False,
     ),
     Release(
         "0.2.0",
@@ -110,6 +115,8 @@ RELEASES = (
         has_redis_databases=False,
         has_ttl_histories=False,
         has_mirror=False,
+        has_mirror_markers=False,
+        has_replicated_accounts=False,
     ),
     Release(
         "0.3.0",
@@ -120,6 +127,8 @@ RELEASES = (
         has_redis_databases=False,
         has_ttl_histories=False,
         has_mirror=False,
+        has_mirror_markers=False,
+        has_replicated_accounts=False,
     ),
     Release(
         "0.4.0",
@@ -128,11 +137,20 @@ RELEASES = (
         has_redis_databases=False,
         has_ttl_histories=False,
         has_mirror=False,
+        has_mirror_markers=False,
+        has_replicated_accounts=False,
     ),
-    Release("0.5.0", commit="c63cc11f6acf5eebe9c97cd3c7ea4047637b7bb2", software="0.5.0.dev0"),
+    Release(
+        "0.5.0",
+        commit="c63cc11f6acf5eebe9c97cd3c7ea4047637b7bb2",
+        software="0.5.0.dev0",
+        has_mirror_markers=False,
+        has_replicated_accounts=False,
+    ),
+    Release("0.6.0", commit="4853ef0d5e569c1f8ca2220b28448df2bcff1718", software="0.6.0.dev0"),
 )
 
-FIRST, SECOND, THIRD, FOURTH = RELEASES[:4]
+FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES[:5]
 LAST = RELEASES[-1]
 """The release from which a rolling upgrade is promised."""
 

@@ -1,7 +1,8 @@
 """The present code opens the data directories of a release: all rows are there, and new writes work."""
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import MixedCluster
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, FIRST, RELEASES, SECOND, Release, unpack
+from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, unpack
 from tests.releases.visible_state import (
     KINDS,
     Directory,
@@ -186,7 +187,7 @@ def overwrite(node: NodeProcess, key: str) -> VisibleRow:
     return row
 
 
-# -- the state file and the destination of a mirror
+# -- the state file and the marker of a mirror
 
 PREFIX = "mirrored/"
 DESTINATION = "branch"
@@ -211,19 +212,26 @@ def mirrored(node):
         return {key.removeprefix(PREFIX): kv.get_entry(key).body for key in kv.list(PREFIX)}
 
 
-@pytest.mark.parametrize("old", [item for item in RELEASES if item.has_mirror], ids=lambda item: item.name)
-def test_a_mirror_resumes_from_the_state_file_of_a_release(old, tmp_path, monkeypatch, capfd):
-    """Since it ran, the source has changed one key, and deleted another and collected its tombstone."""
-    unpack(old.data, tmp_path)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+@contextmanager
+def mirrored_pair(old: Release, directory: Path) -> Iterator[tuple[NodeProcess, NodeProcess]]:
+    """Run the source and the destination of a release's mirror with the current code.
+
+    Since the mirror ran, the source has changed one key, and deleted another and collected its tombstone.
+    """
+    unpack(old.data, directory)
     with (
-        MixedCluster(old.read_contents().cluster, tmp_path, tmp_path / "secret") as sources,
-        MixedCluster(DESTINATION, tmp_path, tmp_path / "secret") as destinations,
+        MixedCluster(old.read_contents().cluster, directory, directory / "secret") as sources,
+        MixedCluster(DESTINATION, directory, directory / "secret") as destinations,
     ):
         source, destination = sources.add("stopped", CURRENT), destinations.add(DESTINATION, CURRENT)
         for node in (source, destination):
             node.wait_ready(DEADLINE_S)
+        yield source, destination
 
+
+def test_a_mirror_resumes_from_the_state_file_of_0_5_0(tmp_path, monkeypatch, capfd):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with mirrored_pair(FIFTH, tmp_path) as (source, destination):
         # Only the state file proves that the destination's keys came from this source.
         assert mirror(source, destination, "--state-file", str(tmp_path / "absent")) == ExitCode.CONFLICT
         assert f"{PREFIX}changed" in capfd.readouterr().err
@@ -233,3 +241,28 @@ def test_a_mirror_resumes_from_the_state_file_of_a_release(old, tmp_path, monkey
         (tmp_path / STATE_FILE).rename(tmp_path / "kvgossip" / default_name(destination))
         assert mirror(source, destination) == ExitCode.OK
         assert mirrored(destination) == {"kept": b"mirrored", "changed": b"later"}
+
+
+@pytest.mark.parametrize(
+    "old", [item for item in RELEASES if item.has_mirror_markers], ids=lambda item: item.name
+)
+def test_a_mirror_honors_the_marker_and_the_state_file_of_a_release(old, tmp_path, capfd):
+    with mirrored_pair(old, tmp_path) as (source, destination):
+        (marker,) = call(destination, "GET", "/v1/mirrors").json()["mirrors"]
+        source_id = call(source, "GET", "/v1/mirrors").json()["cluster_id"]
+        assert (marker["link"]["prefix"], marker["link"]["source"]) == (PREFIX, source_id)
+        saved, lost = (("--state-file", str(tmp_path / name)) for name in (STATE_FILE, "absent"))
+
+        for state_file, reason in ((saved, "that the state file records"), (lost, "close a loop")):
+            assert mirror(destination, source, *state_file) == ExitCode.CONFLICT
+            assert reason in capfd.readouterr().err
+        assert mirrored(source) == {"kept": b"mirrored", "changed": b"later"}
+        assert mirrored(destination) == dict.fromkeys(("kept", "changed", "deleted"), b"mirrored")
+
+        # Only the marker proves that the destination's keys came from this source.
+        assert mirror(source, destination, *lost) == ExitCode.OK
+        assert mirrored(destination) == {"kept": b"mirrored", "changed": b"later"}
+        assert call(source, "DELETE", f"/v1/kv/{PREFIX}changed").status == 204
+        assert mirror(source, destination, *saved) == ExitCode.OK
+        assert mirrored(destination) == {"kept": b"mirrored"}
+        assert call(destination, "GET", "/v1/mirrors").json()["mirrors"] == [marker]

@@ -1,32 +1,21 @@
 """A member of 0.5.0 blocks opting in, is named by a revocation, and passes the replicated accounts on."""
 
-import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Client, call
+from tests.faults.calls import call
+from tests.releases.accounts.stored import ask
 from tests.releases.nodes import MixedCluster, stop
-from tests.releases.release import CURRENT, RELEASES
+from tests.releases.release import CURRENT, FIFTH
 from tests.security.accounts import token, write_accounts
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
 
-def ask(node: NodeProcess, method: str, target: str, secret: str = "admin") -> tuple[int, Any]:
-    client = Client(node)
-    try:
-        response = client.call(method, target, None, {"Authorization": f"Bearer {secret}"})
-    finally:
-        client.close()
-    return response.status, json.loads(response.body or "{}")
-
-
 def test_a_member_without_replicated_accounts(shared: Path, tmp_path: Path) -> None:
-    released = next(release for release in RELEASES if release.name == "0.5.0").build(shared)
+    released = FIFTH.build(shared)
     secret = tmp_path / "secret"
     secret.write_text("the secret of this cluster\n")
     file = write_accounts(

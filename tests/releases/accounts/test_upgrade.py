@@ -1,0 +1,76 @@
+"""The replicated accounts of a release stay in force after an upgrade, and during one."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.releases.accounts.stored import (
+    CLUSTER,
+    FILE,
+    REVOKED,
+    REVOKER,
+    STALE,
+    TOKENS,
+    ask,
+    check_replicated_accounts,
+    login_status,
+    wait_converged,
+)
+from tests.releases.nodes import MixedCluster, error_lines, stop
+from tests.releases.release import CURRENT, LAST, RELEASES, Release, unpack
+from tests.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.long
+
+WITH_ACCOUNTS = [release for release in RELEASES if release.has_replicated_accounts]
+
+
+@pytest.mark.parametrize("old", WITH_ACCOUNTS, ids=lambda release: release.name)
+def test_stored_revocations_outlast_an_outdated_file_and_member(old: Release, tmp_path: Path) -> None:
+    unpack(old.data, tmp_path)
+    tokens = json.loads((tmp_path / TOKENS).read_text())
+    with MixedCluster(CLUSTER, tmp_path, tmp_path / "secret") as cluster:
+        stale = cluster.add(STALE, CURRENT)
+        stale.wait_ready(DEADLINE_S)
+        assert login_status(stale, None) == 401
+        assert [login_status(stale, header) for header in REVOKED] == [200] * len(REVOKED)
+
+        revoker = cluster.add(REVOKER, CURRENT, flags=("--accounts", str(tmp_path / FILE)))
+        revoker.wait_ready(DEADLINE_S)
+        check_replicated_accounts(revoker, tokens)
+        wait_converged(cluster.nodes)
+        for node in cluster.nodes:
+            check_replicated_accounts(node, tokens)
+            assert error_lines(node) == []
+
+
+def test_revocations_cross_versions_and_survive_a_downgrade(shared: Path, tmp_path: Path) -> None:
+    """The old node has missed the stored revocations, and learns them from the upgraded one."""
+    released = LAST.build(shared)
+    unpack(LAST.data, tmp_path)
+    tokens = json.loads((tmp_path / TOKENS).read_text())
+    with MixedCluster(CLUSTER, tmp_path, tmp_path / "secret") as cluster:
+        new, old = cluster.add(REVOKER, CURRENT), cluster.add(STALE, released)
+        wait_converged(cluster.nodes)
+        check_replicated_accounts(old, tokens)
+
+        revoked = []
+        for issuer, other in ((old, new), (new, old)):
+            target = f"/v1/accounts/by-{issuer.name}?max-wait=30"
+            status, added = ask(issuer, "PUT", target, body={"grant": ["observe"], "token": True})
+            assert (status, added["unconfirmed"]) == (200, [])
+            revoked.append(f"Bearer {added['token']}")
+            assert login_status(other, revoked[-1]) == 200
+            status, removed = ask(other, "DELETE", target)
+            assert (status, removed["unconfirmed"]) == (200, [])
+            assert login_status(issuer, revoked[-1]) == 401
+
+        for node in cluster.nodes:
+            stop(node)
+        for node, code in ((old, CURRENT), (new, released)):
+            cluster.start(node, code)
+            node.wait_ready(DEADLINE_S)
+            check_replicated_accounts(node, tokens)
+            assert [login_status(node, header) for header in revoked] == [401, 401]
+            assert error_lines(node) == []
