@@ -26,7 +26,7 @@ def write_secret_file(directory: Path, old: str, step: int) -> Path | None:
     return file
 
 
-@pytest.mark.parametrize(("is_on_disk", "old"), [(True, OLD), long(False, OLD), long(True, NONE)])
+@pytest.mark.parametrize(("is_on_disk", "old"), [(False, OLD), long(True, OLD), long(True, NONE)])
 def test_three_step_rotation_keeps_the_merkle_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool, old: str
 ) -> None:
