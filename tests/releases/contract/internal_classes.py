@@ -19,7 +19,7 @@ from kvgossip.client.views import MapItems, MapValues
 from kvgossip.model.aggregate import Estimate
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
-from kvgossip.model.member import Load, Member, MemberClaim, MemberState
+from kvgossip.model.member import AccountMode, Load, Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.memory_limit import MemorySizes
 from kvgossip.runtime.telemetry.log import Level, Log
@@ -29,6 +29,7 @@ from kvgossip.runtime.transport.wan.tuning import CongestionControl
 from kvgossip.security.auth.active_accounts import AccountChanges
 from kvgossip.service.errors import Reason
 from kvgossip.service.key_browser import Page
+from kvgossip.service.mirror_markers import Link, Marker
 from kvgossip.sim.case import Report
 from kvgossip.sim.experiments.result import Curve, Result, ResultRow, Sample
 from kvgossip.sim.glomers import Score
@@ -73,6 +74,9 @@ INTERNAL_CLASSES = {
     "internal Page": Page,
     "internal LinkCounters": LinkCounters,
     "internal AccountChanges": AccountChanges,
+    "internal AccountMode": AccountMode,
+    "internal Link": Link,
+    "internal Marker": Marker,
     "internal MemorySizes": MemorySizes,
     "internal Kind": Kind,
     "internal Source": Source,
