@@ -2,7 +2,7 @@
 
 Startup creates about 50,000 objects that live as long as the process. A full collection takes 26 ms to scan
 them and frees none, while the targets are 2 ms for a read and under 20 ms for any loop stall. The node
-therefore collects once after startup and freezes the survivors.
+therefore collects at the end of startup and freezes the survivors.
 
 The rows of large commits are short-lived and have no cycles, so collection is paused briefly for them.
 Raising the threshold instead would be unsafe: it counts objects rather than bytes, and a failed request can
@@ -39,7 +39,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def freeze_startup_objects() -> None:
-    """Exclude all existing objects from future collections. Call once, at the end of startup."""
+    """Exclude all existing objects from future collections. Call this only during startup."""
     gc.collect()
     gc.freeze()
 

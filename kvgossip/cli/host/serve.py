@@ -284,9 +284,35 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             f"{settings.node} is a member of {settings.cluster}. From now on, start it with: {line}",
             flush=True,
         )
-    if run_loop(_serve(settings, ShutdownController())):
+    shutdown = ShutdownController()  # from here on, a signal waits for the node to start
+    _import_node()
+    if run_loop(_serve(settings, shutdown)):
         _restart_process()
     return ExitCode.OK
+
+
+def _import_node() -> None:
+    """Import the node's modules, which is most of the cost of a start. Call this before starting threads.
+
+    The garbage collector scans the new objects once instead of repeatedly. And aiohttp parses the system's CA
+    certificates twice on import, for default TLS contexts that a node never uses, so it gets an empty file.
+    """
+    from importlib import import_module
+
+    from kvgossip.runtime.event_loop import freeze_startup_objects, gc_disabled
+
+    ca_file = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    try:
+        with gc_disabled():
+            import_module("kvgossip.runtime.node")
+            import_module("kvgossip.api.server")
+            freeze_startup_objects()
+    finally:
+        if ca_file is None:
+            del os.environ["SSL_CERT_FILE"]
+        else:
+            os.environ["SSL_CERT_FILE"] = ca_file
 
 
 def _settings_of(arguments: argparse.Namespace) -> "Settings":
