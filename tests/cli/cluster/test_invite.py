@@ -1,7 +1,6 @@
-"""End-to-end tests of ``kvgossip invite`` and ``serve --invitation`` with real processes."""
+"""End-to-end tests of ``kvgossip invite`` and ``serve --invitation`` against node processes."""
 
 import json
-import os
 import shutil
 import signal
 import stat
@@ -23,9 +22,10 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.invitations import client
 from kvgossip.runtime.invitations.store import InvitationStore
 from kvgossip.security.invitation import InvitationError
-from tests.cli.processes import ROOT, command, read_until, signal_and_wait
+from tests.cli.in_process import run_in_process
+from tests.cli.processes import command, read_until, signal_and_wait
 from tests.security.certificates import write_authority, write_certificate
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -48,14 +48,7 @@ class NodeSpec:
 
     def run(self, *argv: object, **env: str) -> subprocess.CompletedProcess[str]:
         """Run a command against this node."""
-        return subprocess.run(
-            [sys.executable, "-m", "kvgossip", *map(str, argv)],
-            capture_output=True,
-            text=True,
-            cwd=ROOT,
-            timeout=DEADLINE_S,
-            env={**os.environ, "KVGOSSIP_URL": f"http://{self.api}", **env},
-        )
+        return run_in_process(*argv, env={"KVGOSSIP_URL": f"http://{self.api}", **env})
 
     def invite(self, *flags: object) -> str:
         """The text of a new invitation."""

@@ -12,6 +12,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks.database import NICE_INCREMENT
+from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
@@ -150,9 +151,9 @@ def test_a_directory_in_use_is_one_line_and_exit_code_1(tmp_path: Path) -> None:
     ],
 )
 def test_a_bad_flag_is_one_line_and_exit_code_2(flags: tuple[str, ...]) -> None:
-    code, err = failed_start(*flags)
-    assert code == 2
-    assert "Traceback" not in err
+    result = run_in_process("serve", *flags)
+    assert result.returncode == 2
+    assert "Traceback" not in result.stderr
 
 
 def test_a_missing_secret_is_one_line_and_exit_code_1() -> None:
@@ -187,7 +188,6 @@ def test_trace_names_the_dots_that_became_readable(tmp_path: Path) -> None:
 
 
 def test_help_names_every_command() -> None:
-    with command("--help", env={"COLUMNS": "200"}) as process:
-        out, _ = process.communicate(timeout=DEADLINE_S)
+    out = run_in_process("--help", env={"COLUMNS": "200"}).stdout
     for name in ("serve", "put", "get", "delete", "load", "members", "status", "check", "demo"):
         assert any(line.split()[:1] == [name] for line in out.splitlines()), name
