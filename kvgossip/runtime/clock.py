@@ -2,12 +2,14 @@
 
 import asyncio
 import os
+import sys
 import time
 from collections.abc import Callable
 
 from kvgossip.node.interface.effects import Now
 
-_CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
+# A Python that was built with old C headers, as some of conda-forge's are, lacks the name of this clock.
+_CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7 if sys.platform == "linux" else None)
 """Linux only. On other systems, a suspend is indistinguishable from a wall-clock jump."""
 _PHASE_S = os.getpid() * 0.618
 """A per-process offset, so that nodes on the same host do not wake at the same time.

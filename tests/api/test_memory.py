@@ -129,7 +129,9 @@ def test_a_shared_event_is_not_reused_after_a_renewal(
     assert shared == first_event()
 
 
+@pytest.mark.linux
 def test_stalled_watchers_are_evicted_for_active_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)  # as in some builds of Python
     monkeypatch.setattr(stream_budget, "STALLED_S", 0.0)
     node = memory_node(tuning=Tuning(stream_bytes_max=3 * MB))
     with serving(node) as server, ExitStack() as stack:

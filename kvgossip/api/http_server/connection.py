@@ -23,10 +23,8 @@ that a request that races with the close does not cause a TCP reset.
 """
 
 import asyncio
-import socket
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from enum import IntEnum, auto
 from math import inf
 from typing import cast
@@ -37,6 +35,7 @@ from kvgossip.api.http_server.interfaces import Listener, encode_rejection, resp
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
 from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
+from kvgossip.runtime.transport import tcp
 
 WRITE_TIMEOUT_S = 60.0
 """Roughly the transfer time of the largest value at the minimum rate (``api/http/body.py``)."""
@@ -477,10 +476,7 @@ def _limit_send_buffers(transport: asyncio.Transport) -> None:
     against the memory limit. Data in flight is not limited, so neither is the throughput.
     """
     transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
-    sock = transport.get_extra_info("socket")
-    if sock is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
-        with suppress(OSError):  # the client has disconnected
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
+    tcp.set_option(transport.get_extra_info("socket"), "TCP_NOTSENT_LOWAT", KERNEL_UNSENT_BYTES_MAX)
 
 
 class WriteTimeout:

@@ -19,6 +19,9 @@ USER_TIMEOUT_MS = 5_000
 NOTSENT_BYTES_MAX = 128 << 10
 """The limit on unsent bytes in the kernel, where urgent frames can no longer overtake them."""
 
+# A Python that was built with old C headers, as some of conda-forge's are, lacks the names of these options.
+_LINUX_OPTIONS = {"TCP_USER_TIMEOUT": 18, "TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
+
 # The offsets below are those of fields in ``struct tcp_info`` (linux/tcp.h). Three of them locate a pair of
 # 64-bit fields: the current and maximum pacing rates, the bytes acknowledged and received, and the times
 # spent busy and limited by the receiver's window.
@@ -71,18 +74,17 @@ class PathSample(NamedTuple):
 
 def tune(sock: Socket | None) -> None:
     """Configure a socket for low latency and fast failure, skipping unsupported options."""
-    if sock is None:
-        return
-    options = (
-        ("TCP_NODELAY", 1),
-        ("TCP_USER_TIMEOUT", USER_TIMEOUT_MS),
-        ("TCP_NOTSENT_LOWAT", NOTSENT_BYTES_MAX),
-    )
-    for name, value in options:
-        option = getattr(socket, name, None)
-        if option is not None:
-            with suppress(OSError, ValueError):
-                sock.setsockopt(socket.IPPROTO_TCP, option, value)
+    set_option(sock, "TCP_NODELAY", 1)
+    set_option(sock, "TCP_USER_TIMEOUT", USER_TIMEOUT_MS)
+    set_option(sock, "TCP_NOTSENT_LOWAT", NOTSENT_BYTES_MAX)
+
+
+def set_option(sock: Socket | None, name: str, value: int) -> None:
+    """Set a TCP option, unless the system lacks it or the connection is gone."""
+    option = getattr(socket, name, _LINUX_OPTIONS.get(name))
+    if sock is not None and option is not None:
+        with suppress(OSError, ValueError):
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def read_progress(sock: Socket | None) -> Progress | None:
