@@ -33,6 +33,7 @@ def main(lupa_directory: str, memory_bytes: int) -> None:
     for path in Path(__file__).with_name("lua").glob("*.lua"):
         preload(path.stem.encode(), path.read_bytes())
     random_seed = int.from_bytes(os.urandom(3))
+    os.closerange(3, 16)  # a Python that was built without getrandom() keeps /dev/urandom open
 
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     with suppress(OSError):  # if memory runs out, Linux should kill this process and not the node
