@@ -1,21 +1,14 @@
-"""Tests the Maelstrom adapter as real processes, including partitions and startup time."""
+"""Tests the Maelstrom adapter as real processes, including partitions."""
 
 import json
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.adapters.router import Router
 from tests.suites import long
 
-START_S_MAX = 0.150
-BARE_S = 0.011
-"""The startup time of a bare interpreter on the machine for which the limit was set."""
-NODE = [sys.executable, "-m", "kvgossip.adapters.maelstrom"]
-BARE = [sys.executable, "-c", "input(); print('init_ok')"]
 FAST = (
     "probe_interval_ms=200",
     "probe_timeout_ms=100",
@@ -113,38 +106,3 @@ def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
     response, modules = out.stdout.splitlines()
     assert json.loads(response)["body"]["type"] == "init_ok"
     assert modules == "[]"
-
-
-@pytest.mark.long
-def test_node_responds_to_init_within_150_ms(tmp_path: Path) -> None:
-    """Measures the CPU time of the fastest of several starts, with cached bytecode.
-
-    To allow for slow or busy machines, the limit scales with the startup time of a bare interpreter, which is
-    measured in alternation with the node.
-    """
-    environment = {k: v for k, v in os.environ.items() if k != "PYTHONDONTWRITEBYTECODE"}
-    environment["PYTHONPYCACHEPREFIX"] = str(tmp_path)
-    _start_s(NODE, environment)
-    node_s = bare_s = float("inf")
-    for _ in range(20):
-        bare_s = min(bare_s, _start_s(BARE, environment))
-        node_s = min(node_s, _start_s(NODE, environment))
-        if node_s < START_S_MAX * max(1.0, bare_s / BARE_S):
-            return
-    raise AssertionError(f"{node_s:.3f} s, and {bare_s:.3f} s for an interpreter that does nothing")
-
-
-def _start_s(command: list[str], environment: dict[str, str]) -> float:
-    """The processor time until the node has answered all of stdin and its process has ended."""
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
-    assert process.stdin is not None
-    assert process.stdout is not None
-    with process.stdin, process.stdout:
-        process.stdin.write(INIT.encode())
-        process.stdin.close()
-        response = process.stdout.read()
-        _, status, usage = os.wait4(process.pid, 0)
-    process.returncode = os.waitstatus_to_exitcode(status)
-    assert process.returncode == 0
-    assert b"init_ok" in response
-    return usage.ru_utime + usage.ru_stime

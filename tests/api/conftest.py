@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvgossip.api.fast_path import FastPath
+from kvgossip.api.http import response as keep_alive
 from tests.api.server import RunningServer, memory_node, serving
 
 
@@ -16,6 +17,14 @@ def request_path_mode(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "long":
             patch.setattr(FastPath, "begin", lambda *_: False)
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def distant_idle_timeout() -> Iterator[None]:
+    """Keep the idle timeout from closing a connection that a test expects to be closed for another reason."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(keep_alive, "GRACE_S", 3_600.0)
         yield
 
 

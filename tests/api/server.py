@@ -11,9 +11,11 @@ from http.client import HTTPConnection
 from io import StringIO
 from pathlib import Path
 from typing import TextIO, TypeVar, cast
+from unittest.mock import patch
 
 from kvgossip.api.server import ApiServer, start_api
 from kvgossip.config import Tuning
+from kvgossip.node.interface.effects import Now
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
@@ -80,6 +82,24 @@ class RunningServer:
     def get(self, target: str) -> HttpResult:
         return self.call("GET", target)
 
+    def in_loop(self, step: Callable[[], T]) -> T:
+        """Run ``step`` on the node's event loop, which cannot read sockets in the meantime."""
+
+        async def run() -> T:
+            return step()
+
+        return _run(self.loop, run())
+
+    def open_with(self, data: bytes) -> socket.socket:
+        """Open a connection on which a short request has arrived before any timeout starts."""
+
+        def connect() -> socket.socket:
+            sock = socket.create_connection(("127.0.0.1", self.port), timeout=DEADLINE_S)
+            sock.sendall(data)
+            return sock
+
+        return self.in_loop(connect)
+
     def send_raw(self, data: bytes, *, timeout_s: float = DEADLINE_S) -> bytes:
         """Send raw bytes, and return all output until the node closes the connection."""
         with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as sock:
@@ -120,6 +140,15 @@ def serving(
         loop.call_soon_threadsafe(loop.stop)
         thread.join(DEADLINE_S)
         loop.close()
+
+
+@contextmanager
+def stopped_wall_clock(server: RunningServer) -> Iterator[None]:
+    """Keep keys from expiring."""
+    now = server.node.now
+    wall_ms = now().wall_ms
+    with patch.object(server.node, "now", lambda: Now(now().monotonic_ms, wall_ms)):
+        yield
 
 
 def memory_node(

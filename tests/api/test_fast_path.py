@@ -27,11 +27,11 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.write_path.committed_rows import RowError
-from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
 from kvgossip.runtime.node import Node
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.api.fast_path_fuzzing import DATE, IDLE_ITERATIONS, FakeTransport, compare
+from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.waiting import DEADLINE_S, until
 
@@ -185,42 +185,45 @@ def test_idle_timeout_does_not_apply_to_pending_put(
     disk: BlockableDisk, monkeypatch: pytest.MonkeyPatch, fast_responses: list[str]
 ) -> None:
     monkeypatch.setattr(keep_alive, "GRACE_S", 0.1)
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server, connected(server) as sock:
+    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server:
         disk.unblocked.clear()
-        sock.sendall(PUT % (b"a", b"x"))
-        with connected(server) as idle:  # opened later, and closed in time
-            assert read_to_end(idle) == b""
-        disk.unblocked.set()
-        assert read_to_end(sock).startswith(b"HTTP/1.1 201 ")  # and then it is closed as an idle one
+        with server.open_with(PUT % (b"a", b"x")) as sock:
+            with server.open_with(b"") as idle:  # opened later, and closed in time
+                assert read_to_end(idle) == b""
+            disk.unblocked.set()
+            assert read_to_end(sock).startswith(b"HTTP/1.1 201 ")  # and then it is closed as an idle one
     assert fast_responses == ["HTTP/1.1 201 Created"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_cached", [False, True])
-def test_response_resets_idle_timeout(
-    monkeypatch: pytest.MonkeyPatch, fast_responses: list[str], is_cached: bool
-) -> None:
-    monkeypatch.setattr(keep_alive, "GRACE_S", 0.5)
-    with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as server, connected(server) as sock:
-        started_s = time.monotonic()
-        while time.monotonic() < started_s + 1.0:
-            assert round_trip(sock, GET % (b"a" if is_cached else b"%d" % len(fast_responses))).startswith(
+def test_response_resets_idle_timeout(fast_responses: list[str], is_cached: bool) -> None:
+    with serving(memory_node()) as server, connected(server) as sock:
+        (opened,) = server.api._connections.opened
+        for number in range(20):
+            sent_s = server.in_loop(server.loop.time)
+            assert round_trip(sock, GET % (b"a" if is_cached else b"%d" % number)).startswith(
                 b"HTTP/1.1 404 "
             )
+            deadline_s, now_s = server.in_loop(lambda: (opened._deadline_s, server.loop.time()))
+            assert sent_s + opened.idle_timeout_s <= deadline_s <= now_s + opened.idle_timeout_s
+        opened._deadline_s = 0.0
+        server.in_loop(opened._on_timer)
         assert read_to_end(sock) == b""
     assert (server.node.read_cache.hit_count if is_cached else len(fast_responses)) > 10
 
 
-def test_a_shutdown_waits_for_a_put(disk: BlockableDisk, fast_responses: list[str]) -> None:
+def test_a_shutdown_waits_for_a_put(
+    disk: BlockableDisk, monkeypatch: pytest.MonkeyPatch, fast_responses: list[str]
+) -> None:
     with serving(memory_node()) as server:
         sock = connected(server)
         disk.unblocked.clear()
         sock.sendall(PUT % (b"a", b"x"))
         with connected(server) as other:
             assert round_trip(other, GET % b"a").startswith(b"HTTP/1.1 404 ")
-        threading.Timer(0.2, disk.unblocked.set).start()
-        started_s = time.monotonic()
-    assert time.monotonic() < started_s + SHUTDOWN_TIMEOUT_S
+        stopping = begin_blocked_shutdown(server, monkeypatch)
+        disk.unblocked.set()
+        stopping.result(DEADLINE_S)
     with sock:
         assert read_to_end(sock).startswith(b"HTTP/1.1 201 ")
     assert fast_responses[-1] == "HTTP/1.1 201 Created"

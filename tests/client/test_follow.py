@@ -15,7 +15,7 @@ from kvgossip.client.http import failover
 from kvgossip.node.watches import cursor
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.test_several_nodes import UNREACHABLE_URL
-from tests.waiting import until
+from tests.waiting import DEADLINE_S, until
 
 
 def url_of(server: RunningServer) -> str:
@@ -134,8 +134,8 @@ def test_a_watch_reports_changes_and_can_skip_existing_keys(kv):
 def test_a_follower_fails_over_from_a_hanging_node(connect, server, monkeypatch):
     monkeypatch.setattr(failover, "FAILOVER_TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as hanging:
-        kv = connect(f"http://127.0.0.1:{hanging.getsockname()[1]},{url_of(server)}")
-        with kv.follow("none/", wait=8) as keys:
+        kv = connect(f"http://127.0.0.1:{hanging.getsockname()[1]},{url_of(server)}", timeout=3_600)
+        with kv.follow("none/", wait=DEADLINE_S) as keys:
             assert values_of(keys) == {}
 
 

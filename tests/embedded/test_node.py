@@ -58,9 +58,15 @@ def test_no_task_or_thread_leaks_even_if_startup_is_canceled(monkeypatch):
     async def main():
         async with Node(node="a", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
             pass
-        monkeypatch.setattr(node, "wait_until", lambda *_: asyncio.Event().wait())
+        timeout = asyncio.timeout(None)
+
+        async def hang_and_expire(*_):
+            timeout.reschedule(0)
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(node, "wait_until", hang_and_expire)
         with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.5), Node(node="b", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
+            async with timeout, Node(node="b", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
                 pass
         return asyncio.all_tasks() - {asyncio.current_task()}
 

@@ -4,9 +4,9 @@ import asyncio
 import json
 import socket
 import struct
-import time
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
+from math import inf
 from random import Random, randrange
 from typing import cast
 
@@ -65,10 +65,11 @@ def test_results_are_in_request_order_with_keys(server: RunningServer) -> None:
 
 
 def test_batch_write_is_visible_to_single_get(server: RunningServer) -> None:
-    (put,) = send(server, {"op": "put", "key": "b/bytes", "value_base64": "AP8=", "ttl": 60.5})
+    before_ms = server.node.now().wall_ms
+    (put,) = send(server, {"op": "put", "key": "b/bytes", "value_base64": "AP8=", "ttl": 600.5})
     response = server.get("/v1/kv/b/bytes")
     assert (response.status, response.body, response.headers["etag"]) == (200, b"\x00\xff", put["etag"])
-    assert abs(int(response.headers["kv-expires"]) - time.time() * 1_000 - 60_500) < 10_000
+    assert before_ms <= int(response.headers["kv-expires"]) - 600_500 <= server.node.now().wall_ms
     (got,) = send(server, {"op": "get", "key": "b/bytes"})
     assert got["expires_ms"] == int(response.headers["kv-expires"])
 
@@ -311,15 +312,17 @@ def test_client_that_does_not_read_causes_backpressure(monkeypatch: pytest.Monke
             read_count += len(keys)
             return read_many(keys)
 
+        def is_blocked() -> bool:
+            return any(conn._write_timeout.deadline_s < inf for conn in server.api._connections.opened)
+
         monkeypatch.setattr(server.node.replica, "read_many", count)
         with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as raw:
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
             raw.sendall(HEAD + b"\r\n" + chunk(b'{"op":"get","key":"big"}\n' * 500))
             until(lambda: read_count)
-            settled_s, seen = time.monotonic(), -1
-            while time.monotonic() < settled_s + 0.3:
-                if read_count != seen:
-                    settled_s, seen = time.monotonic(), read_count
+            until(lambda: server.in_loop(is_blocked), "the write buffer is full")
+            for _ in range(500):  # enough iterations of the loop for every line
+                server.in_loop(lambda: None)
         assert 0 < read_count < 30
 
 

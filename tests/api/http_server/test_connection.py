@@ -34,6 +34,7 @@ class Client:
     """One connection to a node without a network."""
 
     def __init__(self, connections: Connections) -> None:
+        self._opened_s = asyncio.get_running_loop().time()
         self.transport = FakeTransport()
         self.connection = connections()
         self.connection.connection_made(self.transport)
@@ -65,8 +66,10 @@ class Client:
     def state(self) -> ConnectionState:
         return self.connection._state
 
-    def deadline_in_s(self) -> float:
-        return self.connection._deadline_s - asyncio.get_running_loop().time()
+    def has_timeout(self, timeout_s: float) -> bool:
+        """True if the deadline is ``timeout_s`` after some moment in the life of the connection."""
+        now_s = asyncio.get_running_loop().time()
+        return self._opened_s + timeout_s <= self.connection._deadline_s <= now_s + timeout_s
 
 
 def with_node(scenario: Callable[[Connections], Coroutine[object, object, None]]) -> None:
@@ -85,21 +88,21 @@ def test_each_state_has_its_deadline() -> None:
     async def scenario(connections: Connections) -> None:
         client = Client(connections)
         assert client.state is ConnectionState.IDLE
-        assert client.deadline_in_s() > HEAD_TIMEOUT_S
+        assert client.has_timeout(client.connection.idle_timeout_s)
         assert await client.send(b"PUT /v1/kv/a?ttl=9 HTTP/1.1\r\n") == b""
         assert client.state is ConnectionState.READING_HEADERS
-        assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
+        assert client.has_timeout(HEAD_TIMEOUT_S)
         assert await client.send(b"Host: n\r\nContent-Length: 2\r\n\r\n") == b""
         assert client.state is ConnectionState.RESPONDING
         assert (await client.request(b"ok" + GET[:9])).startswith(b"HTTP/1.1 201 ")
         assert client.state is ConnectionState.READING_HEADERS
-        assert 0 < client.deadline_in_s() <= HEAD_TIMEOUT_S
+        assert client.has_timeout(HEAD_TIMEOUT_S)
         assert (await client.request(GET[9:])).startswith(b"HTTP/1.1 200 ")
         assert client.state is ConnectionState.IDLE
         half = b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\nx"
         assert (await client.request(half)).startswith(b"HTTP/1.1 204 ")
         assert client.state is ConnectionState.DISCARDING_BODY
-        assert 0 < client.deadline_in_s() <= connection.LINGER_S
+        assert client.has_timeout(connection.LINGER_S)
         assert (await client.request(b"x" + GET)).startswith(b"HTTP/1.1 404 ")
         assert (await client.request(GET.replace(b"Host: n", b"Host: n\r\nConnection: close"))) != b""
         assert client.state is ConnectionState.CLOSING
@@ -139,7 +142,7 @@ def test_partial_first_request_has_deadline() -> None:
         client = Client(connections)
         client.connection.data_received(b"GET /livez HT")
         assert client.state is ConnectionState.READING_HEADERS
-        assert client.deadline_in_s() <= HEAD_TIMEOUT_S
+        assert client.has_timeout(HEAD_TIMEOUT_S)
         client.connection._deadline_s = 0.0
         client.connection._on_timer()
         assert client.transport.is_closed

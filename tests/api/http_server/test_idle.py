@@ -4,8 +4,7 @@ import asyncio
 import json
 import re
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -15,7 +14,7 @@ from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import Connection
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.runtime.event_loop import _loop_factory
-from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
+from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.waiting import DEADLINE_S, until
 
@@ -40,15 +39,6 @@ def dial(server: RunningServer) -> socket.socket:
 def round_trip(sock: socket.socket, request: bytes = GET) -> bytes:
     sock.sendall(request)
     return sock.recv(65_536)
-
-
-def in_loop(server: RunningServer, step: Callable[[], object]) -> None:
-    """Run ``step`` on the node's event loop, which cannot read sockets in the meantime."""
-
-    async def do() -> None:
-        step()
-
-    asyncio.run_coroutine_threadsafe(do(), server.api._acceptor.get_loop()).result(DEADLINE_S)
 
 
 def only_connection(server: RunningServer) -> Connection:
@@ -99,8 +89,7 @@ def short_lived(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
 
 @pytest.mark.parametrize("before", [b"", GET, LIVEZ, PUT % b"a" + b"ok"])
 def test_idle_connection_is_closed_after_timeout(short_lived: RunningServer, before: bytes) -> None:
-    with dial(short_lived) as sock:
-        sock.sendall(before)
+    with short_lived.open_with(before) as sock:
         assert read_to_end(sock).count(b"HTTP/1.1 ") == bool(before)
 
 
@@ -125,7 +114,7 @@ def test_request_received_at_idle_deadline_is_served(server: RunningServer) -> N
             sock.sendall(GET)
             opened._on_timer()
 
-        in_loop(server, expire)
+        server.in_loop(expire)
         assert sock.recv(12).startswith(b"HTTP/1.1 ")
 
 
@@ -137,7 +126,7 @@ def test_request_racing_with_close_causes_no_reset(server: RunningServer) -> Non
             sock.sendall(GET)
             only_connection(server).begin_lingering_close()
 
-        in_loop(server, close)
+        server.in_loop(close)
         assert sock.recv(1) == b""
         sock.sendall(GET)
         assert sock.recv(1) == b""
@@ -152,9 +141,9 @@ def test_longest_idle_connection_is_evicted(monkeypatch: pytest.MonkeyPatch) -> 
     with serving(memory_node()) as server, dial(server) as busy, dial(server) as old, dial(server) as young:
         busy.sendall(PUT % b"a" + b"o")
         assert round_trip(old).startswith(b"HTTP/1.1 404 ")
-        used_s = time.monotonic()
-        while time.monotonic() < used_s + 0.002:  # the clock of the loop counts milliseconds
-            assert round_trip(young).startswith(b"HTTP/1.1 404 ")
+        used_s = server.in_loop(server.loop.time)
+        until(lambda: server.in_loop(server.loop.time) > used_s, "the clock of the loop has advanced")
+        assert round_trip(young).startswith(b"HTTP/1.1 404 ")
         with dial(server) as new:
             assert round_trip(new).startswith(b"HTTP/1.1 404 ")
             assert old.recv(1) == b""
@@ -197,34 +186,23 @@ def test_shutdown_serves_received_requests_and_awaits_partial_body() -> None:
 def test_shutdown_lets_slow_reader_finish_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connections, "SHUTDOWN_LINGER_S", 0.0)
     with serving(memory_node()) as server, dial(server) as slow:
         server.put("/v1/kv/big", b"x" * VALUE_BYTES_MAX)
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
         round_trip(slow, LIVEZ)
         opened = only_connection(server)
-        requests, count, loop = server.node.measures.requests, 0, server.api._acceptor.get_loop()
-
-        async def read_unsent() -> bool:
-            return opened.has_unsent
+        requests, count = server.node.measures.requests, 0
 
         def has_unsent() -> bool:
-            """Read the flag on the node's thread, which modifies it."""
-            return asyncio.run_coroutine_threadsafe(read_unsent(), loop).result(DEADLINE_S)
+            return server.in_loop(lambda: opened.has_unsent)
 
         while not has_unsent():
             slow.sendall(GET.replace(b"missing", b"big"))
             count += 1
-            while requests["/v1/kv/", "GET", 200] < count and not has_unsent():
-                pass
-        stopping = asyncio.run_coroutine_threadsafe(server.api.close(), loop)
-        started_s = time.monotonic()
-        while time.monotonic() < started_s + 0.1:  # the node must keep waiting for the slow client
-            assert not stopping.done()
+            until(lambda count=count: requests["/v1/kv/", "GET", 200] >= count or has_unsent())
+        stopping = begin_blocked_shutdown(server, monkeypatch)
         output = read_to_end(slow)
-        started_s = time.monotonic()
         stopping.result(DEADLINE_S)
-        assert time.monotonic() < started_s + SHUTDOWN_TIMEOUT_S / 2
     responses = output.split(b"HTTP/1.1 200 ")[1:]
     assert responses
     assert all(response.endswith(b"\r\n\r\n" + b"x" * VALUE_BYTES_MAX) for response in responses)

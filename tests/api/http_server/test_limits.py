@@ -1,7 +1,7 @@
 """Connections: deadlines and limits that hold against broken and hostile clients."""
 
+import select
 import socket
-import time
 
 import pytest
 
@@ -39,19 +39,19 @@ def test_a_trickle_does_not_extend_the_deadline(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "HEAD_TIMEOUT_S", 0.3)
-    started_s = time.monotonic()
-    with socket.create_connection(("127.0.0.1", server.port), timeout=0.05) as sock:
-        sock.sendall(b"GET /livez HTTP/1.1\r\n")
-        while time.monotonic() < started_s + 10:
-            try:
-                sock.sendall(b"A: b\r\n")
-                if sock.recv(100) == b"":
-                    break
-            except TimeoutError:
-                continue
-            except OSError:
-                break
-    assert time.monotonic() < started_s + 5
+
+    def is_closed() -> bool:
+        try:
+            sock.sendall(b"b")
+            if not select.select([sock], [], [], 0.05)[0]:
+                return False
+            assert sock.recv(100) == b"", "the deadline ends the request, not a limit on its size"
+        except ConnectionError:
+            pass
+        return True
+
+    with server.open_with(b"GET /livez HTTP/1.1\r\nA: ") as sock:
+        until(is_closed, "the node closes the connection", pause_s=0)
 
 
 def test_pipelined_responses_are_in_order(server: RunningServer) -> None:

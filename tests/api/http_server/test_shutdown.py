@@ -5,6 +5,8 @@ import socket
 
 import pytest
 
+from kvgossip.api.http_server import connection
+from kvgossip.runtime.listeners import listener
 from tests.api.server import memory_node, read_to_end, serving
 from tests.waiting import DEADLINE_S
 
@@ -24,8 +26,12 @@ def test_draining_node_is_live_but_rejects_requests() -> None:
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["before", "after"])
-def test_request_racing_with_listener_close_gets_response(is_late: bool) -> None:
+def test_request_racing_with_listener_close_gets_response(
+    monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
     """After a reset, a connected client could not tell whether its request had been applied."""
+    monkeypatch.setattr(connection, "FIRST_REQUEST_S", 3_600.0)
+    monkeypatch.setattr(listener, "SHUTDOWN_TIMEOUT_S", 3_600.0)
 
     async def connect_and_stop() -> socket.socket:
         client = socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S)

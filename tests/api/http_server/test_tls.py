@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from http.client import HTTPSConnection
@@ -13,12 +12,13 @@ import pytest
 import uvloop
 
 from kvgossip.api.http_server import connection
-from kvgossip.config import VALUE_BYTES_MAX, Tuning
+from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.runtime.listeners import lingering_close
 from kvgossip.runtime.listeners.lingering_close import LingeringClose
 from kvgossip.runtime.transport.tcp import Progress
 from kvgossip.security.tls import contexts
 from tests.api.fast_path_fuzzing import FakeTransport
+from tests.api.http_server.shutdown import begin_blocked_shutdown
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S, until
@@ -118,7 +118,10 @@ def test_half_sent_headers_are_closed(
 
 
 def test_shutdown_lets_slow_reader_finish_response(
-    directory: Path, context: ssl.SSLContext, make_loop: Callable[[], asyncio.AbstractEventLoop]
+    directory: Path,
+    context: ssl.SSLContext,
+    make_loop: Callable[[], asyncio.AbstractEventLoop],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = memory_node(tls_cert=directory / "node.pem")
     with serving(node, make_loop) as server, dial(server, context) as other, dial(server, context) as slow:
@@ -131,10 +134,7 @@ def test_shutdown_lets_slow_reader_finish_response(
         slow.sendall(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n")
         requests = node.measures.requests
         until(lambda: requests["/v1/kv/", "GET", 200] == 1)
-        loop = server.loop
-        stopping = asyncio.run_coroutine_threadsafe(server.api.close(), loop)
-        time.sleep(0.4)  # longer than the node waits for clients that have read everything
-        assert not stopping.done()
+        stopping = begin_blocked_shutdown(server, monkeypatch)
         response = read_to_end(slow)
         stopping.result(DEADLINE_S)
     assert response.endswith(b"\r\n\r\n" + b"x" * VALUE_BYTES_MAX)
@@ -218,11 +218,13 @@ def test_connections_over_the_limit_are_503(
             sock.close()
 
 
-@pytest.mark.long
 def test_idle_connection_is_closed_cleanly(directory: Path, context: ssl.SSLContext) -> None:
-    node = memory_node(tls_cert=directory / "node.pem", tuning=Tuning(connection_idle_ms=1))
-    with serving(node) as server, dial(server, context) as sock:
+    with serving(memory_node(tls_cert=directory / "node.pem")) as server, dial(server, context) as sock:
         assert round_trip(sock, LIVEZ).startswith(b"HTTP/1.1 200 ")
+        (opened,) = server.api._connections.opened
+        until(lambda: server.in_loop(lambda: opened._state is connection.IDLE), "the connection is idle")
+        opened._deadline_s = 0.0
+        server.in_loop(opened._on_timer)
         assert sock.recv(100) == b""
 
 

@@ -1,7 +1,5 @@
 """``?ttl=``: a value reports its expiry time, and is absent once that has passed."""
 
-import time
-
 import pytest
 
 from kvgossip.node.interface.effects import Now
@@ -20,10 +18,11 @@ def test_value_reports_expiry_and_then_disappears(
     server: RunningServer, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     target = f"/v1/{kind}/expires"
+    before_ms = server.node.now().wall_ms
     assert server.put(f"{target}?ttl=60", b"x").status == 201
     response = server.get(target)
     assert (response.status, response.body) == (200, b"x")
-    assert abs(int(response.headers["kv-expires"]) - time.time() * 1_000 - 60_000) < 10_000
+    assert before_ms <= int(response.headers["kv-expires"]) - 60_000 <= server.node.now().wall_ms
     advance_clock(server, monkeypatch, 61_000)
     gone = server.get(target)
     assert (gone.status, gone.problem) == (404, "not-found")

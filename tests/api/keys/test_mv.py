@@ -8,7 +8,8 @@ import pytest
 
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from tests.api.fake_authenticator import request_as, trusting_node
-from tests.api.server import HttpResult, RunningServer, serving
+from tests.api.server import HttpResult, RunningServer, serving, stopped_wall_clock
+from tests.waiting import until
 
 
 def siblings_of(response: HttpResult) -> list[dict[str, str]]:
@@ -230,15 +231,15 @@ def test_failed_precondition_echoes_client_context(server: RunningServer) -> Non
         assert (response.status, response.headers["kv-context"]) == (412, old)
 
 
-@pytest.mark.long
 def test_a_read_is_not_304_when_one_of_two_values_has_expired(server: RunningServer) -> None:
     target = "/v1/mv/expiring"
     server.put(target, b"stays")
-    server.put(f"{target}?ttl=0.3", b"goes")
-    before = server.get(target)
+    with stopped_wall_clock(server):
+        server.put(f"{target}?ttl=0.05", b"goes")
+        before = server.get(target)
     assert before.status == 300
-    while (response := server.get(target)).status == 300:
-        pass
+    until(lambda: server.get(target).status != 300, "one value has expired")
+    response = server.get(target)
     etag = before.headers["etag"]
     assert response.headers["etag"] != etag
     assert server.call("GET", target, headers={"If-None-Match": etag}).status == 200

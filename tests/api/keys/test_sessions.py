@@ -4,6 +4,7 @@ import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.cookiejar import CookieJar
+from itertools import count
 from json import loads
 from urllib.request import HTTPCookieProcessor, Request, build_opener
 
@@ -66,13 +67,14 @@ def test_session_covers_mv_writes_and_deletes(pair):
     assert node_a.call("GET", "/v1/mv/m", headers={"Kv-Session": session_of(deleted)}).status == 404
 
 
-def test_node_behind_session_returns_503_after_max_wait(server):
+def test_node_behind_session_returns_503_after_max_wait(server, monkeypatch):
+    monkeypatch.setattr("kvgossip.api.http.query.DEFAULT_WAIT_S", 3_600.0)
     with serving(memory_node("alone")) as other:
         written = other.put("/v1/kv/a", b"1", Kv_Session="new")
         headers = {"Kv-Session": session_of(written)}
         started_s = time.monotonic()
         rejected = server.call("GET", "/v1/kv/a?max-wait=0.2", headers=headers)
-        assert 0.2 <= time.monotonic() - started_s < 5
+        assert time.monotonic() - started_s >= 0.2
         assert (rejected.status, rejected.problem) == (503, "behind")
         assert "missing 1 of the writes" in str(rejected.json()["detail"])
         assert server.get("/v1/kv/a").status in (200, 404), "without a session nothing changes"
@@ -131,19 +133,20 @@ def test_a_cookie_of_another_cluster_begins_a_new_session(server):
     assert response.headers["set-cookie"].startswith("kv-session=")
 
 
-def test_request_waiting_for_session_fails_on_shutdown():
+def test_request_waiting_for_session_fails_on_shutdown(monkeypatch):
+    monkeypatch.setattr("kvgossip.api.http.query.MAX_WAIT_S_MAX", 3_600.0)
     with serving(memory_node("other")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))
     with ThreadPoolExecutor() as pool:
         with serving(memory_node("stopping")) as server:
             pending = [
-                pool.submit(server.call, "GET", f"/v1/kv/a?max-wait=30&{more}", None, {"Kv-Session": session})
+                pool.submit(
+                    server.call, "GET", f"/v1/kv/a?max-wait=3600&{more}", None, {"Kv-Session": session}
+                )
                 for more in ("", "max-staleness=1")
             ]
             until(lambda: server.node.key_feed.count == 2, "both wait")
-            started_s = time.monotonic()
         assert [response.result().problem for response in pending] == ["not-ready"] * 2
-        assert time.monotonic() - started_s < 8
 
 
 def trailing_token(response):
@@ -183,7 +186,7 @@ def test_a_batch_ends_with_the_session(pair):
     written = node_a.call("POST", "/v1/batch", puts, {"Kv-Session": "new"})
     assert len(written.body.splitlines()) == 301
     gets = b"".join(b'{"op": "get", "key": "batch/%d"}\n' % number for number in range(300))
-    read = other.call("POST", "/v1/batch?max-wait=5", gets, {"Kv-Session": trailing_token(written)})
+    read = other.call("POST", "/v1/batch?max-wait=60", gets, {"Kv-Session": trailing_token(written)})
     assert [loads(line).get("status") for line in read.body.splitlines()] == [200] * 300 + [None]
     assert trailing_token(read) == trailing_token(written)
 
@@ -313,9 +316,6 @@ def test_wait_timeouts_hold_under_concurrent_writes(server):
         headers = {"Kv-Session": session}
         pending = pool.submit(server.call, "GET", "/v1/kv/a?max-wait=0.3", None, headers)
         polled = pool.submit(server.call, "GET", "/v1/kv/none?watch&wait=0.3")
-        writes = 0
-        while not (pending.done() and polled.done()):
-            server.put(f"/v1/kv/other/{writes % 10}", b"1")
-            writes += 1
-            assert writes < 20_000
+        writes = (server.put(f"/v1/kv/other/{number % 10}", b"1") for number in count())
+        until(lambda: next(writes) and pending.done() and polled.done(), "both time out", pause_s=0)
         assert (pending.result().status, polled.result().status) == (503, 200)

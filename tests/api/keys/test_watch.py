@@ -17,7 +17,7 @@ from kvgossip.node.watches.delivery import WatchStep
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime import watch_feed
 from kvgossip.service import watch
-from tests.api.server import RunningServer, memory_node, serving
+from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.waiting import DEADLINE_S, until
 
 
@@ -139,20 +139,22 @@ def test_siblings_are_a_conflict(server):
 def test_expiry_is_reported(server):
     with open_watch(server, "/v1/kv/session?watch") as events:
         events.until("present")
-        server.put("/v1/kv/session?ttl=0.2", b"1")
-        assert names([events.next(), events.next()]) == [("put", "session"), ("expire", "session")]
+        with stopped_wall_clock(server):
+            server.put("/v1/kv/session?ttl=0.05", b"1")
+            assert names([events.next()]) == [("put", "session")]
+        assert names([events.next()]) == [("expire", "session")]
 
 
 def test_long_poll_returns_one_document(server):
     server.put("/v1/kv/wait/a", b"1")
-    first = server.get("/v1/kv?watch&prefix=wait/&wait=5").json()
+    first = server.get("/v1/kv?watch&prefix=wait/&wait=300").json()
     assert names(first["events"]) == [("put", "wait/a")]
     assert first["present"]
     token = quote(first["token"])
     nothing = server.get(f"/v1/kv?watch&prefix=wait/&wait=0&token={token}").json()
     assert (nothing["events"], nothing["present"]) == ([], True)
     server.put("/v1/kv/wait/b", b"1")
-    new = server.get(f"/v1/kv?watch&prefix=wait/&wait=5&token={token}").json()
+    new = server.get(f"/v1/kv?watch&prefix=wait/&wait=300&token={token}").json()
     assert names(new["events"]) == [("put", "wait/b")]
 
 
@@ -177,7 +179,7 @@ def test_long_poll_supports_only_new(server):
     now = server.get(f"{target}&wait=0").json()
     assert (now["events"], now["present"]) == ([], True)
     server.put("/v1/kv/later/b", b"1")
-    new = server.get(f"{target}&wait=5&token={quote(now['token'])}").json()
+    new = server.get(f"{target}&wait=300&token={quote(now['token'])}").json()
     assert names(new["events"]) == [("put", "later/b")]
 
 

@@ -1,7 +1,5 @@
 """Write acknowledgments (``copies``, ``/v1/writes/``) and bounded staleness (``max-staleness``)."""
 
-import time
-
 import pytest
 
 from kvgossip.config import Tuning
@@ -35,7 +33,7 @@ def test_write_waits_for_requested_acks(cluster, path, copies):
         rejected = cluster[0].put(f"{path}?copies={copies}", b"1")
         assert (rejected.status, rejected.problem) == (400, "bad-parameter")
         return
-    written = cluster[0].put(f"{path}?copies={copies}&max-wait=10", b"1")
+    written = cluster[0].put(f"{path}?copies={copies}&max-wait=60", b"1")
     assert written.status in (201, 204)
     ack_count, member_count = map(int, written.headers["kv-copies"].split("/"))
     assert member_count == 3
@@ -46,17 +44,17 @@ def test_write_waits_for_requested_acks(cluster, path, copies):
 
 def test_a_delete_waits_too(cluster):
     cluster[0].put("/v1/kv/gone", b"1")
-    deleted = cluster[0].call("DELETE", "/v1/kv/gone?copies=all&max-wait=10")
+    deleted = cluster[0].call("DELETE", "/v1/kv/gone?copies=all&max-wait=60")
     assert (deleted.status, deleted.headers["kv-copies"]) == (204, "3/3")
     assert [server.get("/v1/kv/gone").status for server in cluster] == [404] * 3
 
 
-def test_write_with_too_few_acks_is_202_and_stored(server):
-    started_s = time.monotonic()
-    written = server.put("/v1/kv/lonely?copies=2&max-wait=30", b"1")
+def test_write_with_too_few_acks_is_202_and_stored(server, monkeypatch):
+    """No wait can help a node that is alone, so it responds without waiting."""
+    monkeypatch.setattr("kvgossip.api.http.query.MAX_WAIT_S_MAX", 3_600.0)
+    written = server.put("/v1/kv/lonely?copies=2&max-wait=3600", b"1")
     assert (written.status, written.headers["kv-copies"], written.body) == (202, "1/1", b"")
     assert "kv-dot" in written.headers
-    assert time.monotonic() - started_s < 10, "no wait can help a node that is alone"
     assert server.get("/v1/kv/lonely").body == b"1"
 
 
@@ -74,7 +72,7 @@ def test_invalid_copies_is_rejected_before_write(server, copies):
 
 
 def test_write_is_traced_by_dot(cluster):
-    written = cluster[0].put("/v1/kv/traced?copies=all&max-wait=10", b"1")
+    written = cluster[0].put("/v1/kv/traced?copies=all&max-wait=60", b"1")
     dot = written.headers["kv-dot"]
     result = cluster[1].get(f"/v1/writes/{dot}").json()
     assert (result["dot"], result["copies"]) == (dot, 3)
@@ -100,11 +98,11 @@ def test_a_node_alone_is_never_stale(server):
 
 @pytest.mark.long
 def test_max_staleness_triggers_anti_entropy(cluster):
-    cluster[0].put("/v1/kv/fresh?copies=all&max-wait=10", b"1")
+    cluster[0].put("/v1/kv/fresh?copies=all&max-wait=60", b"1")
     for server in cluster:
         for _ in range(3):
-            assert server.get("/v1/kv/fresh?max-staleness=0.5&max-wait=10").body == b"1"
-            assert server.get("/v1/kv/fresh?max-staleness=0&max-wait=10").body == b"1"
+            assert server.get("/v1/kv/fresh?max-staleness=0.5&max-wait=60").body == b"1"
+            assert server.get("/v1/kv/fresh?max-staleness=0&max-wait=60").body == b"1"
 
 
 def test_partitioned_node_rejects_stale_reads():
@@ -130,7 +128,7 @@ def test_partitioned_node_rejects_stale_reads():
 def test_siblings_from_several_nodes_are_oldest_first_everywhere(cluster):
     node_a, node_b, _ = cluster
     for server, body in ((node_a, b"1"), (node_b, b"2"), (node_a, b"3")):
-        assert server.put("/v1/mv/order?copies=all&max-wait=10", body).status in (201, 204)
+        assert server.put("/v1/mv/order?copies=all&max-wait=60", body).status in (201, 204)
     siblings = node_b.get("/v1/mv/order").json()
     (item,) = node_b.get("/v1/mv?prefix=order&values").json()["items"]
     assert [each["text"] for each in siblings] == ["1", "2", "3"]
