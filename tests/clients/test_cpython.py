@@ -1,20 +1,25 @@
 """CPython's own tests of mappings and sets, run against ``Map`` and ``Set`` on a real node.
 
-The tests are imported from the interpreter's ``test`` package, which Debian ships separately as
-``libpython3.11-testsuite``. A stored collection has no constructor, so the adapters below supply one.
+The tests are imported from the interpreter's ``test`` package. Debian ships most of it separately, in a
+package whose installation would also upgrade the interpreter under test, so that package is only unpacked.
+
+A stored collection has no constructor, so the adapters below supply one.
 ``DIFFERENCES`` lists the tests that fail by design, and each of those must keep failing.
 """
 
-import importlib
 import itertools
 import json
+import sysconfig
 import unittest
+from importlib import import_module
+from importlib.util import find_spec
 from types import FunctionType
 
 import pytest
 
 import kvgossip
 from tests.api.server import memory_node, serving
+from tests.clients.downloads import debian_files
 from tests.faults.conftest import cannot_run
 
 pytestmark = pytest.mark.clients
@@ -87,10 +92,13 @@ def kv():
 
 
 def load(module):
-    try:
-        return importlib.import_module(f"test.{module}")
-    except ImportError:
-        cannot_run(f"this Python lacks test.{module} (Debian package libpython3.11-testsuite)")
+    name, version = f"test.{module}", sysconfig.get_python_version()
+    if not find_spec("test"):
+        cannot_run("this Python lacks the package test")
+    if not find_spec(name):
+        root = debian_files(f"libpython{version}-testsuite")
+        import_module("test").__path__.append(str(root / f"usr/lib/python{version}/test"))
+    return import_module(name)
 
 
 def map_type(kv):

@@ -1,26 +1,21 @@
 """Installs the third-party suites and programs, at pinned versions, into a cache outside the repository.
 
-The cache is ``kvgossip/redis-suites`` in ``$XDG_CACHE_HOME`` or ``~/.cache``, and may be deleted at any time.
-The name of each folder in it includes a hash of the pins, so changing a version installs that part again.
 Packages come from wherever pip, npm, apt and micromamba are configured to get them; ``$DEBIAN_MIRROR``
-overrides apt's mirror. If something cannot be installed, the test is skipped, or fails with ``CI=true``.
+overrides apt's mirror. ``tests.clients.downloads`` describes the cache.
 """
 
 import fcntl
 import os
 import shutil
-import subprocess
 import sys
-from collections.abc import Callable, Sequence
-from hashlib import sha256
+from collections.abc import Sequence
 from pathlib import Path
 
+from tests.clients.downloads import CACHE, cached, run_installer
 from tests.clients.environments import Environment, build_environment
 from tests.faults.conftest import cannot_run, need
 
 HERE = Path(__file__).parent
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kvgossip" / "redis-suites"
-TIMEOUT_S = 600
 
 PYTHON = "python=3.13"  # Django 6 does not run on 3.11, the oldest Python that kvgossip supports
 TRAEFIK = "traefik=3.7.1"
@@ -63,9 +58,11 @@ def python_environment() -> Environment:
 
     def install(directory: Path) -> None:
         _install_from_conda_forge(directory, PYTHON, "pip")
-        _run(directory / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements)
+        run_installer(
+            directory / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements
+        )
 
-    return Environment(_cached("python", [PYTHON, requirements.read_text()], install))
+    return Environment(cached("python", [PYTHON, requirements.read_text()], install))
 
 
 def python_tests(package: str) -> Path:
@@ -75,7 +72,7 @@ def python_tests(package: str) -> Path:
     def install(directory: Path) -> None:
         environment.unpack_source(package, "tests").rename(directory)
 
-    return _cached(f"{package}-tests", [environment.version(package)], install) / "tests"
+    return cached(f"{package}-tests", [environment.version(package)], install) / "tests"
 
 
 def python_programs(*names: str) -> Environment:
@@ -86,7 +83,7 @@ def python_programs(*names: str) -> Environment:
     def install(directory: Path) -> None:
         build_environment(directory, *requirements)
 
-    return Environment(_cached("programs", [sys.version, versions.read_text(), *names], install))
+    return Environment(cached("programs", [sys.version, versions.read_text(), *names], install))
 
 
 def node_modules(packages: Sequence[str] = NODE_PACKAGES) -> Path:
@@ -94,7 +91,7 @@ def node_modules(packages: Sequence[str] = NODE_PACKAGES) -> Path:
     need("node", "npm")
 
     def install(directory: Path) -> None:
-        _run(
+        run_installer(
             "npm",
             "install",
             "--prefix",
@@ -105,12 +102,12 @@ def node_modules(packages: Sequence[str] = NODE_PACKAGES) -> Path:
             *packages,
         )
 
-    return _cached("node", packages, install) / "node_modules"
+    return cached("node", packages, install) / "node_modules"
 
 
 def traefik() -> Path:
     """The Traefik executable."""
-    directory = _cached("traefik", [TRAEFIK], lambda directory: _install_from_conda_forge(directory, TRAEFIK))
+    directory = cached("traefik", [TRAEFIK], lambda directory: _install_from_conda_forge(directory, TRAEFIK))
     return directory / "bin/traefik"
 
 
@@ -120,23 +117,10 @@ def valkey_tests() -> Path:
     def install(directory: Path) -> None:
         downloads = directory / "downloads"
         _download_debian_source(downloads, "valkey")
-        _run("tar", "-xf", downloads / VALKEY_ARCHIVE, "-C", directory, "--strip-components=1")
+        run_installer("tar", "-xf", downloads / VALKEY_ARCHIVE, "-C", directory, "--strip-components=1")
         shutil.rmtree(downloads)
 
-    return _cached("valkey", [VALKEY_ARCHIVE], install) / "tests"
-
-
-def _cached(name: str, pins: Sequence[str], install: Callable[[Path], None]) -> Path:
-    """Have ``install`` create a folder, unless it is already there. Parallel workers wait for each other."""
-    directory = CACHE / f"{name}-{sha256(' '.join(pins).encode()).hexdigest()[:12]}"
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with directory.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (directory / ".ready").exists():
-            shutil.rmtree(directory, ignore_errors=True)
-            install(directory)
-            (directory / ".ready").touch()
-    return directory
+    return cached("valkey", [VALKEY_ARCHIVE], install) / "tests"
 
 
 def _install_from_conda_forge(directory: Path, *packages: str) -> None:
@@ -144,7 +128,7 @@ def _install_from_conda_forge(directory: Path, *packages: str) -> None:
     channel = ("--override-channels", "--channel", "conda-forge")
     with (CACHE / "micromamba.lock").open("w") as lock:  # concurrent runs would share a package cache
         fcntl.flock(lock, fcntl.LOCK_EX)
-        _run("micromamba", "create", "--yes", "--quiet", "--prefix", directory, *channel, *packages)
+        run_installer("micromamba", "create", "--yes", "--quiet", "--prefix", directory, *channel, *packages)
 
 
 def _download_debian_source(directory: Path, package: str) -> None:
@@ -161,25 +145,14 @@ def _download_debian_source(directory: Path, package: str) -> None:
         f"-oDir::Cache={directory}",
         "-oAcquire::Retries=3",
     ]
-    _run(*apt, "update", "--error-on=any")
-    _run(*apt, "source", "--download-only", package, cwd=directory)
+    run_installer(*apt, "update", "--error-on=any")
+    run_installer(*apt, "source", "--download-only", package, cwd=directory)
 
 
 def _debian_mirror() -> str:
     if tracker := os.environ.get("DEBIAN_MIRROR"):
         return tracker
-    mirrors = _run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
+    mirrors = run_installer("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
     if not mirrors:
         cannot_run("apt knows no Debian mirror; run apt-get update, or set DEBIAN_MIRROR")
     return mirrors[0]
-
-
-def _run(*command: str | Path, cwd: Path | None = None) -> str:
-    result = subprocess.run(
-        command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S
-    )
-    if result.returncode != 0:
-        cannot_run(
-            f"{' '.join(map(str, command))} failed: {result.stdout[-1_000:]}\n{result.stderr[-2_000:]}"
-        )
-    return result.stdout
