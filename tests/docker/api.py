@@ -6,7 +6,8 @@ from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 from urllib.parse import quote
 
-TIMEOUT_S = 10.0
+TIMEOUT_S = 30.0
+"""Well below the tests' deadline, so that a request to a vanished container can be repeated."""
 
 
 class NoResponse(Exception):

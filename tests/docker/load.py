@@ -1,7 +1,6 @@
 """Writers that keep running during kills, restarts and partitions, and record acknowledged writes."""
 
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,8 +9,8 @@ from tests.docker.api import Api, NoResponse
 from tests.waiting import DEADLINE_S, until
 
 WRITERS = 4
-_RETRY_S = 5.0
-"""How long a client keeps trying other nodes before the request counts as an error."""
+_TRIES_MAX = 100
+"""How often a client tries the nodes in turn before the request counts as an error."""
 
 
 @dataclass(slots=True)
@@ -75,9 +74,8 @@ def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: 
 
 def _put(state: Load, apis: Sequence[Api], key: str, value: str, retries: bool) -> bool:
     """True if a node acknowledged it."""
-    deadline_s = time.monotonic() + _RETRY_S
-    attempt, last_error = 0, ""
-    while attempt == 0 or (retries and time.monotonic() < deadline_s):
+    last_error = ""
+    for attempt in range(_TRIES_MAX if retries else 1):
         try:
             reply = apis[attempt % len(apis)].request("PUT", f"/v1/kv/{key}", body=value.encode())
             if reply.status in (201, 204):
@@ -87,6 +85,5 @@ def _put(state: Load, apis: Sequence[Api], key: str, value: str, retries: bool) 
         except NoResponse as error:
             last_error = str(error)
             state.unknown.setdefault(key, set()).add(value)
-        attempt += 1
     state.errors.append(last_error)
     return False

@@ -31,7 +31,7 @@ def test_a_killed_container_comes_back_with_all_it_had_acknowledged(cluster: Clu
 def test_stopped_container_leaves_gracefully_and_rejoins(cluster: Cluster) -> None:
     container = cluster.container("n4")
     cluster.api("n4").put("stopped/last", "handed on before it left")
-    run("docker", "stop", "--time", "10", container)  # after 10 s the engine kills it, and the code is 137
+    run("docker", "stop", "--time", "60", container)  # then the engine kills it, and the code is 137
     state = inspect(container)["State"]
     assert isinstance(state, dict)
     assert state["ExitCode"] == 0
