@@ -10,7 +10,6 @@ from pathlib import Path
 
 from tests.waiting import DEADLINE_S
 
-TIMEOUT_S = DEADLINE_S
 ROOT = Path(__file__).parents[2]
 
 

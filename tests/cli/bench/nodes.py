@@ -1,7 +1,6 @@
 """A cluster in threads of the test process, which stands in for the user's own."""
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -9,7 +8,7 @@ from typing import Any
 import uvloop
 
 from tests.api.server import RunningServer, memory_node, serving
-from tests.waiting import DEADLINE_S, until
+from tests.waiting import until
 
 SMALL = ("--keys", "120", "--differences", "40", "--duration", "100ms")
 
@@ -48,10 +47,3 @@ def running_cluster(count: int, **settings: Any) -> Iterator[RunningCluster]:
         until(lambda: all(len(server.node.replica.members(server.node.now())) == count for server in nodes))
         until(lambda: all(server.node.is_ready for server in nodes))
         yield RunningCluster(nodes)
-
-
-def wait_until(is_true: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not is_true():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)

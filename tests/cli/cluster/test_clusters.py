@@ -22,6 +22,7 @@ from tests.waiting import DEADLINE_S, until
 pytestmark = pytest.mark.long
 
 ANY = "127.0.0.1:0"
+QUICK_RETRIES = {"KVGOSSIP_TUNING_SEED_INTERVAL_MS": "300"}
 
 
 def test_data_directory_of_another_cluster_is_rejected_until_renamed(
@@ -138,7 +139,7 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
             arguments = ["serve", "--node", name, "--listen", ANY, "--peer-listen", address]
             if seeds:
                 arguments += ["--seeds", ",".join(seeds)]
-            process = running.enter_context(command(*arguments))
+            process = running.enter_context(command(*arguments, env=QUICK_RETRIES))
             return process, url_of(process)
 
         _, first_url = start("n1", addresses[0])
@@ -149,11 +150,14 @@ def test_reused_address_does_not_merge_clusters_without_an_explicit_join() -> No
         killed.wait()
         _, foreign_url = start("theirs", addresses[2])
         local_keys, foreign_keys = [], []
-        rejection_count = 0
-        while rejection_count < 3:  # one rejection per attempt to reconnect to the dead node's address
+
+        def write_and_count_rejections() -> int:
+            """There is one rejection per attempt to reconnect to the dead node's address."""
             local_keys.append(put(first_url, f"ours-{len(local_keys)}"))
             foreign_keys.append(put(foreign_url, f"theirs-{len(foreign_keys)}"))
-            rejection_count = foreign_node_count(first_url) + foreign_node_count(second_url)
+            return foreign_node_count(first_url) + foreign_node_count(second_url)
+
+        until(lambda: write_and_count_rejections() >= 3, "the foreign node is rejected repeatedly")
         assert keys(foreign_url) == set(foreign_keys)
         until(
             lambda: keys(first_url) == keys(second_url) == set(local_keys),

@@ -25,7 +25,7 @@ from kvgossip.security.invitation import InvitationError
 from tests.cli.in_process import run_in_process
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.security.certificates import write_authority, write_certificate
-from tests.waiting import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -339,12 +339,15 @@ def test_print_config_shows_settings_from_the_data_directory(nodes: list[NodeSpe
     assert 'cluster = "staging"  # environment KVGOSSIP_CLUSTER' in overridden
 
 
-def test_invite_fails_in_a_multi_node_cluster_without_a_secret(nodes: list[NodeSpec], start: Start) -> None:
+def test_invite_fails_in_a_multi_node_cluster_without_a_secret(
+    nodes: list[NodeSpec], start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     n1, n2, _ = nodes
     start(n1)
     second = start(n2, "--seeds", n1.peer)
     assert n2.run("set", "a", "b").returncode == 0
     wait_for_value(n1, "a", "b")
+    monkeypatch.setattr("kvgossip.cli.cluster.invite.LEAVING_TIMEOUT_S", 0)
     result = n1.run("invite")
     assert result.returncode == ExitCode.FAILURE
     assert (
@@ -353,6 +356,7 @@ def test_invite_fails_in_a_multi_node_cluster_without_a_secret(nodes: list[NodeS
     )
     assert "`kvgossip forget` for any that will never return" in result.stderr, "all others may be lost"
     assert not (n1.data_dir / "secret").exists()
+    monkeypatch.setattr("kvgossip.cli.cluster.invite.LEAVING_TIMEOUT_S", DEADLINE_S)
     second.send_signal(signal.SIGTERM)
     assert n1.run("invite").returncode == 0, "a member that is just leaving is waited for"
 

@@ -34,7 +34,8 @@ def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_
     first_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1")
     second_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", address, "--node", "n2")
     restart_flags = ("--seeds", peer, "--data-dir", tmp_path / "data")
-    with command(*first_arguments) as first:
+    quick_probes = {"KVGOSSIP_TUNING_PROBE_INTERVAL_MS": "200", "KVGOSSIP_TUNING_PROBE_TIMEOUT_MS": "80"}
+    with command(*first_arguments, env=quick_probes) as first:
         url = read_until(first, "is ready").split("API ")[1].split(",")[0]
         for number, state in ((signal.SIGTERM, "left"), (signal.SIGKILL, "down")):
             with command(*second_arguments, *restart_flags) as second:

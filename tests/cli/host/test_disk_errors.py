@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, WriteLoad, check_writes_survive, converged, members, status
 from tests.faults.conftest import need
-from tests.waiting import until
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -63,7 +63,7 @@ def test_writes_resume_automatically_after_a_transient_error(
         node, peer = cluster.nodes
         enforce_permissions(node)
         cluster.start()
-        cluster.wait_ready(60.0)
+        cluster.wait_ready(DEADLINE_S)
         until(lambda: len(members(node)) == 2, "the nodes know each other")
         client = Client(node)  # kept open, because a node without free files takes no connection
         assert client.put("before", "v").status == 201

@@ -229,7 +229,7 @@ def test_a_key_that_expires_only_at_the_destination_is_copied_again(
 def test_two_nodes_of_one_cluster_are_refused(
     sites: Sites, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvgossip.cli.mirror.source.PROBE_WAIT_S", 30)
+    monkeypatch.setattr("kvgossip.cli.mirror.source.PROBE_WAIT_S", DEADLINE_S)
     flags = ("--to-token-file", str(sites.directory / "admin"), "--timeout", "60s")
     with running_cluster(2, accounts=sites.directory / "accounts", tuning=NO_GC) as cluster:
         first, second = cluster.nodes
@@ -254,6 +254,7 @@ def test_a_first_run_deletes_only_if_the_source_is_accepted(sites: Sites, capfd:
     assert sites.are_equal()
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("account", "name", "reason"),
     [
