@@ -1,5 +1,23 @@
 """Tests with third-party clients: curl, nginx, Node.js and requests. ``need("curl")`` requires one."""
 
-from tests.faults.conftest import make_cluster
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any
 
-__all__ = ["make_cluster"]
+import pytest
+
+from kvgossip.cli.local_cluster import LocalCluster
+from tests.faults.conftest import MakeCluster
+
+
+@pytest.fixture
+def make_cluster() -> Iterator[MakeCluster]:
+    """``LocalCluster``, killed at the end of the test: a graceful stop waits seconds for a crashed peer."""
+
+    def make(count: int, **options: Any) -> LocalCluster:
+        cluster = cleanup.enter_context(LocalCluster(count, **options))
+        cleanup.callback(cluster.kill)
+        return cluster
+
+    with ExitStack() as cleanup:
+        yield make

@@ -2,13 +2,13 @@
 
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from kvgossip.api.http import response
 from kvgossip.config import Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
@@ -101,24 +101,30 @@ def test_a_saved_etag_does_not_match_another_representation(server: RunningServe
 # -- Node.js
 
 
-def test_node_js_fetch_closes_an_idle_connection_before_the_server_does() -> None:
+def test_node_js_fetch_closes_an_idle_connection_before_the_server_does(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only the advertised timeout can end the connection: the server's and fetch's own last a day."""
     need("node")
+    monkeypatch.setattr(response, "GRACE_S", 86_400.0)
+    script = """
+        import { argv, stdin } from 'node:process';
+        await fetch('data:,');  // creates the default dispatcher, whose class Node.js does not export
+        const Agent = globalThis[Symbol.for('undici.globalDispatcher.1')].constructor;
+        const dispatcher = new Agent({keepAliveTimeout: 86400e3, keepAliveMaxTimeout: 86400e3});
+        const response = await fetch(argv[1], {method: 'PUT', body: 'x', dispatcher});
+        await response.text();
+        console.log(response.headers.get('connection'), response.headers.get('keep-alive'));
+        stdin.resume();
+    """
     with serving(memory_node(tuning=Tuning(connection_idle_ms=3_000))) as server:
-        script = (
-            "const [target] = process.argv.slice(1);"
-            "fetch(target, {method: 'PUT', body: 'x'}).then(a => a.text()).then(() => console.log('done'));"
-            "setTimeout(() => {}, 60000);"
-        )
-        with subprocess.Popen(
-            ["node", "-e", script, url(server, "/v1/kv/a")], stdout=subprocess.PIPE
-        ) as client:
+        command = ["node", "--input-type=module", "-e", script, url(server, "/v1/kv/a")]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as client:
             try:
                 assert client.stdout is not None
-                assert client.stdout.readline() == b"done\n"
-                responded_s = time.monotonic()
-                assert server.api.connection_count == 1
+                assert client.stdout.readline() == b"keep-alive timeout=3\n"
                 until(lambda: server.api.connection_count == 0, "the client has closed its connection")
-                assert time.monotonic() < responded_s + 3.0
+                assert client.poll() is None
             finally:
                 client.kill()
 

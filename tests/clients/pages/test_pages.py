@@ -2,20 +2,20 @@
 
 import json
 import shlex
+import time
 from base64 import b64encode
 from collections.abc import Iterator
 from urllib.parse import quote
 
 import pytest
 
-from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
 from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.server import RunningServer, memory_node, serving
 from tests.clients.tab import Tab, open_tab
-from tests.faults.conftest import need
+from tests.faults.conftest import MakeCluster, need
 from tests.security.accounts import password, write_accounts
 from tests.waiting import DEADLINE_S
 
@@ -244,9 +244,13 @@ def test_an_edit_keeps_the_moment_at_which_a_value_expires(
     if kind == "kv":
         tab.click("Edit")
     tab.type("Value" if kind == "kv" else "Value to write", "bob")
+    clicked_s = time.monotonic()
     tab.click("Save")
     tab.until("[...document.querySelectorAll('pre')].some((one) => one.textContent === 'bob')")
-    assert abs(int(server.get(f"/v1/{kind}/session").headers["kv-expires"]) - expires_ms) < 2_000
+    # The page sends the remaining TTL, rounded up to seconds, and the node counts it from its arrival.
+    in_transit_ms = 1_000 * (time.monotonic() - clicked_s)
+    shift_ms = int(server.get(f"/v1/{kind}/session").headers["kv-expires"]) - expires_ms
+    assert 0 <= shift_ms <= 1_000 + in_transit_ms
 
 
 def test_numbers_are_shown_as_they_were_written(tab: Tab, server: RunningServer) -> None:
@@ -540,45 +544,47 @@ def test_a_rate_is_not_computed_across_a_restart_or_a_pause(tab: Tab, shop: Runn
     assert tab.run("samples.map(({ rates }) => rates && rates.reads)") == [None, 10, None, None]
 
 
-def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(tab: Tab) -> None:
-    with LocalCluster(2) as cluster:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        first, second = cluster.nodes
-        tab.open(f"{first.url}/ui")
-        tab.shows("All 2 nodes are healthy")
-        tab.run("request('/v1/kv/shared', { method: 'PUT', body: 'x', timeoutMs: 60_000 }).then(() => null)")
-        second.kill()
-        tab.open(f"{first.url}/ui{key_screen('shared')}")
-        tab.shows("1 of 2 nodes; n2 does not answer")
+def test_a_down_node_is_reported_as_unreachable_rather_than_missing_a_write(
+    tab: Tab, make_cluster: MakeCluster
+) -> None:
+    cluster = make_cluster(2)
+    cluster.start()
+    cluster.wait_ready(DEADLINE_S)
+    first, second = cluster.nodes
+    tab.open(f"{first.url}/ui")
+    tab.shows("All 2 nodes are healthy")
+    tab.run("request('/v1/kv/shared', { method: 'PUT', body: 'x', timeoutMs: 60_000 }).then(() => null)")
+    second.kill()
+    tab.open(f"{first.url}/ui{key_screen('shared')}")
+    tab.shows("1 of 2 nodes; n2 does not answer")
 
 
-def test_the_last_state_stays_visible_while_the_node_is_unreachable(tab: Tab) -> None:
-    with LocalCluster(2) as cluster:
-        cluster.start()
-        cluster.wait_ready(DEADLINE_S)
-        first, second = cluster.nodes
-        tab.open(f"{first.url}/ui")
-        tab.shows("All 2 nodes are healthy")
-        first.kill()
-        tab.shows("has not answered since")
-        tab.shows("All 2 nodes are healthy")
-        assert second.url in tab.run("document.querySelector('#gone a').href")
-        first.start()
-        tab.until("document.querySelector('#gone').hidden")
-        # A node answers before it has rejoined, and would never rejoin if its only peer were killed then.
-        tab.until("(async () => (await (await fetch('/v1/status')).json()).has_joined)()")
-        second.kill()
-        tab.shows("1 of 2 nodes is unhealthy")
-        tab.shows("n2 does not answer and is considered down")
-        stale = (
-            "[...document.querySelectorAll('.nodes tbody tr')].map((row) => !!row.querySelector('.stale'))"
-        )
-        assert tab.run(stale) == [True, False]
-        tab.click("n2")
-        tab.click("Forget…")
-        tab.click("Forget")
-        tab.shows("The node is healthy")
+def test_the_last_state_stays_visible_while_the_node_is_unreachable(
+    tab: Tab, make_cluster: MakeCluster
+) -> None:
+    cluster = make_cluster(2)
+    cluster.start()
+    cluster.wait_ready(DEADLINE_S)
+    first, second = cluster.nodes
+    tab.open(f"{first.url}/ui")
+    tab.shows("All 2 nodes are healthy")
+    first.kill()
+    tab.shows("has not answered since")
+    tab.shows("All 2 nodes are healthy")
+    assert second.url in tab.run("document.querySelector('#gone a').href")
+    first.start()
+    tab.until("document.querySelector('#gone').hidden")
+    # A node answers before it has rejoined, and would never rejoin if its only peer were killed then.
+    tab.until("(async () => (await (await fetch('/v1/status')).json()).has_joined)()")
+    second.kill()
+    tab.shows("1 of 2 nodes is unhealthy")
+    tab.shows("n2 does not answer and is considered down")
+    stale = "[...document.querySelectorAll('.nodes tbody tr')].map((row) => !!row.querySelector('.stale'))"
+    assert tab.run(stale) == [True, False]
+    tab.click("n2")
+    tab.click("Forget…")
+    tab.click("Forget")
+    tab.shows("The node is healthy")
 
 
 # -- accounts
