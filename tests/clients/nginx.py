@@ -75,5 +75,6 @@ def make_certificate(directory: Path) -> None:
     """Create a self-signed certificate for 127.0.0.1."""
     names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", directory / "kvgossip.key", "-out", directory / "kvgossip.crt"]
-    command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
+    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+    command = ["openssl", "req", "-x509", *key, "-nodes", "-days", "2"]
     subprocess.run([*command, *names, *files], capture_output=True, check=True)

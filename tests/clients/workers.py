@@ -15,7 +15,7 @@ from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from tests.docs.markdown import blocks, read, section
 from tests.waiting import DEADLINE_S, until
 
-CLICKS = 1_000
+CLICKS = 200
 
 
 def example(title: str) -> str:

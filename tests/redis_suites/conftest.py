@@ -20,7 +20,8 @@ from unittest import mock
 
 import pytest
 
-from tests.faults.conftest import MakeCluster, make_cluster, need
+from tests.clients.conftest import make_cluster
+from tests.faults.conftest import MakeCluster, need
 from tests.redis_suites.servers import Server, start_with_redis_ports
 
 __all__ = ["make_cluster"]

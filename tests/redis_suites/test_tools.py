@@ -55,13 +55,10 @@ def test_memkeys_finds_the_largest_key_of_each_type(filled: Server) -> None:
     assert found["string"][1] >= 10_000
 
 
-@pytest.mark.parametrize(
-    ("pattern", "expected"),
-    [("key:*", KEYS), ("*-set", ["small-set", "large-set"]), ("key:4[0-2]", KEYS[40:43])],
-    ids=["prefix", "suffix", "range"],
-)
-def test_scan_lists_the_keys_that_match(filled: Server, pattern: str, expected: list[str]) -> None:
-    assert set(filled.call("--scan", "--pattern", pattern)) == set(expected)
+def test_scan_lists_the_keys_that_match(filled: Server) -> None:
+    matches = {"key:*": KEYS, "*-set": ["small-set", "large-set"], "key:4[0-2]": KEYS[40:43]}
+    for pattern, expected in matches.items():
+        assert set(filled.call("--scan", "--pattern", pattern)) == set(expected), pattern
 
 
 def test_latency_takes_samples(server: Server) -> None:

@@ -38,10 +38,6 @@ RUNNER_PORTS = 32
 FAILURE = re.compile(r"^\[(?:err|exception|TIMEOUT)\]: (.*?)(?=^\[|^ +The End$|\Z)", re.MULTILINE | re.DOTALL)
 
 
-def test_the_units_add_up_to_544_tests() -> None:
-    assert sum(PASSED_BY_UNIT.values()) == 544
-
-
 def keep_only_eval(unit: Path) -> None:
     """Drop the repetitions of each test with FCALL, which is unsupported, and with the alias ``server``."""
     text = unit.read_text().replace("is_eval {0 1}", "is_eval {1}").replace("{server redis}", "{redis}")

@@ -18,19 +18,18 @@ from kvgossip.flask import Sessions
 from tests.client.frameworks.django_settings import overriding
 from tests.client.frameworks.test_flask import Site
 from tests.faults.calls import call, converged, members
-from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
 
-@pytest.fixture
-def cluster(make_cluster: MakeCluster) -> LocalCluster:
-    cluster = make_cluster(2, flags=["--allow-faults"])
-    cluster.start()
-    cluster.wait_ready(DEADLINE_S)
-    until(lambda: all(len(members(node)) == 2 for node in cluster.nodes), "the nodes have met")
-    return cluster
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(2, flags=["--allow-faults"]) as cluster:
+        cluster.start()
+        cluster.wait_ready(DEADLINE_S)
+        until(lambda: all(len(members(node)) == 2 for node in cluster.nodes), "the nodes have met")
+        yield cluster
 
 
 @contextmanager
@@ -38,9 +37,11 @@ def partitioned(cluster: LocalCluster) -> Iterator[None]:
     until(lambda: converged(cluster.nodes), "the nodes agree")
     rules = json.dumps({"drop_to": ["n2"], "drop_from": ["n2"]}).encode()
     assert call(cluster.nodes[0], "POST", "/v1/faults", rules).status < 300
-    yield
-    assert not converged(cluster.nodes), "the partition had no effect"
-    call(cluster.nodes[0], "DELETE", "/v1/faults")
+    try:
+        yield
+        assert not converged(cluster.nodes), "the partition had no effect"
+    finally:
+        call(cluster.nodes[0], "DELETE", "/v1/faults")
     until(lambda: converged(cluster.nodes), "the nodes agree again")
 
 

@@ -46,6 +46,7 @@ def open_lab(tab: Tab, count: int, *, width: int = 1280) -> Iterator[list[NodePr
         if count > 1:
             tab.until(f"document.querySelectorAll('.vertex:not(.silent)').length === {count}")
         yield cluster.nodes
+        cluster.kill()  # a graceful stop waits seconds for an unreachable peer
 
 
 def faults(node: NodeProcess, method: str = "GET") -> Any:

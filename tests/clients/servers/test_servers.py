@@ -70,7 +70,11 @@ if __name__ == "__main__":
 def environment(tmp_path_factory):
     """uWSGI is compiled for one interpreter, so pip must not take it from its cache."""
     packages = ("uwsgi", "gunicorn[gevent]", "eventlet", "uvicorn")
-    return build_environment(tmp_path_factory.mktemp("servers"), *packages, pip_options=["--no-cache-dir"])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("CFLAGS", "-O0")  # optimizing takes most of the time of the build
+        return build_environment(
+            tmp_path_factory.mktemp("servers"), *packages, pip_options=["--no-cache-dir"]
+        )
 
 
 @pytest.fixture
