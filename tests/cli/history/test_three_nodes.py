@@ -17,7 +17,8 @@ from tests.cli.history.test_history import cells
 from tests.client.timestamps import moment
 from tests.waiting import DEADLINE_S
 
-KEY_COUNT = 10_000
+KEY_COUNT = 3_000
+"""Enough for a revert to take several pages."""
 TYPES = (
     "text/plain",
     "application/json",
@@ -80,9 +81,9 @@ def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) 
     succeed(0, "history", "--keep", "30d", "--prefix", "config/")
     converge()
     to = moment().isoformat()
-    assert succeed(1, "delete", "--prefix", "config/", "--yes") == "deleted 10,000 keys\n"
+    assert succeed(1, "delete", "--prefix", "config/", "--yes") == f"deleted {KEY_COUNT:,} keys\n"
     report = succeed(2, "revert", "--prefix", "config/", "--to", to, "--yes")
-    assert report.endswith(": restored 10,000 keys\n")
+    assert report.endswith(f": restored {KEY_COUNT:,} keys\n")
     converge()
     assert all(contents(url) == before for url in urls)
 

@@ -489,6 +489,8 @@ def test_a_mirror_reports_a_node_that_is_cut_off_and_leaves_it(
         return guards.find_cut_off(client, prefix, staleness_s=600, wait_s=DEADLINE_S)
 
     monkeypatch.setattr(supervisor, "find_cut_off", find_cut_off)
+    monkeypatch.setattr(supervisor, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(supervisor, "SEARCH_INTERVAL_S", 0.1)
     with running_cluster(3, allow_faults=True, tuning=NO_GC) as cluster:
         first, second, _ = cluster.nodes
         is_cut, single = False, url_of(world.servers[HQ])
@@ -519,6 +521,7 @@ def test_a_mirror_reports_a_node_that_is_cut_off_and_leaves_it(
 
         assert once(first).startswith("degraded")
         assert once(first, second).startswith("following")
+        first.call("DELETE", "/v1/faults")  # or the nodes would wait for each other as they stop
 
 
 def test_the_lag_covers_the_time_since_a_node_was_cut_off() -> None:
