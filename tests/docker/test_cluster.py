@@ -57,7 +57,8 @@ def test_peers_meet_on_their_own_network_and_clients_cannot_reach_their_port(clu
 
 
 def test_the_order_of_start_does_not_matter(cluster: Cluster) -> None:
-    run("docker", "stop", *map(cluster.container, NODES))
+    for name in NODES:
+        run("docker", "stop", cluster.container(name))
     for name in reversed(NODES):  # each alone at first, with seeds that are not there yet
         run("docker", "start", cluster.container(name))
         cluster.wait_ready(name)
