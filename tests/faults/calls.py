@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from kvgossip.cli.local_cluster import NodeProcess
+from tests import waiting
 from tests.waiting import DEADLINE_S
 
 ACKNOWLEDGED = (201, 204)
@@ -129,6 +130,16 @@ def converged(nodes: Iterable[NodeProcess]) -> bool:
     return len({str(report["root"]) for report in reports}) == 1 and not any(
         report["clock_holes"] for report in reports
     )
+
+
+def probes_sent(node: NodeProcess) -> int:
+    return int(status(node)["counters"]["probes_sent"])
+
+
+def wait_for_probes(nodes: Iterable[NodeProcess], count: int) -> None:
+    """Wait until the failure detector of each node has sent ``count`` more probes."""
+    targets = [(node, probes_sent(node) + count) for node in nodes]
+    waiting.until(lambda: all(probes_sent(node) >= target for node, target in targets), "more probes")
 
 
 def check_writes_survive(node: NodeProcess, acknowledged: dict[str, str]) -> None:

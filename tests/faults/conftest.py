@@ -5,11 +5,12 @@ import shutil
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster
+from tests.faults.forked_nodes import ForkedNode
 
 MakeCluster = Callable[..., LocalCluster]
 
@@ -32,7 +33,15 @@ def need(*programs: str, root: bool = False) -> None:
 
 
 @pytest.fixture
-def make_cluster() -> Iterator[MakeCluster]:
-    """``LocalCluster``, stopped and removed at the end of the test."""
+def make_cluster(request: pytest.FixtureRequest) -> Iterator[MakeCluster]:
+    """``LocalCluster``, stopped and removed at the end of the test. The fault tests fork their nodes."""
+    forks = any(marker.name in ("faults", "faults_long") for marker in request.node.iter_markers())
+
+    def make(count: int, **options: Any) -> LocalCluster:
+        cluster = cleanup.enter_context(LocalCluster(count, **options))
+        if forks:
+            cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
+        return cluster
+
     with ExitStack() as cleanup:
-        yield lambda count, **kwargs: cleanup.enter_context(LocalCluster(count, **kwargs))
+        yield make

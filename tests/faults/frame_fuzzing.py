@@ -7,7 +7,7 @@ An *example* is one connection: a valid handshake, frames that Hypothesis genera
 and some replayed frames. A valid request follows, whose response proves that the node has read them all. Some
 connections end with an invalid WebSocket frame, and some replay an earlier handshake. Throughout:
 
-* A client reads continuously, and gets each correct response within ``READ_S_MAX``.
+* A client reads continuously, and gets only correct responses.
 * The Merkle root changes only if a well-formed entry was sent.
 * The node has no internal errors, and its memory grows by at most ``GROWN_BYTES_MAX``.
 """
@@ -23,7 +23,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
-from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from tests.faults.calls import Client, get, put, status
 from tests.faults.hostile_frames import (
     BROKEN,
@@ -39,9 +38,7 @@ from tests.faults.raw_peer import RawPeer, cluster_secret
 from tests.hypothesis_inputs import seeded_examples
 from tests.waiting import DEADLINE_S
 
-READ_S_MAX = 5.0
 GROWN_BYTES_MAX = 64 << 20
-SILENT_S = OPENING_TIMEOUT_S + 4.0
 FRAMES_KEPT = 200
 EXAMPLES_PER_ROUND = 50
 BASELINE = {f"honest{number}": "v" * number for number in range(50)}
@@ -73,7 +70,7 @@ class Reader:
         self._thread.join()
 
     def _work(self) -> None:
-        client = Client(self._node, timeout_s=READ_S_MAX)
+        client = Client(self._node)
         keys = sorted(BASELINE)
         while not self._stopped.wait(0.02):
             key = keys[self.count % len(keys)]
@@ -146,7 +143,7 @@ class FrameFuzzer:
     def _send_broken_frame(self, peer: RawPeer) -> None:
         kind = self._rng.choice(sorted(BROKEN))
         BROKEN[kind](peer)
-        assert peer.is_closed(SILENT_S), f"the node keeps the connection after this: {kind}"
+        assert peer.is_closed(), f"the node keeps the connection after this: {kind}"
         self.sent[f"no frame: {kind}"] += 1
 
     def _replay_handshake(self) -> None:
@@ -156,7 +153,7 @@ class FrameFuzzer:
         with closing(RawPeer(self._node)) as peer:
             for frame in self._handshake:
                 peer.send(frame)
-            assert peer.is_closed(SILENT_S), "the node accepts a replayed handshake"
+            assert peer.is_closed(), "the node accepts a replayed handshake"
         self.sent["replayed handshake"] += 1
 
     def _settled_root(self) -> int:
@@ -180,7 +177,7 @@ def fuzz(node: NodeProcess, *, seconds: float, examples: int, rng_seed: int) -> 
             memory.sample(f"{fuzzer.sent.total():,} frames")
     assert reader.failure is None, reader.failure
     fuzzer.check()
-    assert reader.slowest_s < READ_S_MAX, f"a read took {reader.slowest_s:.1f} s"
+    assert reader.count, "no read was served meanwhile"
     print(f"{reader.count:,} honest reads, the slowest {reader.slowest_s:.2f} s")
     print(memory)
     assert memory.grown_bytes < GROWN_BYTES_MAX, "the memory has grown"

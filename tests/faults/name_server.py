@@ -18,13 +18,17 @@ _POLL_S = 0.1
 
 
 @contextmanager
-def name_server(net: Network, hosts: Mapping[str, str]) -> Iterator[None]:
-    """Serve DNS to the nodes that start within the block. ``hosts`` may change meanwhile."""
+def name_server(net: Network, hosts: Mapping[str, str], *, is_patient: bool = False) -> Iterator[None]:
+    """Serve DNS to the nodes that start within the block. ``hosts`` may change meanwhile.
+
+    With ``is_patient``, an ignored lookup hangs for 150 s, the most that resolv.conf(5) allows.
+    """
+    options = "options timeout:30 attempts:5\n" if is_patient else ""
     stopped = Event()
     with ExitStack() as cleanup, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
         listener.bind((net.host, _PORT))
         listener.settimeout(_POLL_S)
-        net.write_etc(cleanup, "resolv.conf", f"nameserver {net.host}\n")
+        net.write_etc(cleanup, "resolv.conf", f"nameserver {net.host}\n{options}")
         net.write_etc(cleanup, "nsswitch.conf", "hosts: files dns\n")
         net.write_etc(cleanup, "hosts", "127.0.0.1 localhost\n")
         server = Thread(target=_serve, args=(listener, hosts, stopped), daemon=True)

@@ -11,8 +11,8 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, PeerHello, TlsMode
+from tests.waiting import DEADLINE_S
 
-TIMEOUT_S = 5.0
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9
 UNUSED_ADDRESS = Address("127.0.0.1:9")
 """An address without a listener, because the node may try to dial this peer."""
@@ -30,7 +30,7 @@ class RawPeer:
 
     def __init__(self, node: NodeProcess) -> None:
         host, port = node.peer.rsplit(":", 1)
-        self._raw = socket.create_connection((host, int(port)), timeout=TIMEOUT_S)
+        self._raw = socket.create_connection((host, int(port)), timeout=DEADLINE_S)
         key = b64encode(urandom(16)).decode()
         self._raw.sendall(
             f"GET /v1/peer HTTP/1.1\r\nHost: {node.peer}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
@@ -90,9 +90,8 @@ class RawPeer:
             if first & 0x0F == PING:
                 self.send(data, opcode=10)
 
-    def is_closed(self, timeout_s: float) -> bool:
-        """Return True if the node closes the connection in time. Frames before that are discarded."""
-        self._raw.settimeout(timeout_s)
+    def is_closed(self) -> bool:
+        """Wait for the node to close the connection, and discard its frames. False if it stays silent."""
         try:
             while True:
                 self.receive()

@@ -6,10 +6,11 @@ the node itself.
 
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.conftest import cannot_run, need
@@ -44,23 +45,27 @@ def injected(fault: str) -> list[str]:
 
 
 @contextmanager
-def injecting(node: NodeProcess, fault: str) -> Iterator[None]:
-    """Inject a fault into the system calls of a running node until the end of the block."""
+def injecting(node: NodeProcess, fault: str) -> Iterator[Callable[[], bool]]:
+    """Inject a fault into the system calls of a running node until the end of the block.
+
+    Yields a function that returns True once the node has entered one of these calls.
+    """
     calls = fault.partition(":")[0]
     pid = str(node.process.pid)
-    tracer = subprocess.Popen(
-        ["strace", "-f", "-p", pid, "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={fault}"],
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        assert tracer.stderr is not None
-        line = tracer.stderr.readline()
-        assert "attached" in line, f"strace could not attach: {line}"
-        yield
-    finally:
-        tracer.terminate()  # detaches from the node
-        tracer.communicate(timeout=DEADLINE_S)
+    with NamedTemporaryFile() as trace:
+        tracer = subprocess.Popen(
+            ["strace", "-f", "-p", pid, "-o", trace.name, "-e", f"trace={calls}", "-e", f"inject={fault}"],
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+        try:
+            assert tracer.stderr is not None
+            line = tracer.stderr.readline()
+            assert "attached" in line, f"strace could not attach: {line}"
+            yield lambda: any(f"{name}(" in Path(trace.name).read_text() for name in calls.split(","))
+        finally:
+            tracer.terminate()  # detaches from the node
+            tracer.communicate(timeout=DEADLINE_S)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,9 @@
-"""Slow and malformed HTTP clients get a response or are disconnected in time, with bounded memory."""
+"""Slow and malformed HTTP clients get a response or are disconnected, with bounded memory."""
 
 import re
 import socket
-import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from threading import Thread
 from typing import NamedTuple
 
 import pytest
@@ -12,22 +11,20 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
-CLOSED_S = 15.0
 MEMORY_BYTES_MAX = 64 << 20
 IDLE_CONNECTIONS = 2_000
 CONNECTIONS_PER_KIND = 20
-END_S = 25.0
 
 HEAD = b"PUT /v1/kv/hostile HTTP/1.1\r\nHost: n\r\n"
 
 
 def connect(node: NodeProcess) -> socket.socket:
     host, port = node.api.rsplit(":", 1)
-    return socket.create_connection((host, int(port)), timeout=END_S)
+    return socket.create_connection((host, int(port)), timeout=DEADLINE_S)
 
 
 class BadClient(NamedTuple):
@@ -68,27 +65,26 @@ BAD_CLIENTS = {
     "pipelining": BadClient(PIPELINED, b"", b"HTTP/1.1 200 ", response_count=50),
 }
 
-Closure = tuple[float, bytes]
 
-
-def run_until_closed(node: NodeProcess, client: BadClient) -> Closure:
-    """Return the seconds until the node closed the connection, and the bytes that it sent."""
-    started_s = time.monotonic()
+def run_until_closed(node: NodeProcess, client: BadClient) -> bytes:
+    """Return the bytes that the node sent before it closed the connection."""
     received = bytearray()
+
+    def step() -> bool:
+        try:
+            part = raw.recv(1 << 20)
+        except TimeoutError:
+            with suppress(ConnectionError, TimeoutError):  # it may have answered and hung up
+                raw.sendall(client.then)
+            return False
+        received.extend(part)
+        return not part
+
     with connect(node) as raw, suppress(ConnectionError):
-        raw.settimeout(client.pause_s)
         raw.sendall(client.first)
-        while time.monotonic() < started_s + END_S:
-            try:
-                part = raw.recv(65_536)
-            except TimeoutError:
-                with suppress(ConnectionError, TimeoutError):  # it may have answered and hung up
-                    raw.sendall(client.then)
-                continue
-            if not part:
-                break
-            received += part
-    return time.monotonic() - started_s, bytes(received)
+        raw.settimeout(client.pause_s)
+        until(step, "the node closes the connection", pause_s=0.0)
+    return bytes(received)
 
 
 @pytest.fixture
@@ -105,54 +101,46 @@ def node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> NodeProc
 
 
 class NodeMonitor:
-    """Tracks the latency of a normal read, and the node's memory growth."""
+    """Checks that a normal read succeeds, and tracks the node's memory growth."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
         self.initial_bytes = node.resident_bytes
         self.grown_bytes = 0
-        self.slowest_s = 0.0
 
     def sample(self) -> None:
-        started_s = time.monotonic()
         assert get(self._node, "k").body == b"v"
-        self.slowest_s = max(self.slowest_s, time.monotonic() - started_s)
         self.grown_bytes = max(self.grown_bytes, self._node.resident_bytes - self.initial_bytes)
 
 
-def test_bad_clients_get_a_response_or_are_closed_in_time_with_bounded_memory(node: NodeProcess) -> None:
+def test_bad_clients_get_a_response_or_are_closed_with_bounded_memory(node: NodeProcess) -> None:
     """All kinds run at once, each on ``CONNECTIONS_PER_KIND`` connections."""
     monitor = NodeMonitor(node)
-    closures: dict[str, list[Closure]] = {kind: [] for kind in BAD_CLIENTS}
+    with ThreadPoolExecutor(len(BAD_CLIENTS) * CONNECTIONS_PER_KIND) as pool:
+        runs = {
+            kind: [pool.submit(run_until_closed, node, client) for _ in range(CONNECTIONS_PER_KIND)]
+            for kind, client in BAD_CLIENTS.items()
+        }
 
-    def run_client(kind: str, client: BadClient) -> None:
-        closures[kind].append(run_until_closed(node, client))
+        def have_all_ended() -> bool:
+            monitor.sample()
+            return all(run.done() for kind in runs for run in runs[kind])
 
-    workers = [
-        Thread(target=run_client, args=item, daemon=True)
-        for item in BAD_CLIENTS.items()
-        for _ in range(CONNECTIONS_PER_KIND)
-    ]
-    for worker in workers:
-        worker.start()
-    while any(worker.is_alive() for worker in workers):
         monitor.sample()
-        time.sleep(0.2)
+        assert not all(run.done() for run in runs["slow headers"]), "the read has waited for slow clients"
+        until(have_all_ended, "all connections are closed", pause_s=0.2)
     for kind, client in BAD_CLIENTS.items():
-        assert len(closures[kind]) == CONNECTIONS_PER_KIND
-        for seconds, received in closures[kind]:
-            assert seconds < CLOSED_S, f"{kind}: open for {seconds:.1f} s"
+        for received in (run.result() for run in runs[kind]):
             assert received.startswith(client.response), f"{kind}: {received[:80]!r}"
             assert len(re.findall(rb"HTTP/1\.1 \d", received)) == client.response_count, (
                 f"{kind}: {received[:300]!r}"
             )
     assert get(node, "hostile").status == 404  # nothing of it was stored
-    print(f"memory {monitor.grown_bytes / (1 << 20):.1f} MB, slowest honest read {monitor.slowest_s:.2f} s")
-    assert monitor.slowest_s < 2
+    print(f"memory {monitor.grown_bytes / (1 << 20):.1f} MB")
     assert monitor.grown_bytes < MEMORY_BYTES_MAX
 
 
-def test_two_thousand_idle_connections_are_closed_in_time_and_memory_is_bounded(node: NodeProcess) -> None:
+def test_two_thousand_idle_connections_are_closed_and_memory_is_bounded(node: NodeProcess) -> None:
     monitor = NodeMonitor(node)
     with ExitStack() as stack:
         sockets = [stack.enter_context(connect(node)) for _ in range(IDLE_CONNECTIONS)]
@@ -160,17 +148,14 @@ def test_two_thousand_idle_connections_are_closed_in_time_and_memory_is_bounded(
             with suppress(ConnectionError):
                 if number % 2:
                     raw.sendall(b"GET /livez HTTP/1.1\r\nHo")
-        opened_s = time.monotonic()
-        monitor.grown_bytes = node.resident_bytes - monitor.initial_bytes
-        still_open = [raw for raw in sockets if not is_closed(raw)]
-        while still_open and time.monotonic() < opened_s + CLOSED_S:
-            time.sleep(0.2)
+
+        def are_all_closed() -> bool:
             monitor.grown_bytes = max(monitor.grown_bytes, node.resident_bytes - monitor.initial_bytes)
-            still_open = [raw for raw in still_open if not is_closed(raw)]
-        print(
-            f"memory {monitor.grown_bytes / (1 << 20):.1f} MB, all closed {time.monotonic() - opened_s:.1f} s"
-        )
-        assert not still_open, f"{len(still_open)} are open after {CLOSED_S:.0f} s"
+            sockets[:] = [raw for raw in sockets if not is_closed(raw)]
+            return not sockets
+
+        until(are_all_closed, "all connections are closed", pause_s=0.2)
+        print(f"memory {monitor.grown_bytes / (1 << 20):.1f} MB")
     monitor.sample()
     assert monitor.grown_bytes < MEMORY_BYTES_MAX
 

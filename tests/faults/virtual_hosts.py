@@ -110,14 +110,15 @@ def converged(virtual_hosts: Sequence[Machine]) -> None:
     nodes = "both nodes" if len(virtual_hosts) == 2 else f"all {len(virtual_hosts)} nodes"
     expected = f"converged: {nodes} hold the same data"
     expected_of_release = f"converged: all {len(virtual_hosts)} nodes hold the same data"
+    check = ("check", "--members", str(len(virtual_hosts)), "--wait", "10")  # saves a process for each poll
     for machine in virtual_hosts:
 
         def agrees(machine: Machine = machine) -> bool:
             assert machine.process is not None
             assert machine.process.poll() is None, (machine.directory / "log").read_text()[-1_000:]
-            return not {expected, expected_of_release}.isdisjoint(machine.run("check").stdout.splitlines())
+            return not {expected, expected_of_release}.isdisjoint(machine.run(*check).stdout.splitlines())
 
-        until(agrees, expected, pause_s=0.3)  # each poll starts a process
+        until(agrees, expected)
 
 
 def _connect(

@@ -1,27 +1,25 @@
 """Backs up a running cluster of real processes, and restores one node or the entire cluster."""
 
 import shutil
-import subprocess
-import sys
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import ForkedNode
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
 
-def kvgossip(*argv: object) -> str:
-    """Run a command that succeeds, and return what it prints."""
-    command = [sys.executable, "-m", "kvgossip", *map(str, argv)]
-    process = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
-    assert process.returncode == 0, process.stderr
-    return process.stdout
+def kvgossip(*argv: object) -> None:
+    """Run a command that must succeed."""
+    assert main([str(word) for word in argv]) == ExitCode.OK
 
 
 def write(node: NodeProcess, key: str, value: str) -> None:
@@ -49,6 +47,13 @@ def restore(backup: Path, node: NodeProcess) -> None:
     kvgossip("restore", backup, "--into", node.data_dir)
     node.start()
     node.wait_ready(DEADLINE_S)
+
+
+def restore_alone(backup: Path, node: NodeProcess) -> None:
+    """Restore a node that will find no peer. It waits until they are all down, but not for its seeds."""
+    assert isinstance(node, ForkedNode)
+    node.constants["kvgossip.node.lifecycle.bootstrap.SOURCE_TIMEOUT_MS"] = 1_000
+    restore(backup, node)
 
 
 def write_and_back_up(cluster: LocalCluster) -> Path:
@@ -154,7 +159,7 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     for node in cluster.nodes:
         node.kill()
         shutil.rmtree(node.data_dir)
-    restore(backup, second)  # it need not be the node that made the backup
+    restore_alone(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
     first.start()
     first.wait_ready(DEADLINE_S)
@@ -189,7 +194,7 @@ def test_old_node_returning_after_a_full_restore_contributes_its_newer_state(
         shutil.rmtree(node.data_dir)
     if has_new_secret:
         (cluster.directory / "secret").write_text("the next secret of this cluster")
-    restore(backup, second)
+    restore_alone(backup, second)
     first.start()
     first.wait_ready(DEADLINE_S)
     wait_converged([first, second])

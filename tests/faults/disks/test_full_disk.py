@@ -16,6 +16,7 @@ from rocksdict import Rdict
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.node.commit_handler import RESTAGE_MS
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 from tests.cli.processes import command
@@ -112,9 +113,9 @@ def test_node_reports_a_full_disk_as_long_as_it_rejects_client_writes(
             until(lambda: load.acknowledged, "there is space")
             fill(disk / "filler", free_bytes(disk) - VALUES_BYTES_MIN + (40 << 20))
             until(lambda: len(load.rejected) > load.threads, "writes are rejected")
-            end_s = time.monotonic() + 4  # the node writes its own records again each second
-            while time.monotonic() < end_s:
+            for _ in range(30):  # spans three of the node's attempts to write its own records again
                 check_reports_full(node)
+                time.sleep(RESTAGE_MS / 10_000)
             (disk / "filler").unlink()
         assert {response.problem for response in load.rejected} == {"disk-full"}
         check_writes_survive(node, load.acknowledged)

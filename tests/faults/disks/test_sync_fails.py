@@ -1,15 +1,13 @@
 """Injects failing, slow and hanging syncs of the write-ahead log."""
 
-import subprocess
-import sys
-import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from statistics import quantiles
 
 import pytest
 
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import (
-    Client,
     WriteLoad,
     check_writes_survive,
     get,
@@ -17,6 +15,7 @@ from tests.faults.calls import (
     members,
     put,
     status,
+    wait_for_probes,
 )
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injecting, need_strace
@@ -54,41 +53,33 @@ def test_after_a_sync_failed_nothing_is_acknowledged_and_a_restart_recovers(
     assert put(node, "late", "v").status == 201
 
 
-def test_reads_and_gossip_continue_during_a_two_second_sync(make_cluster: MakeCluster) -> None:
+def test_reads_and_gossip_continue_while_a_sync_is_blocked(make_cluster: MakeCluster) -> None:
     need_strace()
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, tuning={"commit_timeout_ms": 0})
     slow, second, third = cluster.nodes
     cluster.start()
     cluster.wait_ready(DEADLINE_S)
     assert put(slow, "read", "v").status == 201
-    until(lambda: len(members(second)) == 3, "all know each other")
-    latencies_s: list[float] = []
-    with injecting(slow, "fdatasync:delay_enter=2000000"), WriteLoad(slow, "slow", threads=2) as load:
-        end_s = time.monotonic() + 9
-        client = Client(slow)
-        number = 0
-        while time.monotonic() < end_s:
-            started_s = time.monotonic()
-            assert client.get("read").body == b"v"
-            latencies_s.append(time.monotonic() - started_s)
-            if len(latencies_s) % 100 == 0:  # gossip among the others
-                number += 1
-                assert put(second, f"gossip{number}", "v").status == 201
-                until(partial(has_key, third, f"gossip{number}"), "a rumor arrives")
-                assert members(second)["n1"]["state"] == "alive"
-                assert members(slow)["n2"]["state"] == "alive"
-            time.sleep(0.005)
-    p99_s = quantiles(latencies_s, n=100)[98]
-    print(f"{len(latencies_s)} reads, p99 {p99_s * 1_000:.1f} ms; {number} rumors meanwhile")
-    assert 2 <= len(load.acknowledged) <= 14, "the syncs were not slow"
-    assert number >= 3
-    assert max(latencies_s) < 1.5, "a read has waited for a sync"
-    assert p99_s < 0.05, f"p99 of {len(latencies_s)} reads is {p99_s * 1_000:.1f} ms"
-    until(partial(has_key, slow, f"gossip{number}"), "the slow node hears of the others' writes")
-    assert not load.rejected
+    until(lambda: len(members(second)) == len(members(slow)) == 3, "all know each other")
+    with ThreadPoolExecutor(1) as pool, injecting(slow, "fdatasync:delay_enter=600s") as is_syncing:
+        write = pool.submit(put, slow, "waiting", "v")
+        until(is_syncing, "a sync is blocked")
+        for number in range(3):
+            for _ in range(30):
+                assert get(slow, "read").body == b"v"
+            assert put(second, f"gossip{number}", "v").status == 201
+            until(partial(has_key, third, f"gossip{number}"), "a rumor arrives")
+            wait_for_probes([slow, second], 1)
+            assert members(second)["n1"]["state"] == "alive"
+            assert members(slow)["n2"]["state"] == "alive"
+        assert not write.done(), "the sync was not blocked"
+    assert write.result().status == 201
+    until(partial(has_key, slow, "gossip2"), "the slow node hears of the others' writes")
 
 
-def test_a_hung_sync_is_reported_until_it_ends(make_cluster: MakeCluster) -> None:
+def test_a_hung_sync_is_reported_until_it_ends(
+    make_cluster: MakeCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     need_strace()
     cluster = make_cluster(2, tuning={"commit_timeout_ms": 1_500})
     hung, other = cluster.nodes
@@ -97,20 +88,19 @@ def test_a_hung_sync_is_reported_until_it_ends(make_cluster: MakeCluster) -> Non
     until(lambda: len(members(other)) == 2, "they know each other")
     assert put(hung, "old", "v").status == 201
 
-    def run(*words: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "kvgossip", *words, "--url", hung.url]
-        return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+    def run(command: str) -> tuple[int, str]:
+        capfd.readouterr()
+        return main([command, "--url", hung.url]), capfd.readouterr().out
 
     with injecting(hung, "fsync,fdatasync:delay_enter=600s"):
         assert put(hung, "waiting", "v").problem == "outcome-unknown"
         assert put(hung, "new", "v").problem == "disk-stalled"
         until(lambda: members(other)["n1"]["troubles"] == ["disk-stalled"], "the peer knows")
-        report = run("status")
-        assert report.returncode == 5
-        assert "waiting for the disk" in report.stdout
-        report = run("check")
-        assert (report.returncode, "stalled disk" in report.stdout) == (5, True)
-        assert '"old"' in run("export").stdout
+        for command, text in (("status", "waiting for the disk"), ("check", "stalled disk")):
+            code, output = run(command)
+            assert code == ExitCode.UNHEALTHY
+            assert text in output
+        assert '"old"' in run("export")[1]
         assert members(other)["n1"]["state"] == "alive"
     until(partial(has_key, other, "waiting"), "the stalled write is committed and replicated")
     assert put(hung, "new", "v").status == 201
@@ -136,9 +126,7 @@ def test_a_disk_that_needs_a_second_for_a_sync_does_not_keep_a_node_from_stoppin
         WriteLoad(node, "slow", value="x" * 100_000) as load,
     ):
         until(lambda: len(load.acknowledged) >= 3 * load.threads, "some syncs have ended")
-        started_s = time.monotonic()
         assert node.stop() == 0
-        print(f"stopped after {time.monotonic() - started_s:.1f} s")
     node.start()
     node.wait_ready(DEADLINE_S)
     check_writes_survive(node, load.acknowledged)

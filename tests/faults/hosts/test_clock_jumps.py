@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Response, call, converged, get, has_key, put, status
+from tests.faults.calls import Response, call, converged, get, has_key, put, status, wait_for_probes
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.waiting import DEADLINE_S, until
 
@@ -151,8 +151,7 @@ def test_clock_jump_is_corrected_immediately(make_cluster: MakeCluster, tmp_path
     cluster.start()
     cluster.wait_ready(DEADLINE_S)
     until(lambda: peer_clock_count(skewed) == 2, "it has heard the clocks of both others")
-    probed = status(skewed)["counters"]["probes_sent"]
-    until(lambda: status(skewed)["counters"]["probes_sent"] > probed + 1, "it has voted since")
+    wait_for_probes([skewed], 2)  # it has voted since
     assert call(writer, "PUT", "/v1/kv/session?ttl=120", b"live").status == 201
     until(lambda: has_key(skewed, "session"), "the value has come")
     offset.write_text("+10m")

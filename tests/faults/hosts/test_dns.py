@@ -20,7 +20,7 @@ def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
         host, port = first.peer.split(":")
         dead = [f"dead{number}.test:7701" for number in range(4)]
         second.command += ["--seeds", ",".join([*dead, f"first.test:{port}"])]
-        with name_server(net, {"first.test": host}):
+        with name_server(net, {"first.test": host}, is_patient=True):
             first.start()
             first.wait_ready(DEADLINE_S)
             with WriteLoad(first, "names", 2, pause_s=0.005) as load:
@@ -28,6 +28,7 @@ def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
                 second.wait_ready(DEADLINE_S)
                 until(lambda: len(members(second)) == 2, "it has joined by the last seed")
                 assert second.stop() == 0
+                assert "stop-hung" not in second.log.read_text()
                 second.start()
                 second.wait_ready(DEADLINE_S)
             until(lambda: len(members(second)) == 2 and converged(cluster.nodes), "both hold the same")

@@ -6,16 +6,25 @@ from functools import partial
 
 import pytest
 
-from tests.faults.calls import WriteLoad, check_writes_survive, converged, members, put, status
+from kvgossip.cli.local_cluster import NodeProcess
+from tests.faults.calls import (
+    WriteLoad,
+    check_writes_survive,
+    converged,
+    members,
+    probes_sent,
+    put,
+    status,
+    wait_for_probes,
+)
 from tests.faults.conftest import MakeCluster
 from tests.faults.namespaces import network
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
-FROZEN_S = 20.0
-PARTITION_S = 15.0
-STARVED_S = 12.0
+STARVED_PROBES = 6
+"""A node stays starved until a peer has sent this many probes, half of them to it."""
 
 
 def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: MakeCluster) -> None:
@@ -28,13 +37,13 @@ def test_frozen_node_is_detected_recovers_and_suspects_no_peer(make_cluster: Mak
     assert put(frozen, "k", "v").status == 201
     frozen.process.send_signal(signal.SIGSTOP)
     try:
-        stopped_s = time.monotonic()
         with (
             WriteLoad(first, "first", 2, pause_s=0.01) as load_a,
             WriteLoad(second, "second", 2, pause_s=0.01) as load_b,
         ):
-            until(lambda: members(first)["n3"]["state"] != "alive", "the others notice")
-            time.sleep(max(0.0, stopped_s + FROZEN_S - time.monotonic()))
+            until(lambda: are_down([frozen], seen_by=[first, second]), "the others declare it down")
+            until(lambda: all_acknowledged([load_a, load_b], 100), "they take writes")
+            wait_for_probes([first, second], 2)
             assert members(first)["n2"]["state"] == "alive"
     finally:
         frozen.process.send_signal(signal.SIGCONT)
@@ -57,16 +66,19 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
         until(lambda: all(len(members(node)) == 5 for node in cluster.nodes), "all know each other")
         left, right = cluster.nodes[0], cluster.nodes[4]
         net.partition([1, 2])
-        partitioned_s = time.monotonic()
         with (
             WriteLoad(left, "near", 2, pause_s=0.02) as load_a,
             WriteLoad(right, "far", 2, pause_s=0.02) as load_b,
         ):
-            time.sleep(max(0.0, partitioned_s + PARTITION_S - time.monotonic()))
+            near, far = cluster.nodes[:2], cluster.nodes[2:]
+            until(
+                lambda: are_down(near, seen_by=far) and are_down(far, seen_by=near),
+                "each side declares the other down",
+            )
+            until(lambda: all_acknowledged([load_a, load_b], 100), "both sides take writes")
         assert status(left)["root"] != status(right)["root"]
         assert not load_a.rejected + load_b.rejected
         assert not load_a.unanswered + load_b.unanswered
-        assert min(len(load_a.acknowledged), len(load_b.acknowledged)) > 100
         assert net.dropped_packets() > 0, "the packet filter dropped nothing"
         net.heal()
         until(lambda: converged(cluster.nodes), "all agree after the heal")
@@ -96,6 +108,10 @@ def test_all_nodes_killed_at_once_come_back_with_everything(make_cluster: MakeCl
             check_writes_survive(node, acknowledged)
 
 
+def are_down(nodes: list[NodeProcess], *, seen_by: list[NodeProcess]) -> bool:
+    return all(table[node.name]["state"] == "down" for table in map(members, seen_by) for node in nodes)
+
+
 def all_acknowledged(loads: list[WriteLoad], count: int) -> bool:
     return all(len(load.acknowledged) > count for load in loads)
 
@@ -109,18 +125,23 @@ def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     cluster.start()
     cluster.wait_ready(DEADLINE_S)
     until(lambda: all(len(members(node)) == 3 for node in cluster.nodes), "all know each other")
-    stop_s = time.monotonic() + STARVED_S
-    used_s = starved.cpu_seconds
-    with WriteLoad(first, "first", 2, pause_s=0.01) as load_a, WriteLoad(starved, "starved", 2) as load_b:
-        while time.monotonic() < stop_s:
-            starved.process.send_signal(signal.SIGSTOP)
+    last_probe = probes_sent(first) + STARVED_PROBES
+
+    def starve_once() -> bool:
+        starved.process.send_signal(signal.SIGSTOP)
+        try:
             time.sleep(0.18)
+            return probes_sent(first) >= last_probe and bool(load_b.acknowledged)
+        finally:
             starved.process.send_signal(signal.SIGCONT)
             time.sleep(0.02)
+
+    started_s, used_s = time.monotonic(), starved.cpu_seconds
+    with WriteLoad(first, "first", 2, pause_s=0.01) as load_a, WriteLoad(starved, "starved", 2) as load_b:
+        until(starve_once, "it has been probed, and takes writes", pause_s=0.0)
+        cpu_share = (starved.cpu_seconds - used_s) / (time.monotonic() - started_s)
         assert members(first)["n2"]["state"] == "alive"
-    used_s = starved.cpu_seconds - used_s
-    assert used_s < STARVED_S / 4, f"it was not starved: {used_s:.1f} s of processor time"
-    assert load_b.acknowledged, "it takes no writes"
+    assert cpu_share < 0.25, f"it was not starved: it had {cpu_share:.0%} of a processor"
     assert not load_a.rejected + load_b.rejected
     assert not load_a.unanswered + load_b.unanswered
     states = {name: member["state"] for name, member in members(starved).items()}
@@ -129,4 +150,3 @@ def test_cpu_starved_node_serves_suspects_no_peer_and_converges(
     until(lambda: members(second)["n3"]["state"] == "alive", "it is alive")
     for node in cluster.nodes:
         check_writes_survive(node, load_a.acknowledged | load_b.acknowledged)
-    print(f"{len(load_b.acknowledged)} writes in {STARVED_S:.0f} s with {used_s:.1f} s of processor time")

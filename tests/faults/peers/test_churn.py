@@ -1,69 +1,54 @@
 """Replaces real nodes in turn, gracefully and by crashes, without operator intervention."""
 
 import json
-import multiprocessing
-import os
-import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
-from kvgossip.cli.main import main
 from tests.faults.calls import call, converged, members, put, status
+from tests.faults.forked_nodes import PROGRAM, ForkedNode
 from tests.waiting import DEADLINE_S, until
 
 NODE_COUNT = 4
 CRASH_EVERY = 10
-TUNING = {"KVGOSSIP_TUNING_FRONTIER_INTERVAL_MS": "1200", "KVGOSSIP_FORGET_AFTER": "5s"}
+TUNING = {"frontier_interval_ms": 1_200}
 EXPECTED_WARNINGS = {"data-not-kept", "secret-is-default", "loop-stalled"}
 """The nodes have neither a directory nor a secret, and the machine may be busy."""
 
 
-def serve(node: NodeProcess) -> None:
-    with node.log.open("ab") as log:
-        os.dup2(log.fileno(), 1)
-        os.dup2(log.fileno(), 2)
-    os.environ.update(TUNING)
-    sys.exit(main(node.command))
-
-
 class Fleet:
-    """Starts nodes from a fork server, because imports would otherwise dominate the test's time."""
+    """The nodes of a cluster whose members keep changing."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._context = multiprocessing.get_context("forkserver")
-        self._context.set_forkserver_preload([__name__, "kvgossip.api.server", "kvgossip.runtime.node"])
-        self.processes: dict[str, Any] = {}
+        self.started: list[NodeProcess] = []
         self.running: list[NodeProcess] = []
         self.crashed: list[NodeProcess] = []
 
     def add(self) -> NodeProcess:
-        name, (api, peer) = f"n{len(self.processes)}", free_addresses(2)
+        name, (api, peer) = f"n{len(self.started)}", free_addresses(2)
         seeds = ["--seeds", ",".join(node.peer for node in self.running[-2:])] if self.running else []
-        command = ["serve", "--node", name, "--listen", api, "--peer-listen", peer, *seeds]
-        node = NodeProcess(name, api, peer, self._directory, self._directory / f"{name}.log", command)
-        self.processes[name] = self._context.Process(target=serve, args=(node,))
-        self.processes[name].start()
+        command = [*PROGRAM, "serve", "--node", name, "--listen", api, "--peer-listen", peer, *seeds]
+        command += ["--forget-after", "5s"]
+        log = self._directory / f"{name}.log"
+        node = ForkedNode(name, api, peer, self._directory, log, command, tuning=TUNING)
+        node.start()
+        self.started.append(node)
         self.running.append(node)
-        until(lambda: is_ready(node), f"{name} is ready")
+        node.wait_ready(DEADLINE_S)
         until(lambda: self._all_know(node), f"all know {name}")
         return node
 
     def remove_oldest(self, *, crashes: bool) -> None:
         node = self.running.pop(0)
-        process = self.processes[node.name]
         if crashes:
             self.crashed.append(node)
-            process.kill()
+            node.kill()
         else:
-            process.terminate()
-        process.join(DEADLINE_S)
-        assert crashes or process.exitcode == 0
+            assert node.stop() == 0
 
     def unforgotten_crashes(self) -> int:
         return len(members(self.running[-1]).keys() & {node.name for node in self.crashed})
@@ -78,19 +63,12 @@ class Fleet:
         return all(node.name in members(other) for other in self.running)
 
 
-def is_ready(node: NodeProcess) -> bool:
-    with suppress(OSError):
-        return call(node, "GET", "/readyz").status == 200
-    return False
-
-
 @pytest.fixture
 def fleet(tmp_path: Path) -> Iterator[Fleet]:
     fleet = Fleet(tmp_path)
     yield fleet
-    for process in fleet.processes.values():
-        process.kill()
-        process.join()
+    for node in fleet.started:
+        node.kill()
 
 
 @pytest.mark.parametrize(

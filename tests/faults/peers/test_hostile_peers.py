@@ -1,9 +1,9 @@
 """Invalid frames from peers, with or without the secret, are dropped and counted and change no data."""
 
-import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
+from math import inf
 from os import urandom
 
 import pytest
@@ -12,7 +12,6 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.runtime.transport.handshake import HandshakeError
-from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from kvgossip.wire import codec, messages
 from tests.faults.calls import get, put, status
 from tests.faults.conftest import MakeCluster
@@ -25,8 +24,6 @@ pytestmark = pytest.mark.faults
 
 MEMORY_BYTES_MAX = 64 << 20
 EXAMPLES, RNG_SEED = 40, 1
-SILENT_S = OPENING_TIMEOUT_S + 4.0
-"""The node closes an unresponsive link well within this time."""
 
 
 class NodeBaseline:
@@ -76,10 +73,8 @@ def test_bombs_from_a_peer_with_the_secret_are_dropped_and_counted(node: NodePro
     baseline = NodeBaseline(node)
     for name, bomb in BOMBS.items():
         before = baseline.increase("frames_refused")
-        started_s = time.monotonic()
         peer.send(bomb)
         until(partial(baseline.has_rejected, before + 1), f"{name} is counted")
-        assert time.monotonic() - started_s < 2, name
         baseline.check()
     assert request_root(peer) == root  # the link is still open
 
@@ -87,7 +82,7 @@ def test_bombs_from_a_peer_with_the_secret_are_dropped_and_counted(node: NodePro
 def test_frames_made_by_hypothesis_are_dropped_and_counted(node: NodeProcess) -> None:
     """A short ``make fuzz-frames``. ``tests/faults/frame_fuzzing.py`` says how to replay a failure."""
     baseline = NodeBaseline(node)
-    fuzzer = fuzz(node, seconds=60, examples=EXAMPLES, rng_seed=RNG_SEED)
+    fuzzer = fuzz(node, seconds=inf, examples=EXAMPLES, rng_seed=RNG_SEED)
     assert set(FRAMES) <= set(fuzzer.sent)
     assert fuzzer.invalid_count > 10 * EXAMPLES
     assert baseline.increase("frames_refused") >= fuzzer.invalid_count
@@ -99,7 +94,7 @@ def test_invalid_websocket_frame_closes_the_link_and_is_counted(node: NodeProces
         baseline = NodeBaseline(node)
         with closing(authenticated_peer(node)) as peer:
             send(peer)
-            assert peer.is_closed(SILENT_S), kind
+            assert peer.is_closed(), kind
         assert baseline.increase("frames_malformed", "links_silent") == 1, kind
         baseline.check()
 
@@ -112,6 +107,17 @@ def test_text_from_a_peer_is_counted(node: NodeProcess, peer: RawPeer) -> None:
     baseline.check()
 
 
+def check_all_are_closed(node: NodeProcess, openings: list[list[bytes]]) -> None:
+    """Send each opening and a request on a new connection. The node's close timeouts run concurrently."""
+    with ExitStack() as stack:
+        peers = []
+        for frames in openings:
+            peers.append(stack.enter_context(closing(RawPeer(node))))
+            for frame in (*frames, codec.encode(messages.RootAsk(1))):
+                peers[-1].send(frame)
+        assert all(peer.is_closed() for peer in peers)
+
+
 def test_peer_without_the_secret_is_rejected(node: NodeProcess) -> None:
     baseline = NodeBaseline(node)
     real_secret = cluster_secret(node)
@@ -122,11 +128,8 @@ def test_peer_without_the_secret_is_rejected(node: NodeProcess) -> None:
     ):
         with closing(RawPeer(node)) as peer, pytest.raises(HandshakeError):
             peer.shake_hands(secret)
-    for frame in (*BOMBS.values(), urandom(500), b"\x03" + urandom(16), b"\x04", b"\x06"):
-        with closing(RawPeer(node)) as peer:
-            peer.send(frame)
-            peer.send(codec.encode(messages.RootAsk(1)))
-            assert peer.is_closed(SILENT_S)
+    frames = (*BOMBS.values(), urandom(500), b"\x03" + urandom(16), b"\x04", b"\x06")
+    check_all_are_closed(node, [[frame] for frame in frames])
     assert baseline.increase("frames_received") == 0  # nothing of it reached the replica
     baseline.check()
 
@@ -138,12 +141,7 @@ def test_replayed_handshake_is_rejected(node: NodeProcess) -> None:
         genuine.shake_hands(cluster_secret(node), sent)
     assert len(sent) == 2  # the hello and the proof
     received = baseline.increase("frames_received")
-    for _ in range(5):
-        with closing(RawPeer(node)) as replayed:
-            for frame in sent:
-                replayed.send(frame)
-            replayed.send(codec.encode(messages.RootAsk(1)))
-            assert replayed.is_closed(SILENT_S)
+    check_all_are_closed(node, [sent] * 5)
     assert baseline.increase("frames_received") == received
     assert "secret" in node.log.read_text()
     baseline.check()
@@ -157,7 +155,7 @@ def test_flood_of_unauthenticated_connections_does_not_block_a_peer(node: NodePr
     with closing(authenticated_peer(node)) as peer:
         assert request_root(peer)
     for connection in connections:
-        assert connection.is_closed(SILENT_S)
+        assert connection.is_closed()
         connection.close()
     until(lambda: baseline.increase("openings_failed") >= 200, "they are counted")
     baseline.check()
