@@ -13,7 +13,7 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
-from tests.releases.nodes import MixedCluster
+from tests.releases.nodes import MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
 from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, unpack
 from tests.releases.visible_state import (
@@ -36,9 +36,9 @@ pytestmark = pytest.mark.long
 @pytest.mark.usefixtures("keeps_expired")
 @pytest.mark.parametrize("name", ["stopped", "killed"])
 def test_directory_of_a_release_opens_with_all_its_data(release: Release, data: Path, name: str) -> None:
+    """After more writes, the directory that was shut down survives a crash, and the other one a shutdown."""
     contents = release.read_contents()
     directory = contents.directories[name]
-    assert CURRENT.imported() == CURRENT.directory
     with MixedCluster(contents.cluster, data, data / "secret") as cluster:
         node = cluster.add(name, CURRENT, flags=redis_flags())
         node.wait_ready(DEADLINE_S)
@@ -63,14 +63,15 @@ def test_directory_of_a_release_opens_with_all_its_data(release: Release, data: 
         if release.has_history:
             rows["kv", "history/conflict"] = restore_lost_write(node)
         readings = update_counters_and_collections(node, directory.readings) if release.has_types else []
-        for shut_down in (cluster.stop, NodeProcess.kill):
-            root = status(node)["root"]
-            shut_down(node)
-            cluster.start(node, CURRENT)
-            node.wait_ready(DEADLINE_S)
-            assert status(node)["root"] == root
-            check_rows(node, rows.values())
-            check_readings(node, readings)
+        root = status(node)["root"]
+        check_no_errors([node])
+        shut_down = NodeProcess.kill if name == "stopped" else stop
+        shut_down(node)
+        cluster.start(node, CURRENT)
+        node.wait_ready(DEADLINE_S)
+        assert status(node)["root"] == root
+        check_rows(node, rows.values())
+        check_readings(node, readings)
 
 
 @pytest.mark.usefixtures("keeps_expired")

@@ -1,5 +1,7 @@
 """Nodes older than 0.3.0 are rejected. Both sides log the reason and keep their data."""
 
+from contextlib import ExitStack
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -20,31 +22,38 @@ def rejection_lines(node: NodeProcess, event: str = "peer-refused") -> list[str]
     return [line for line in lines if RELEASE_IS_OUTDATED in line and f'"{event}"' in line]
 
 
-@pytest.mark.parametrize("dials", ["old", "new"])
 @pytest.mark.parametrize("old", [FIRST, SECOND], ids=lambda release: release.name)
 def test_old_and_current_nodes_reject_each_other_and_keep_serving(
-    old: Release, shared: Path, tmp_path: Path, dials: str
+    old: Release, shared: Path, tmp_path: Path
 ) -> None:
+    """Each version dials in one of two pairs, which run together because a retry takes seconds."""
     codes = {"old": old.build(shared), "new": CURRENT}
     (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("refused", tmp_path, tmp_path / "secret") as cluster:
-        first = "new" if dials == "old" else "old"
-        nodes = {name: cluster.add(name, codes[name]) for name in (first, dials)}
-        for node in nodes.values():
+    with ExitStack() as stack:
+        pairs = {}
+        for first, dials in permutations(codes):
+            (tmp_path / dials).mkdir()
+            cluster = stack.enter_context(MixedCluster("refused", tmp_path / dials, tmp_path / "secret"))
+            pairs[dials] = {name: cluster.add(name, codes[name]) for name in (first, dials)}
+        everyone = [node for nodes in pairs.values() for node in nodes.values()]
+        for node in everyone:
             node.wait_ready(DEADLINE_S)
-        until(lambda: all(rejection_lines(node) for node in nodes.values()), "both logs have the reason")
-        counter = "dials" if dials == "new" else "openings_failed"
-        attempts = status(nodes["new"])["counters"][counter]
-        until(lambda: status(nodes["new"])["counters"][counter] > attempts + 1, "it is tried again")
-        assert (
-            len(rejection_lines(nodes["new"])) == len(rejection_lines(nodes["new"], "release-refused")) == 1
-        )
+        until(lambda: all(map(rejection_lines, everyone)), "all logs have the reason")
 
-        for name, node in nodes.items():
-            assert call(node, "PUT", "/v1/kv/own", name.encode()).status == 201
-            assert alive(node).keys() == {name}
-        for name, node in nodes.items():
-            assert call(node, "GET", "/v1/kv/own").body == name.encode()
+        def attempts(dials: str) -> int:
+            return status(pairs[dials]["new"])["counters"]["dials" if dials == "new" else "openings_failed"]
+
+        before = {dials: attempts(dials) for dials in pairs}
+        until(lambda: all(attempts(dials) > before[dials] + 1 for dials in pairs), "it is tried again")
+        for nodes in pairs.values():
+            new = nodes["new"]
+            assert len(rejection_lines(new)) == len(rejection_lines(new, "release-refused")) == 1
+
+        for node in everyone:
+            assert call(node, "PUT", "/v1/kv/own", node.name.encode()).status == 201
+            assert alive(node).keys() == {node.name}
+        for node in everyone:
+            assert call(node, "GET", "/v1/kv/own").body == node.name.encode()
 
 
 def test_leftover_0_2_0_member_does_not_harm_a_current_node(shared: Path, tmp_path: Path) -> None:

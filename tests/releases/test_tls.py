@@ -44,20 +44,7 @@ def test_a_secret_alone_is_enough_beside_a_release_that_has_a_certificate(
 
 
 @pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_secret_alone_encrypts_the_link_to_a_release(
-    released: Code, tmp_path: Path, is_old_first: bool
-) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    codes = (released, CURRENT)
-    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        for name, code in zip("ab", codes if is_old_first else reversed(codes), strict=True):
-            cluster.add(name, code)
-        cluster.wait_converged()
-        assert [status(node)["unencrypted_links"] for node in cluster.nodes] == [[], []]
-
-
-@pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_link_with_a_release_is_compressed_unless_that_is_0_3_0(
+def test_a_link_with_a_release_is_encrypted_by_the_secret_alone_and_compressed_after_0_3_0(
     compatible: Release, released: Code, tmp_path: Path, is_old_first: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
@@ -69,6 +56,7 @@ def test_a_link_with_a_release_is_compressed_unless_that_is_0_3_0(
             for name, code, flags in (nodes if is_old_first else reversed(nodes))
         }
         cluster.wait_converged()
+        assert [status(node)["unencrypted_links"] for node in cluster.nodes] == [[], []]
         for name, node in added.items():
             assert put(node, name, "compressible " * 1_000).status < 300
         cluster.wait_converged()
