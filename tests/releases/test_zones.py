@@ -29,6 +29,7 @@ def test_writes_of_either_version_reach_every_zone(
 ) -> None:
     """A name gives the zone and the version of a node. Addresses ascend, as they rank possible gateways."""
     monkeypatch.setenv(f"{TUNING_PREFIX}EXCHANGE_INTERVAL_MS", "2000")
+    monkeypatch.setenv(f"{TUNING_PREFIX}PROBE_INTERVAL_MS", "500")
     (tmp_path / "secret").write_text("a secret for this test")
     codes = {"old": WITHOUT_GATEWAYS.build(shared), "new": CURRENT}
     with MixedCluster("zones", tmp_path, tmp_path / "secret") as cluster:
