@@ -23,8 +23,6 @@ from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
 from tests.waiting import DEADLINE_S
 
-TIMEOUT_S = DEADLINE_S
-
 T = TypeVar("T")
 
 TRANSPORT_HEADERS = {"connection", "content-length", "content-type", "keep-alive", "transfer-encoding"}
@@ -100,9 +98,9 @@ class RunningServer:
 
         return self.in_loop(connect)
 
-    def send_raw(self, data: bytes, *, timeout_s: float = DEADLINE_S) -> bytes:
+    def send_raw(self, data: bytes) -> bytes:
         """Send raw bytes, and return all output until the node closes the connection."""
-        with socket.create_connection(("127.0.0.1", self.port), timeout=timeout_s) as sock:
+        with socket.create_connection(("127.0.0.1", self.port), timeout=DEADLINE_S) as sock:
             sock.sendall(data)
             return read_to_end(sock)
 

@@ -1,15 +1,27 @@
 """``/v1/cluster/aggregate`` on a single node, and its parameter validation."""
 
+from collections.abc import Iterator
+
 import pytest
 
 from kvgossip.cli.data import aggregate
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.config import Tuning
 from kvgossip.model.aggregate import METRICS
-from tests.api.server import RunningServer
+from kvgossip.protocol.aggregation import epochs
+from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 
 PATH = "/v1/cluster/aggregate"
+
+
+@pytest.fixture(scope="module")
+def server(request_path_mode: None) -> Iterator[RunningServer]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(epochs, "START_DELAY_MS", 50)
+        with serving(memory_node(tuning=Tuning(aggregate_interval_ms=3_600_000))) as server:
+            yield server
 
 
 def wait_for_first_epoch(server: RunningServer) -> None:
