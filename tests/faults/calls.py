@@ -1,9 +1,8 @@
 """HTTP helpers for the fault tests, and a write load that records which writes were acknowledged."""
 
 import json
-import time
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 from threading import Event, Thread
@@ -11,8 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests import waiting
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 ACKNOWLEDGED = (201, 204)
 
@@ -113,17 +111,6 @@ def _json(node: NodeProcess, target: str) -> Any:
         client.close()
 
 
-def until(
-    condition: Callable[[], object], description: str, timeout_s: float = 20.0, *, pause_s: float = 0.05
-) -> float:
-    """Wait until ``condition()`` is true, and return the elapsed seconds."""
-    started_s = time.monotonic()
-    while not condition():
-        assert time.monotonic() < started_s + timeout_s, f"after {timeout_s:.0f} s still not: {description}"
-        time.sleep(pause_s)
-    return time.monotonic() - started_s
-
-
 def converged(nodes: Iterable[NodeProcess]) -> bool:
     """True if all nodes report the same root, and clocks without holes."""
     reports = [status(node) for node in nodes]
@@ -139,7 +126,7 @@ def probes_sent(node: NodeProcess) -> int:
 def wait_for_probes(nodes: Iterable[NodeProcess], count: int) -> None:
     """Wait until the failure detector of each node has sent ``count`` more probes."""
     targets = [(node, probes_sent(node) + count) for node in nodes]
-    waiting.until(lambda: all(probes_sent(node) >= target for node, target in targets), "more probes")
+    until(lambda: all(probes_sent(node) >= target for node, target in targets), "more probes")
 
 
 def check_writes_survive(node: NodeProcess, acknowledged: dict[str, str]) -> None:

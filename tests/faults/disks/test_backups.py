@@ -159,6 +159,9 @@ def test_a_cluster_that_lost_all_nodes_starts_from_a_backup(make_cluster: MakeCl
     for node in cluster.nodes:
         node.kill()
         shutil.rmtree(node.data_dir)
+    for node in (first, second):
+        assert isinstance(node, ForkedNode)
+        node.constants["kvgossip.protocol.swim.membership.FORGET_AFTER_PROBES"] = 3  # default: 30
     restore_alone(backup, second)  # it need not be the node that made the backup
     assert get(second, "kept").body == b"old"
     first.start()
