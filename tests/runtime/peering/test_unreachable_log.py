@@ -119,6 +119,7 @@ def test_the_warning_about_a_live_member_with_a_host_name_waits_for_the_dns_cach
     assert [event.name for event in events] == [WARNING]
 
 
+@pytest.mark.usefixtures("quick_redial")
 def test_a_node_that_left_causes_no_warning() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -171,6 +171,7 @@ def test_closed_port_fails_without_a_timeout_and_is_redialed(monkeypatch: pytest
     run(main())
 
 
+@pytest.mark.usefixtures("quick_redial")
 def test_port_that_was_never_open_gets_the_loopback_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first node of a cluster may have started without seeds, and so listens only on loopback."""
     monkeypatch.setattr(connector, "is_loopback_address", lambda address: False)
