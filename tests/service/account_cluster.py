@@ -27,6 +27,11 @@ class AccountCluster(ExitStack):
         self._running: dict[str, ExitStack] = {}
         (directory / "secret").write_text("x" * 32)
 
+    def __exit__(self, *details) -> bool:
+        # A node that cannot hand over its writes would wait for seconds, and no test looks at it any more.
+        with patch("kvgossip.runtime.graceful_leave.LEAVE_TIMEOUT_MS", 0):
+            return super().__exit__(*details)
+
     def file(self, name: str, *, replicates: bool = False, **more: list[str]) -> Path:
         path = write_accounts(self.directory / f"{name}.accounts", **{**ACCOUNTS, **more})
         path.write_text(path.read_text() + "replicate\n" * replicates)

@@ -188,9 +188,7 @@ def test_a_read_right_after_any_change_returns_that_change():
                 read = node_a.call("GET", path, headers={"Kv-Session": token} if writer is other else {})
                 assert (read.status, read.body, "kv-expires" in read.headers)[: len(expected)] == expected
 
-        until(
-            lambda: node_a.node.replica.get(b"\1k") is None or not warm(node_a, path), "it is collected", 60
-        )
+        until(lambda: node_a.node.replica.get(b"\1k") is None or not warm(node_a, path), "it is collected")
         assert "kv-deleted" not in node_a.get(path).headers  # the tombstone was garbage-collected
 
         assert node_a.call("POST", "/v1/faults", b'{"drop_to": ["b"], "drop_from": ["b"]}').status == 200

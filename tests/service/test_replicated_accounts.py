@@ -153,7 +153,7 @@ def test_a_removal_names_the_members_that_may_not_enforce_it(cluster: AccountClu
     assert remove(0.05) == (202, {"n1": "is down", "n2": "has left"})
 
     call(first, "DELETE", "/v1/faults")
-    until(lambda: remove(1) == (202, {"n2": "has left"}), "the partition has healed")
+    until(lambda: remove(0.2) == (202, {"n2": "has left"}), "the partition has healed")
     assert login_statuses("app", partitioned) == [401]
 
 

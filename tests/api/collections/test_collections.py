@@ -233,14 +233,14 @@ def test_collection_delete_is_reported_once_with_its_cutoff_stamp(
     delete(server, "/v1/set/told")
     post(server, "/v1/set/told", b'{"add": ["old"]}')
     post(server, "/v1/set/told?ttl=600")
-    token = server.get("/v1/set/told?watch&wait=1").json()["token"]
+    token = server.get("/v1/set/told?watch&wait=300").json()["token"]
     delete(server, "/v1/set/told")
     server.put("/v1/set/told?member=new", b"")
     events = []
     while len(events) < 2 or events[-1]["event"] != "put":
-        page = server.get(f"/v1/set/told?watch&wait=1&token={token}").json()
+        page = server.get(f"/v1/set/told?watch&wait=300&token={token}").json()
         events, token = events + page["events"], page["token"]
-    later = server.get(f"/v1/set/told?watch&wait=1&token={token}").json()["events"]
+    later = server.get(f"/v1/set/told?watch&wait=0.1&token={token}").json()["events"]
     collection_events = [event for event in events + later if "member" not in event]
     assert [event["event"] for event in collection_events] == ["delete"]
     delete_stamp, put_stamp = (

@@ -128,7 +128,7 @@ def test_records_are_in_no_listing_watch_or_count():
         assert server.get("/v1/kv?keys").json()["keys"] == ["a"]
         assert server.get("/v1/kv?count").json() == {"count": 1}
         assert [item["key"] for item in server.get("/v1/keys").json()["items"]] == ["a"]
-        assert server.get("/v1/kv?watch&wait=1").body.count(b'"key"') == 1
+        assert server.get("/v1/kv?watch&wait=300").body.count(b'"key"') == 1
 
 
 def test_a_revert_undoes_the_first_prefix_delete_and_what_followed(server, monkeypatch):
