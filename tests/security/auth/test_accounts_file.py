@@ -79,9 +79,10 @@ def test_line_endings_tabs_and_bom_are_ignored(tmp_path: Path, change: object) -
         ("account a:b", "with no colon"),
         ("account ada\nread\naccount ada", "line 3: line 1 already defines an account with this name"),
         (f"account a\n{token('x')}\naccount b\n{token('x')}", "line 4: line 2 has the same token"),
-        (
+        pytest.param(
             f"account a\n{password('a')}\n{password('b')}\n{password('c')}",
             "line 4: an account can have at most 2 passwords",
+            id="three passwords",  # the salts differ between the workers of a run
         ),
     ],
 )
