@@ -1,8 +1,8 @@
 """``python -m kvgossip.adapters.maelstrom``: a node that Maelstrom runs over stdin and stdout.
 
 Messages are lines of JSON. A single thread waits for input until the replica's next deadline, passes it to
-the replica, and writes the outgoing messages. Neither asyncio nor aiohttp is imported, so a node starts in a
-tenth of a second. Maelstrom saves stderr in its log.
+the replica, and writes the outgoing messages. Neither asyncio nor aiohttp is imported, so a node starts
+quickly. Maelstrom saves stderr in its log.
 
 Maelstrom needs an executable, so save this script as ``node``::
 
