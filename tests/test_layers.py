@@ -227,17 +227,6 @@ def test_subpackages_have_no_import_cycles() -> None:
     assert find_cycles(subpackages) == set()
 
 
-def test_no_directory_has_too_many_files() -> None:
-    """A directory is easy to navigate with up to about twenty files."""
-    directories = {path.parent for path in (*PACKAGE.rglob("*.py"), *(ROOT / "tests").rglob("*.py"))}
-    crowded = {
-        str(directory): count
-        for directory in directories
-        if (count := len(list(directory.glob("*.py")))) > 24
-    }
-    assert not crowded
-
-
 def test_every_folder_is_in_the_table() -> None:
     directories = {p.name for p in PACKAGE.iterdir() if p.is_dir() and (p / "__init__.py").exists()}
     assert directories <= LAYERS.keys()

@@ -14,6 +14,8 @@ from tests.waiting import DEADLINE_S
 PREAMBLE = """
 import asyncio, ctypes, os, signal, sys, time
 from kvgossip import AsyncClient, Client
+from tests.waiting import until
+
 def in_child(work, fork=os.fork):
     child = fork()
     if child == 0:

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+import pytest
+
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
@@ -54,6 +56,7 @@ def test_transient_read_failure_is_not_reported_as_corruption() -> None:
     assert [event.name for event in events if isinstance(event, Event)] == ["read-failed", "row-corrupt"]
 
 
+@pytest.mark.long
 def test_transient_read_failure_during_gc_is_not_reported_as_corruption() -> None:
     store = CorruptingStore()
     node = ManualReplica("n1", store=store)

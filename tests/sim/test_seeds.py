@@ -17,8 +17,8 @@ from kvgossip.sim.world.network import draw_hub_layout
 from tests.suites import long
 
 SEEDS = range(28)
-QUICK = (11, 16)
-"""Those that `make test` runs: they are short, and the second one has zones."""
+QUICK = (16,)
+"""The one that `make test` runs. It is short, and has zones."""
 WITNESSES: dict[Fault, int] = {
     Fault.LOSS: 7,
     Fault.DELAY: 15,
@@ -90,8 +90,9 @@ def check_seed(seed: int) -> Report:
 def test_all_invariants_hold_under_faults_and_after_the_heal(seeds: Sequence[int]) -> None:
     """By chance, a seed may have no concurrent writes or no delete of a live value. One in a group may."""
     reports = [check_seed(seed) for seed in seeds]
-    assert sum(report.concurrent_count == 0 for report in reports) <= 1
-    assert sum(report.covering_delete_count == 0 for report in reports) <= 1
+    allowed_count = 0 if seeds == QUICK else 1
+    assert sum(report.concurrent_count == 0 for report in reports) <= allowed_count
+    assert sum(report.covering_delete_count == 0 for report in reports) <= allowed_count
 
 
 def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:

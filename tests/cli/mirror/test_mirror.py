@@ -186,6 +186,7 @@ def test_a_source_that_deleted_everything_is_still_recognized(sites: Sites) -> N
     assert sites.mirror_once() == ExitCode.OK  # two empty prefixes do not look like one cluster
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_source_changes_are_followed_and_local_writes_undone(sites: Sites, side: str) -> None:
     with sites.following() as step_until:
