@@ -176,6 +176,14 @@ class Tuning:
     hung. The default is just below the Python client's timeout, so that the client learns the cause.
     """
 
+    catch_up_ms_max: int = 60_000
+    """How long a node that has restarted or was paused may fail its readiness check, and send Sentinel
+    clients and followers to other nodes, while it fetches the writes that it has missed. 0 means never.
+
+    Raise it if catching up takes longer, as over a slow link, and stale reads are worse than a longer rolling
+    restart.
+    """
+
     staged_bytes_max: int = 32 << 20
     """The amount of data that may be waiting to be written to disk. Above it, the node rejects client writes
     with 503, and peers resend their data later.

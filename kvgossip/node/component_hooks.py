@@ -131,6 +131,12 @@ def build_registry(node: Components) -> ComponentRegistry:
             react=_with_monotonic_ms(node.bootstrap.advance),
             stage=node.bootstrap.stage_metadata,
         ),
+        ComponentHooks(
+            node.catch_up,
+            next_deadline_ms=node.catch_up.next_deadline_ms,
+            has_work=lambda: node.catch_up.cause is not None,
+            react=_with_monotonic_ms(node.catch_up.advance),
+        ),
         ComponentHooks(node.last_backup, stage=node.last_backup.stage),
         ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
         ComponentHooks(

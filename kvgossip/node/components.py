@@ -31,6 +31,7 @@ from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.lifecycle.bootstrap import Bootstrap, BootstrapPhase
+from kvgossip.node.lifecycle.catch_up import CatchUp
 from kvgossip.node.lifecycle.graceful_leave import GracefulLeave
 from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
 from kvgossip.node.membership.handshake import LocalMember
@@ -384,6 +385,14 @@ class Components:
             exchanges=self.exchanges,
             outbox=self.outbox,
             effects=self.effects,
+        )
+        self.catch_up = CatchUp(
+            self.peers,
+            self.group_commit,
+            scheduler=self.exchanges.scheduler,
+            outbox=self.outbox,
+            effects=self.effects,
+            wait_ms_max=self._tuning.catch_up_ms_max,
         )
         self.peer_events = PeerEventHandler(
             self.peers,

@@ -23,6 +23,7 @@ from random import Random
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ClusterSecret
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -349,6 +350,14 @@ class Replica(ReplicaQueries):
         if self._admission.is_started:
             self._peers.membership.detect_local_stall(now.monotonic_ms)
             self._registry.invalidate_all_deadlines()
+
+    def begin_catch_up(self, cause: HealthProblem, now: Now) -> None:
+        """Report that this node has restarted or was paused (``node/lifecycle/catch_up.py``).
+
+        Call this before passing in the frames that arrived meanwhile.
+        """
+        self._components.catch_up.begin(cause, now.monotonic_ms)
+        self._registry.invalidate_deadlines(self._components.catch_up)
 
     def handle_timer(self, now: Now) -> None:
         """Run the work that is due. It is safe to call this early, late or twice."""

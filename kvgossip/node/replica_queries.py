@@ -14,6 +14,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import format_digest
 from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import AccountMode
@@ -190,6 +191,11 @@ class ReplicaQueries:
         return self._admission.read_only_reason
 
     @property
+    def disk_problem(self) -> HealthProblem | None:
+        """The health problem that ``read_only_because`` explains."""
+        return self._admission.health_problem
+
+    @property
     def commit_stall(self) -> Rejected | None:
         """The rejection that new writes get while a commit is stalled, or None."""
         return self._admission.stall
@@ -248,6 +254,11 @@ class ReplicaQueries:
     def staleness_ms(self, now: Now) -> int | None:
         """Return ``Components.staleness_ms``, which estimates how stale this node's data may be."""
         return self._components.staleness_ms(now)
+
+    @property
+    def catch_up_cause(self) -> HealthProblem | None:
+        """Why this node is catching up with the writes that it has missed, or None if it is not."""
+        return self._components.catch_up.cause
 
     def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
         """Return the members from which anti-entropy has delivered all their data as of ``monotonic_ms``."""
@@ -313,6 +324,12 @@ class ReplicaQueries:
         automatically.
         """
         return self._peers.membership.table.has_majority
+
+    @property
+    def is_isolated(self) -> bool:
+        """True if there are other members that have not left, but none of them is live."""
+        table = self._peers.membership.table
+        return not table.has_live and bool(table.expected_members())
 
     def is_foreign_node(self, address: Address) -> bool:
         """True if the node that was reached at ``address`` belongs to another cluster."""

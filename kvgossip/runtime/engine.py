@@ -26,6 +26,7 @@ from typing import ParamSpec
 from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import AccountMode
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -349,6 +350,8 @@ class Engine:
         self._mark_started()
 
     def _mark_started(self) -> None:
+        if not self.is_started:
+            self._feed(self._replica.begin_catch_up, HealthProblem.CATCHING_UP, read_now())
         self.is_started = True
         self._update_readiness()
         if not self._first_commit.done():

@@ -11,6 +11,7 @@ from kvgossip.model.tokens.session_token import DotSpans, Session, encode_sessio
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.read_path.view import RowSource
 from kvgossip.node.watches.target import WatchTarget
+from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.errors import OperationError, Reason
@@ -224,12 +225,6 @@ def check_disk_responds(node: Node) -> None:
     stall = node.replica.commit_stall
     if stall is not None:
         raise OperationError(Reason.DISK_STALLED, stall.detail)
-
-
-def not_ready_reason(node: Node) -> str | None:
-    if node.is_ready:
-        return None
-    return node.replica.why_incomplete if node.replica.is_bootstrapping else "is starting or stopping"
 
 
 def parse_seconds(name: str, text: str, at_most: float) -> float:

@@ -706,7 +706,10 @@ class FrontierShare:
 
 @dataclass(frozen=True, slots=True)
 class HandoverAsk:
-    """Sent by a leaving node to learn whether the receiver is staying, and which writes it has."""
+    """Asks whether the receiver is staying, and which writes it has."""
+
+    number: int = 0
+    """0 if the sender is leaving. Otherwise it is catching up, and the response repeats this number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -720,6 +723,9 @@ class HandoverTold:
     generation: Generation
     stays: bool
     clock: bytes
+    number: int = 0
+    is_catching_up: bool = False
+    """Set only in response to a node that is catching up itself."""
 
 
 # -- zones -----------------------------------------------------------------------------------------------

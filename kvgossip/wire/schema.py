@@ -423,8 +423,16 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     # Whether a peer has certain writes (80 to 83, 86), and routing between zones (84, 85, 87, 88)
     _message(80, messages.WriteAsk, number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX)),
     _message(81, messages.WriteTold, number=_u64, has_write=flag),
-    _message(82, messages.HandoverAsk),
-    _message(83, messages.HandoverTold, generation=_u32, stays=flag, clock=_any_blob),
+    _message(82, messages.HandoverAsk, number=appended(_u32, 0)),
+    _message(
+        83,
+        messages.HandoverTold,
+        generation=_u32,
+        stays=flag,
+        clock=_any_blob,
+        number=appended(_u32, 0),
+        is_catching_up=appended(flag, False),
+    ),
     _message(84, messages.GatewayAsk, zone=_zone, waited_ms=_u32),
     _message(
         85,

@@ -5,10 +5,11 @@ from unittest.mock import patch
 
 import pytest
 
+from kvgossip.model.health import HealthProblem
 from kvgossip.node.component_hooks import build_registry
 from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
 from kvgossip.node.interface.effects import Now
-from tests.node.manual_replica import ManualReplica, kv
+from tests.node.manual_replica import ManualReplica, kv, run
 
 
 def components_with(node: ManualReplica, method: str) -> list[object]:
@@ -26,10 +27,16 @@ def components_with(node: ManualReplica, method: str) -> list[object]:
     return [component for component in found.values() if hasattr(type(component), method)]
 
 
+def catch_up_and_leave(node: ManualReplica) -> None:
+    run([node, ManualReplica("n2", seeds=["n1"], start=2)], 1_000)
+    node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    node.replica.leave(node.now)
+
+
 CALLS: dict[str, Callable[[ManualReplica], object]] = {
     "next_deadline_ms": lambda node: node.replica.next_deadline_ms(),
     "handle_timer": lambda node: node.replica.handle_timer(node.now),
-    "advance": lambda node: node.replica.leave(node.now),
+    "advance": catch_up_and_leave,
     "settle_if_done": lambda node: node.replica._react(node.now),
     "handle_committed": lambda node: node.write(kv("a"), b"1"),
     "check_invariants": lambda node: node.replica.check_invariants(),

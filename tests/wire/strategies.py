@@ -222,9 +222,14 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     ),
     m.ChannelProbe: st.builds(m.ChannelProbe, streams, u64, u64),
     m.ChannelAck: st.builds(m.ChannelAck, streams, u64, u64, tuples_of(processes)),
-    m.HandoverAsk: st.just(m.HandoverAsk()),
+    m.HandoverAsk: st.builds(m.HandoverAsk, st.integers(0, 2**32 - 1)),
     m.HandoverTold: st.builds(
-        m.HandoverTold, st.integers(0, 2**32 - 1), st.booleans(), st.binary(max_size=40)
+        m.HandoverTold,
+        st.integers(0, 2**32 - 1),
+        st.booleans(),
+        st.binary(max_size=40),
+        st.integers(0, 2**32 - 1),
+        st.booleans(),
     ),
     m.WriteTold: st.builds(m.WriteTold, u64, st.booleans()),
     m.WriterAsk: st.builds(m.WriterAsk, u64, u64),

@@ -16,8 +16,8 @@ from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, Kind, format_id
+from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
-from kvgossip.service.caller import not_ready_reason
 
 _DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
 _REPORTED_TUNING = ("mechanism", "fanout", "own_fanout", "exchange_interval_ms")

@@ -72,6 +72,8 @@ class Problem(Enum):
     HEADERS_TOO_LARGE = (431, "The request headers are too large")
     INTERNAL_ERROR = (500, "Internal error")
     NOT_READY = (503, "The node is not ready")
+    CATCHING_UP = (503, "The node is catching up")
+    """Only from ``/readyz``: the node serves all requests, but other nodes have newer data."""
     INCOMPLETE = (503, "The node's data is incomplete")
     OVERLOADED = (503, "The node is overloaded")
     TOO_MANY_CONNECTIONS = (503, "The node has too many connections")
@@ -111,6 +113,7 @@ _CHALLENGES = ('Basic realm="kvgossip", charset="UTF-8"', 'Bearer realm="kvgossi
 _RETRYABLE = frozenset(
     {
         Problem.NOT_READY,
+        Problem.CATCHING_UP,
         Problem.INCOMPLETE,
         Problem.OVERLOADED,
         Problem.TOO_MANY_CONNECTIONS,

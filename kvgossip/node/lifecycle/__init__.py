@@ -6,11 +6,14 @@ clients. It requests *syncs* (anti-entropy exchanges, which move the data), and 
 whether its cluster has data, and the health problems in its member record (``Member.troubles``) say whether
 it is complete.
 
+*Catch-up.* A node that has restarted or was paused serves at once, but steers clients to other nodes until it
+has the writes that it missed.
+
 *Graceful leave.* A stopping node first makes sure that peers which remain have every write that it has
 committed. This is the *handover*.
 
 In reading order: ``bootstrap`` is the state machine of the bootstrap, ``bootstrap_peers`` tracks which peers
 can be a source, and ``copy_progress`` decides how long to wait for one and when the copy is done.
-``writer_id_check`` verifies that a restarted node can reuse its writer ID, and ``graceful_leave`` runs the
-handover.
+``writer_id_check`` verifies that a restarted node can reuse its writer ID, ``catch_up`` decides when it is
+current again, and ``graceful_leave`` runs the handover.
 """

@@ -116,14 +116,17 @@ class GracefulLeave:
 
     # -- the responding peers
 
-    def handle_request(self, sender: Address) -> None:
-        """Tell a leaving peer whether this node is staying and, if so, which writes it has committed."""
-        # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
-        self._exchanges.zone_router.handle_leaving(sender)
+    def handle_request(self, sender: Address, request: HandoverAsk, *, is_catching_up: bool) -> None:
+        """Tell a peer whether this node is staying and, if so, which writes it has committed."""
+        is_sender_leaving = request.number == 0
+        if is_sender_leaving:
+            # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
+            self._exchanges.zone_router.handle_leaving(sender)
         clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
         sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
+        generation, is_behind = self._table.local_member.generation, is_catching_up and not is_sender_leaving
         self._outbox.send(
-            sender, HandoverTold(self._table.local_member.generation, self._is_staying, sent_clock)
+            sender, HandoverTold(generation, self._is_staying, sent_clock, request.number, is_behind)
         )
 
     # -- the node that leaves

@@ -17,10 +17,15 @@ deletes in the same batch would fail with it, and nothing could free space.
 
 from collections.abc import Sequence
 
+from kvgossip.model.health import HealthProblem
 from kvgossip.node.interface.results import Rejected, RejectReason, WriteOutcome
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change, Increment
 
+_HEALTH_PROBLEMS = {
+    RejectReason.DISK_FULL: HealthProblem.DISK_FULL,
+    RejectReason.DISK_STALLED: HealthProblem.DISK_STALLED,
+}
 _FIRST_ATTEMPT_PENDING = Rejected(
     RejectReason.OUTCOME_UNKNOWN,
     "an earlier increment with this idempotency key is waiting for the disk; retry it on this node only",
@@ -83,12 +88,14 @@ class Admission:
         return None if rejection is None else rejection.detail
 
     @property
-    def health_problem(self) -> str | None:
+    def health_problem(self) -> HealthProblem | None:
         """The short code of ``read_only_reason``, which is gossiped to peers and shown in metrics."""
         if self._closed_reason is not None:
-            return RejectReason.READ_ONLY.value
+            return HealthProblem.READ_ONLY
         rejection = self.stall or self._last_rejection or self.disk_full_rejection()
-        return None if rejection is None else rejection.reason.value
+        return (
+            None if rejection is None else _HEALTH_PROBLEMS.get(rejection.reason, HealthProblem.DISK_FAILED)
+        )
 
     def can_merge(self) -> bool:
         """Return True if a peer's entries can be staged. If not, they are dropped and the peer retries."""

@@ -10,14 +10,13 @@ Source: https://redis.io/docs/latest/develop/reference/sentinel-clients/
 
 from time import monotonic
 
-from kvgossip.model.member import AccountMode
+from kvgossip.model.health import Reaction
 from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.resp.unsupported import unknown_subcommand
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.telemetry.resource_usage import DISK_FULL
-from kvgossip.service.caller import not_ready_reason
 
 COMMANDS = CommandTable()
 DEFAULT_SERVICE = b"mymaster"
@@ -50,28 +49,14 @@ def sentinel(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply
 
 def why_declining(node: Node) -> str | None:
     """Why Sentinel clients should use another node, phrased to follow "the node", or None."""
-    if not node.is_ready:
-        return not_ready_reason(node)
-    if node.accounts.mode is AccountMode.SUSPENDED:
-        return "has suspended its accounts"
-    if node.replica.is_incomplete and not node.settings.serve_incomplete:
-        return "has not finished copying its cluster's data"
-    if node.replica.read_only_because is not None and not _are_all_disks_full(node):
-        return "cannot write to its disk"
-    return None
+    finding = assess(node).find(Reaction.DECLINES_SENTINEL)
+    return None if finding is None else finding.detail
 
 
 def uses_sentinel(client: RedisClient) -> bool:
     """Return True if a new connection probably results from a discovery."""
     discovered_s = client.server.discovered_s_by_host.get(client.address[0])
     return discovered_s is not None and monotonic() - discovered_s <= DISCOVERY_WINDOW_S
-
-
-def _are_all_disks_full(node: Node) -> bool:
-    """All nodes hold the same data, so their disks may fill together. Clients must still read and delete."""
-    alive = [status.member for status in node.replica.members(node.now()) if status.state == "alive"]
-    is_responsive = node.replica.commit_stall is None
-    return is_responsive and len(alive) > 1 and all(DISK_FULL in member.troubles for member in alive)
 
 
 def _services(client: RedisClient) -> list[bytes]:

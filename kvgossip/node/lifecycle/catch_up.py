@@ -1,0 +1,178 @@
+"""Decides when a node has caught up with the writes that it missed during a restart or a pause.
+
+The node asks its peers for their node clocks, with the request of the handover (``graceful_leave.py``). The
+first clock from a *ready* peer, which is neither sick nor catching up itself, becomes the *target*. The node
+has caught up once it has committed every write in the target. Later writes do not count, so a steady load
+cannot prolong the wait.
+
+The result only steers clients. It is not gossiped, and the node serves all requests meanwhile. Some node must
+always end up ready, so the node also stops waiting in three cases:
+
+* No ready peer responds within ``CONTACT_MS``. That time starts again if the target's source fails.
+* Every member has responded, and none has a write that this node lacks. After a restart of the whole cluster,
+  the nodes with the newest data thus become ready at once, and are then the ready peers of the others.
+* ``catch_up_ms_max`` has passed.
+"""
+
+from dataclasses import dataclass, field
+
+from kvgossip.config import HANDOVER_SINCE
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import decode_clock
+from kvgossip.model.health import HealthProblem, Reaction, causes
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.node.interface.effects import EffectQueue
+from kvgossip.node.membership.peer_registry import PeerRegistry
+from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.member_rows import TrackedMember
+from kvgossip.wire.messages import HandoverAsk, HandoverTold
+
+CONTACT_MS = 4_000
+"""How long the node waits for a ready peer. A TLS connection over a link of 500 ms takes most of that."""
+RETRY_MS = 200
+PEERS_PER_ROUND = 4
+EXCHANGE_AFTER_MS = 500
+"""The interval in which anti-entropy is requested, if gossip has not delivered the target's writes."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    cause: HealthProblem
+    number: int
+    """Identifies the requests, so that a response from before a pause does not count."""
+    started_ms: int
+    contact_deadline_ms: int
+    next_round_ms: int
+    source: ReplicaId | None = None
+    """The ready peer whose clock is the ``target``."""
+    target: NodeClock = field(default_factory=NodeClock)
+    clocks: dict[ReplicaId, NodeClock] = field(default_factory=dict)
+    """The first clock of each peer that was not ready."""
+    asked_ms: dict[ReplicaId, int] = field(default_factory=dict)
+
+
+class CatchUp:
+    def __init__(
+        self,
+        peers: PeerRegistry,
+        group_commit: GroupCommit,
+        *,
+        scheduler: ExchangeScheduler,
+        outbox: Outbox,
+        effects: EffectQueue,
+        wait_ms_max: int,
+    ) -> None:
+        self._table = peers.membership.table
+        self._address_book = peers.address_book
+        self._group_commit = group_commit
+        self._scheduler = scheduler
+        self._outbox = outbox
+        self._effects = effects
+        self._wait_ms_max = wait_ms_max
+        self._wait: _Wait | None = None
+        self._wait_count = 0
+
+    @property
+    def cause(self) -> HealthProblem | None:
+        """Why the node is catching up, or None if it is not."""
+        return None if self._wait is None else self._wait.cause
+
+    def begin(self, cause: HealthProblem, now_ms: int) -> None:
+        """Start to catch up, or start again. Members that have left count, because they may have returned."""
+        if self._wait_ms_max and next(self._table.known(), None) is not None:
+            self._wait_count += 1
+            self._wait = _Wait(cause, self._wait_count, now_ms, now_ms + CONTACT_MS, now_ms)
+
+    def handle_response(self, sender: Address, response: HandoverTold, now_ms: int) -> None:
+        """Record a peer's node clock. Raises ``EncodingError``."""
+        wait, replica = self._wait, self._address_book.replica_at(sender)
+        peer = None if replica is None else self._table.peers.get(replica)
+        # Release 0.6.0 does not echo the number. The clock is missing if the peer is leaving.
+        if wait is None or peer is None or response.number not in (0, wait.number) or not response.clock:
+            return
+        clock = decode_clock(response.clock)
+        if response.is_catching_up or not _is_fit_source(peer):
+            wait.clocks.setdefault(peer.member.replica, clock)
+            if wait.source == peer.member.replica:
+                self._drop_source(wait, now_ms)
+        elif wait.source is None:
+            wait.source, wait.target = peer.member.replica, clock
+            wait.next_round_ms = now_ms + EXCHANGE_AFTER_MS
+
+    def advance(self, now_ms: int) -> None:
+        wait = self._wait
+        if wait is None:
+            return
+        source = None if wait.source is None else self._table.peers.get(wait.source)
+        if wait.source is not None and (source is None or not _is_fit_source(source)):
+            self._drop_source(wait, now_ms)
+            source = None
+        if self._has_caught_up(wait):
+            self._end(wait, now_ms)
+        elif now_ms >= wait.started_ms + self._wait_ms_max:
+            self._end(wait, now_ms, "it has not caught up within catch_up_ms_max")
+        elif source is None and now_ms >= wait.contact_deadline_ms:
+            self._end(wait, now_ms, "it has found no ready peer to catch up with")
+        elif source is None:
+            self._request_clocks(wait, now_ms)
+        elif now_ms >= wait.next_round_ms:
+            wait.next_round_ms = now_ms + EXCHANGE_AFTER_MS
+            if self._scheduler.current is None:
+                self._scheduler.request_at(source.address, now_ms)
+
+    def next_deadline_ms(self) -> int | None:
+        wait = self._wait
+        if wait is None:
+            return None
+        due_ms = min(wait.next_round_ms, wait.started_ms + self._wait_ms_max)
+        return min(due_ms, wait.contact_deadline_ms) if wait.source is None else due_ms
+
+    def check_invariants(self) -> None:
+        wait = self._wait
+        assert wait is None or wait.source is not None or not wait.target.ranges, "a target has no source"
+
+    def _has_caught_up(self, wait: _Wait) -> bool:
+        clock = self._group_commit.committed_clock
+        if wait.source is not None:
+            return clock.includes(wait.target)
+        has_heard_all = all(peer.member.replica in wait.clocks for peer in self._table.known())
+        return has_heard_all and all(map(clock.includes, wait.clocks.values()))
+
+    def _request_clocks(self, wait: _Wait, now_ms: int) -> None:
+        """Ask each peer as soon as it is live, and again every ``RETRY_MS``, a few at a time.
+
+        The node's own zone comes first, so that catching up adds no traffic between zones.
+        """
+        if now_ms >= wait.next_round_ms:
+            wait.next_round_ms = now_ms + RETRY_MS
+        table, asked_ms, recent_ms = self._table, wait.asked_ms, now_ms - RETRY_MS
+        free_count = PEERS_PER_ROUND - sum(at_ms > recent_ms for at_ms in asked_ms.values())
+        due = [
+            peer
+            for peer in table.live()
+            if peer.member.features >= HANDOVER_SINCE
+            and asked_ms.get(peer.member.replica, recent_ms) <= recent_ms
+        ]
+        due.sort(key=lambda peer: (asked_ms.get(peer.member.replica, -1), table.is_in_other_zone(peer)))
+        for peer in due[: max(free_count, 0)]:
+            asked_ms[peer.member.replica] = now_ms
+            self._outbox.send(peer.address, HandoverAsk(wait.number))
+
+    def _drop_source(self, wait: _Wait, now_ms: int) -> None:
+        wait.source, wait.target = None, NodeClock()
+        wait.contact_deadline_ms, wait.next_round_ms = now_ms + CONTACT_MS, now_ms
+
+    def _end(self, wait: _Wait, now_ms: int, failure: str = "") -> None:
+        self._wait = None
+        duration_ms = now_ms - wait.started_ms
+        if failure:
+            reason = f"this node reports itself as ready, although {failure}"
+            self._effects.log("catch-up-abandoned", duration_ms=duration_ms, reason=reason)
+        else:
+            self._effects.log("catch-up-ended", duration_ms=duration_ms)
+
+
+def _is_fit_source(peer: TrackedMember) -> bool:
+    return peer.is_live and not causes(peer.member.troubles, Reaction.MOVES_FOLLOWERS)

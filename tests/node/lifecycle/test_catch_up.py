@@ -1,0 +1,136 @@
+"""After a restart or a pause, a node catches up with a ready peer, and some node always ends up ready."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.model.health import HealthProblem
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.lifecycle.catch_up import CONTACT_MS
+from kvgossip.wire import codec, messages
+from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
+
+WAIT_MS_MAX = 20_000
+
+
+def cluster(size: int, catch_up_ms_max: int = WAIT_MS_MAX) -> list[ManualReplica]:
+    tuning = with_tuning(catch_up_ms_max=catch_up_ms_max)
+    nodes = [
+        ManualReplica(f"n{n}", seeds=["n1"] if n > 1 else [], tuning=tuning, start=n)
+        for n in range(1, size + 1)
+    ]
+    run(nodes, 3_000)
+    return nodes
+
+
+def restart(node: ManualReplica) -> ManualReplica:
+    restarted = node.crash_and_restart(start=100 + int(node.address[1]))
+    restarted.replica.begin_catch_up(HealthProblem.CATCHING_UP, restarted.now)
+    return restarted
+
+
+def is_catching_up(node: ManualReplica) -> bool:
+    return node.replica.catch_up_cause is not None
+
+
+def outcomes(node: ManualReplica) -> list[str]:
+    return [event.name for event in node.events if event.name.startswith("catch-up-")]
+
+
+def carries_data(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), messages.RumorPush | messages.ExchangeOpen)
+
+
+def test_a_restarted_node_catches_up_until_it_has_the_writes_that_it_missed() -> None:
+    n1, n2 = cluster(2)
+    n1.write(kv("login"), b"valid")
+    run([n1, n2], 1_000)
+    n1.write(kv("login"), None)
+    n2 = restart(n2)
+    run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
+    assert n2.replica.catch_up_cause is HealthProblem.CATCHING_UP
+    assert n2.replica.troubles == (), "peers would stop repairing it"
+    for _ in range(1_000):
+        run([n1, n2], 10)
+        assert is_catching_up(n2) == bool(n2.bodies(kv("login")))
+    assert outcomes(n2) == ["catch-up-ended"]
+
+
+def test_writes_after_the_first_contact_do_not_prolong_the_wait() -> None:
+    n1, n2 = cluster(2)
+    n2.replica.begin_catch_up(HealthProblem.PAUSED, n2.now)
+    for number in range(100):
+        n1.write(kv(f"k{number}"), b"v")
+        run([n1, n2], 1)
+    assert not n2.replica.clock.includes(n1.replica.clock)
+    assert outcomes(n2) == ["catch-up-ended"]
+
+
+@pytest.mark.parametrize(("size", "wait_ms_max"), [(1, WAIT_MS_MAX), (2, 0)])
+def test_a_single_node_never_waits_and_nor_does_one_with_a_limit_of_zero(size: int, wait_ms_max: int) -> None:
+    assert not is_catching_up(restart(cluster(size, wait_ms_max)[0]))
+
+
+def test_a_node_that_reaches_nobody_waits_only_for_the_first_contact() -> None:
+    node = restart(cluster(2)[0])
+    run([node], CONTACT_MS - 1)
+    assert is_catching_up(node)
+    run([node], 1)
+    assert outcomes(node) == ["catch-up-abandoned"]
+
+
+def test_the_wait_has_a_limit_if_the_writes_never_arrive() -> None:
+    n1, n2 = cluster(2)
+    n1.write(kv("missed"), b"v")
+    n2 = restart(n2)
+    run([n1, n2], WAIT_MS_MAX - 1, drops=carries_data)
+    assert is_catching_up(n2)
+    run([n1, n2], 1, drops=carries_data)
+    assert outcomes(n2) == ["catch-up-abandoned"]
+
+
+def test_after_a_restart_of_all_nodes_the_one_with_the_newest_data_is_ready_first() -> None:
+    nodes = cluster(3)
+    nodes[2].write(kv("last"), b"v")
+    nodes = [restart(node) for node in nodes]
+    run(nodes, CONTACT_MS - 1, drops=carries_data)
+    assert [is_catching_up(node) for node in nodes] == [True, True, False]
+    run(nodes, CONTACT_MS, drops=carries_data)
+    assert [is_catching_up(node) for node in nodes] == [True, True, False]
+    run(nodes, 10_000)
+    assert [outcomes(node) for node in nodes] == [["catch-up-ended"]] * 3
+
+
+def test_nodes_that_all_lack_writes_do_not_wait_for_each_other() -> None:
+    nodes = cluster(3)
+    for node in nodes:
+        node.write(kv(node.address), b"v")
+    nodes = [restart(node) for node in nodes]
+    run(nodes, CONTACT_MS, drops=carries_data)
+    assert not all(map(is_catching_up, nodes))
+
+
+@pytest.mark.parametrize("failure", ["crash", "disk"])
+def test_a_node_stops_waiting_for_a_source_that_has_failed(failure: str) -> None:
+    n1, n2 = cluster(2, catch_up_ms_max=600_000)
+    n1.write(kv("missed"), b"v")
+    n2 = restart(n2)
+    run([n1, n2], 2 * CONTACT_MS, drops=carries_data)
+    assert is_catching_up(n2)
+    if failure == "disk":
+        n1.replica.handle_vitals(Vitals(0, 0, 0, (HealthProblem.DISK_FULL,)), n1.now)
+    run([n2] if failure == "crash" else [n1, n2], 30_000, drops=carries_data)
+    assert outcomes(n2) == ["catch-up-abandoned"]
+
+
+@pytest.mark.parametrize(("number", "is_accepted"), [(1, False), (2, True), (0, True)])
+def test_a_response_from_before_a_pause_does_not_count(number: int, is_accepted: bool) -> None:
+    """Release 0.6.0 responds with the number 0."""
+    n1, n2 = cluster(2)
+    n1.receive(n2, messages.HandoverAsk(1))
+    (response,) = [message for message in n1.take_messages() if isinstance(message, messages.HandoverTold)]
+    for _ in range(2):
+        n2.replica.begin_catch_up(HealthProblem.PAUSED, n2.now)
+    n2.receive(n1, replace(response, number=number))
+    assert is_catching_up(n2) != is_accepted
