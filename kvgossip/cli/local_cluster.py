@@ -89,7 +89,10 @@ class NodeProcess:
             raise ClusterError(f"{self.name} died with exit code {code}; its log ends with: {ending}")
 
     def wait_ready(self, timeout_s: float = 20.0) -> float:
-        """Wait until the node is ready, and return the seconds waited. Raises ``ClusterError``."""
+        """Wait until the node serves requests, and return the seconds waited. Raises ``ClusterError``.
+
+        It may still be catching up, which experiments measure separately.
+        """
         from http.client import HTTPConnection, HTTPException
 
         started_s = time.monotonic()
@@ -99,7 +102,8 @@ class NodeProcess:
             connection = HTTPConnection(host, int(port), timeout=1.0)
             try:
                 connection.request("GET", "/readyz")
-                if connection.getresponse().status == 200:
+                response = connection.getresponse()
+                if response.status == 200 or b'"/problems/catching-up"' in response.read():
                     return time.monotonic() - started_s
             except (OSError, HTTPException):
                 pass

@@ -26,6 +26,8 @@ class HealthProblem(StrEnum):
     """The node knows that its cluster has data that it has not copied."""
     MAYBE_INCOMPLETE = "maybe-incomplete"
     """The node has not reached its seeds, or its peers reject it, so they may have data that it lacks."""
+    NOT_JOINED = "not-joined"
+    """None of the node's seeds has accepted it, or most members reject it."""
     ACCOUNTS_SUSPENDED = "accounts-suspended"
     DISK_STALLED = "disk-stalled"
     DISK_FULL = "disk-full"
@@ -45,6 +47,8 @@ class HealthProblem(StrEnum):
 
 
 class Reaction(Flag):
+    """``/v1/status`` reports these under stable names, such as ``fails-readiness``."""
+
     WARNS = 0
     """Every problem is shown to operators."""
     FAILS_READINESS = auto()
@@ -54,30 +58,44 @@ class Reaction(Flag):
     FAILS_STATUS = auto()
     FAILS_LOCAL_STATUS = auto()
     """``status --local`` fails, which may make a supervisor restart the node."""
+    FAILS_CHECK = auto()
+    """``check`` reports no convergence even if all roots are equal, because this root omits writes."""
     GOSSIPED = auto()
     """Peers avoid the node as a gateway and for anti-entropy."""
     CANNOT_STORE = auto()
     """Peers do not let the node hold back their replication logs, and report that it blocks tombstone GC."""
+    LACKS_COPY = auto()
+    """Peers do not count on the node to hold the data of its zone."""
+
+    @property
+    def names(self) -> list[str]:
+        """The API name of each reaction in this set."""
+        return [str(reaction.name).lower().replace("_", "-") for reaction in self]
 
 
 _STEERS_CLIENTS = Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS
 _UNREADY = _STEERS_CLIENTS | Reaction.FAILS_READINESS
 _FAILS_ANY_STATUS = Reaction.FAILS_STATUS | Reaction.FAILS_LOCAL_STATUS
 _DISK = _STEERS_CLIENTS | _FAILS_ANY_STATUS | Reaction.GOSSIPED | Reaction.CANNOT_STORE
+_BOOTSTRAP = Reaction.MOVES_FOLLOWERS | Reaction.GOSSIPED | Reaction.LACKS_COPY
 
 REACTIONS: Mapping[str, Reaction] = {
     HealthProblem.NOT_SERVING: _UNREADY | _FAILS_ANY_STATUS,
-    HealthProblem.STARTING: Reaction.MOVES_FOLLOWERS | Reaction.GOSSIPED,
+    HealthProblem.STARTING: _BOOTSTRAP,
     HealthProblem.STOPPING: Reaction.MOVES_FOLLOWERS | Reaction.GOSSIPED,
     HealthProblem.ACCOUNTS_SUSPENDED: _UNREADY,
-    HealthProblem.DISK_STALLED: _DISK | Reaction.FAILS_READINESS,
-    HealthProblem.DATA_INCOMPLETE: _STEERS_CLIENTS | Reaction.FAILS_STATUS | Reaction.GOSSIPED,
+    HealthProblem.DISK_STALLED: _DISK | Reaction.FAILS_READINESS | Reaction.FAILS_CHECK,
+    HealthProblem.DATA_INCOMPLETE: _BOOTSTRAP
+    | _STEERS_CLIENTS
+    | Reaction.FAILS_STATUS
+    | Reaction.FAILS_CHECK,
     HealthProblem.DISK_FULL: _DISK,
     HealthProblem.DISK_FAILED: _DISK,
     HealthProblem.READ_ONLY: _DISK,
     HealthProblem.PAUSED: _UNREADY,
     HealthProblem.CATCHING_UP: _UNREADY,
     HealthProblem.MAYBE_INCOMPLETE: Reaction.FAILS_STATUS,
+    HealthProblem.NOT_JOINED: Reaction.FAILS_STATUS,
     HealthProblem.FAULT_RULES: Reaction.WARNS,
     HealthProblem.ISOLATED: Reaction.WARNS,
     HealthProblem.REPLICATION_STALLED: Reaction.FAILS_STATUS,
@@ -85,6 +103,29 @@ REACTIONS: Mapping[str, Reaction] = {
     HealthProblem.CLOCK_WRONG: Reaction.GOSSIPED,
 }
 """In order of precedence: if several problems cause a reaction, the first one explains it."""
+
+DESCRIPTIONS: Mapping[str, str] = {
+    HealthProblem.NOT_SERVING: "is starting or stopping",
+    HealthProblem.STARTING: "does not yet know whether its cluster has data",
+    HealthProblem.STOPPING: "is stopping",
+    HealthProblem.ACCOUNTS_SUSPENDED: "has suspended its accounts",
+    HealthProblem.DISK_STALLED: "has a disk that does not respond",
+    HealthProblem.DATA_INCOMPLETE: "has not finished copying its cluster's data",
+    HealthProblem.DISK_FULL: "has almost no disk space left",
+    HealthProblem.DISK_FAILED: "cannot write to its disk",
+    HealthProblem.READ_ONLY: "is read-only until it restarts",
+    HealthProblem.PAUSED: "was paused, and is catching up with the writes that it has missed",
+    HealthProblem.CATCHING_UP: "has restarted, and is catching up with the writes that it has missed",
+    HealthProblem.MAYBE_INCOMPLETE: "may lack data that its seeds hold",
+    HealthProblem.NOT_JOINED: "has not joined its cluster",
+    HealthProblem.FAULT_RULES: "drops the messages of some peers because of its own fault rules, which"
+    " DELETE /v1/faults removes",
+    HealthProblem.ISOLATED: "reaches no other member, so it may lack their latest writes",
+    HealthProblem.REPLICATION_STALLED: "makes no progress in replicating from a reachable peer",
+    HealthProblem.LOOP_STALLED: "has recently been too busy to respond in time",
+    HealthProblem.CLOCK_WRONG: "has a wrong clock",
+}
+"""The text for a problem of which only the name is known, phrased to follow "the node"."""
 
 
 def causes(problems: Iterable[str], reaction: Reaction) -> bool:
@@ -115,6 +156,10 @@ class Verdict:
     def of(findings: Iterable[Finding]) -> "Verdict":
         by_problem: dict[str, Finding] = {finding.problem: finding for finding in findings}
         return Verdict(tuple(by_problem[problem] for problem in REACTIONS if problem in by_problem))
+
+    @property
+    def problems(self) -> tuple[HealthProblem, ...]:
+        return tuple(finding.problem for finding in self.findings)
 
     def find(self, reaction: Reaction) -> Finding | None:
         """Return the first problem that causes ``reaction``, or None if there is none."""

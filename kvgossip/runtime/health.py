@@ -2,22 +2,10 @@
 
 from collections.abc import Iterator
 
-from kvgossip.model.health import Finding, HealthProblem, Reaction, Verdict
+from kvgossip.model.health import DESCRIPTIONS, Finding, HealthProblem, Reaction, Verdict
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.node import Node
 
-_DETAILS = {
-    HealthProblem.STARTING: "does not yet know whether its cluster has data",
-    HealthProblem.STOPPING: "is stopping",
-    HealthProblem.DISK_FULL: "has almost no disk space left",
-    HealthProblem.PAUSED: "was paused, and is catching up with the writes that it has missed",
-    HealthProblem.CATCHING_UP: "has restarted, and is catching up with the writes that it has missed",
-    HealthProblem.ISOLATED: "reaches no other member, so it may lack their latest writes",
-    HealthProblem.REPLICATION_STALLED: "makes no progress in replicating from a reachable peer",
-    HealthProblem.FAULT_RULES: "drops the messages of some peers because of its own fault rules, which"
-    " DELETE /v1/faults removes",
-    HealthProblem.LOOP_STALLED: "has recently been too busy to respond in time",
-}
 _ANNOUNCED = (HealthProblem.STARTING, HealthProblem.STOPPING, HealthProblem.LOOP_STALLED)
 """The problems for which the member record is the source."""
 _STEERING = Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS
@@ -32,7 +20,8 @@ def not_ready_reason(node: Node) -> str | None:
     """Why the node rejects all requests for data, phrased to follow "the node", or None."""
     if node.is_ready:
         return None
-    return node.replica.why_incomplete if node.replica.is_bootstrapping else "is starting or stopping"
+    replica = node.replica
+    return replica.why_incomplete if replica.is_bootstrapping else DESCRIPTIONS[HealthProblem.NOT_SERVING]
 
 
 def _find_service_problems(node: Node) -> Iterator[Finding]:
@@ -41,7 +30,7 @@ def _find_service_problems(node: Node) -> Iterator[Finding]:
         yield Finding(HealthProblem.NOT_SERVING, reason)
     yield from (_finding(problem) for problem in _ANNOUNCED if problem in replica.troubles)
     if node.accounts.mode is AccountMode.SUSPENDED:
-        yield Finding(HealthProblem.ACCOUNTS_SUSPENDED, node.accounts.problem or "has suspended its accounts")
+        yield _finding(HealthProblem.ACCOUNTS_SUSPENDED, node.accounts.problem)
     if correction_ms := replica.clock_correction_ms:
         detail = f"has a wrong clock, and corrects it by {correction_ms:+} ms to match its peers"
         yield Finding(HealthProblem.CLOCK_WRONG, detail)
@@ -57,17 +46,18 @@ def _find_disk_problems(node: Node) -> Iterator[Finding]:
         yield Finding(problem, detail, _STEERING if is_everywhere else Reaction.WARNS)
     if problem is not HealthProblem.DISK_FULL and HealthProblem.DISK_FULL in replica.troubles:
         # Only the periodic measurement has seen it, and no write has failed yet.
-        yield Finding(HealthProblem.DISK_FULL, _DETAILS[HealthProblem.DISK_FULL], _STEERING)
+        yield Finding(HealthProblem.DISK_FULL, DESCRIPTIONS[HealthProblem.DISK_FULL], _STEERING)
 
 
 def _find_peer_problems(node: Node) -> Iterator[Finding]:
     replica, faults = node.replica, node.faults
-    if reason := node.why_incomplete:
-        if replica.is_incomplete:
-            waived = Reaction.DECLINES_SENTINEL if node.settings.serve_incomplete else Reaction.WARNS
-            yield Finding(HealthProblem.DATA_INCOMPLETE, reason, waived)
-        else:
-            yield Finding(HealthProblem.MAYBE_INCOMPLETE, reason)
+    if replica.is_incomplete:
+        waived = Reaction.DECLINES_SENTINEL if node.settings.serve_incomplete else Reaction.WARNS
+        yield _finding(HealthProblem.DATA_INCOMPLETE, node.why_incomplete)._replace(waived=waived)
+    elif reason := node.why_incomplete:
+        yield Finding(HealthProblem.MAYBE_INCOMPLETE, reason)
+    if not node.has_joined:
+        yield _finding(HealthProblem.NOT_JOINED)
     if (cause := replica.catch_up_cause) is not None:
         yield _finding(cause)
     if faults is not None and (faults.dropping_to or faults.dropping_from):
@@ -78,8 +68,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
         yield _finding(HealthProblem.REPLICATION_STALLED)
 
 
-def _finding(problem: HealthProblem) -> Finding:
-    return Finding(problem, _DETAILS[problem])
+def _finding(problem: HealthProblem, detail: str | None = None) -> Finding:
+    return Finding(problem, detail or DESCRIPTIONS[problem])
 
 
 def _are_all_disks_full(node: Node) -> bool:

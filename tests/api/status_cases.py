@@ -15,6 +15,7 @@ from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.api.http_server import head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.security.auth.accounts_file import Account
@@ -449,6 +450,14 @@ CAUSES = [
         "not-ready",
         "The node is starting, stopping or bootstrapping, or its replicated accounts are suspended.",
         with_node_attribute("_is_stopping", True, request("GET", "/readyz")),
+    ),
+    Cause(
+        503,
+        "catching-up",
+        "Only from `/readyz`: the node is catching up after a restart or a pause. It serves all requests.",
+        with_patch(
+            "kvgossip.node.replica.Replica.catch_up_cause", HealthProblem.PAUSED, request("GET", "/readyz")
+        ),
     ),
     Cause(
         503,

@@ -1,17 +1,26 @@
 """The liveness probe ``/livez`` and the readiness probe ``/readyz``.
 
-A node can be ready without reaching any peer. Only a node that may be missing data has to bootstrap first
-(``node/lifecycle/bootstrap.py``). A node whose disk is stalled still serves reads, but fails the probe so
-that its clients move on.
+The node's verdict (``model/health.py``) decides readiness. A node can be ready without reaching any peer. One
+that is catching up serves all requests, and one whose disk is stalled still serves reads, but both fail the
+probe so that their clients move on. Clients that stay must still learn what they may not do, so those
+responses carry warnings, too. Clients parse the warnings, so their wording is fixed.
 """
 
-from kvgossip.api.http.problem import Problem, ProblemError
+from collections.abc import Iterator
+
+from kvgossip.api.http.problem import (
+    Problem,
+    ProblemError,
+    encode_problem,
+    problem_document,
+    problem_response,
+)
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import BufferedResponse
+from kvgossip.api.http.response import BufferedResponse, Json
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
-from kvgossip.model.member import AccountMode
+from kvgossip.model.health import Finding, HealthProblem, Reaction, Verdict
+from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
-from kvgossip.service.caller import check_ready
 
 STALL_S_MAX = 10.0
 
@@ -25,34 +34,39 @@ async def livez(node: Node, request: Request) -> BufferedResponse:
 
 async def readyz(node: Node, request: Request) -> BufferedResponse:
     """Return 200 if the node is ready, with a line for each warning that an operator should see."""
-    check_ready(node)
-    if node.accounts.mode is AccountMode.SUSPENDED:
-        raise ProblemError(Problem.NOT_READY, f"the node {node.accounts.problem}")
-    stall = node.replica.commit_stall
-    if stall is not None:
-        # A client that only reads may go on, so it must still learn whether data is missing.
-        incomplete = "" if node.why_incomplete is None else f"; {INCOMPLETE_DATA_PREFIX}{node.why_incomplete}"
-        raise ProblemError(Problem.DISK_STALLED, stall.detail + incomplete)
-    warnings = []
-    correction_ms = node.replica.clock_correction_ms
-    if correction_ms:
-        warnings.append(
-            f"this node's clock is wrong, and is being corrected by {correction_ms:+} ms to match its peers\n"
-        )
-    health_problems = node.replica.troubles
-    if health_problems:
-        warnings.append(
-            f"peers are avoiding this node because it is unhealthy: {', '.join(health_problems)}\n"
-        )
-    if node.replica.read_only_because is not None:
-        warnings.append(f"{READ_ONLY_PREFIX}{node.replica.read_only_because}\n")
-    if node.why_incomplete is not None:
-        warnings.append(f"{INCOMPLETE_DATA_PREFIX}{node.why_incomplete}\n")
-    if not node.has_joined:
-        warnings.append("this node has not joined its cluster; see /v1/status for the reason\n")
+    verdict = assess(node)
+    match verdict.find(Reaction.FAILS_READINESS):
+        case None:
+            return _ok("".join(f"{warning}\n" for warning in _warnings(node, verdict)))
+        case Finding(HealthProblem.CATCHING_UP | HealthProblem.PAUSED, detail):
+            warnings: list[Json] = [*_warnings(node, verdict)]
+            document = {**problem_document(Problem.CATCHING_UP, f"the node {detail}"), "warnings": warnings}
+            return problem_response(Problem.CATCHING_UP, encode_problem(document), {})
+        case Finding(HealthProblem.DISK_STALLED):
+            reason = node.why_incomplete
+            incomplete = "" if reason is None else f"; {INCOMPLETE_DATA_PREFIX}{reason}"
+            raise ProblemError(Problem.DISK_STALLED, f"{node.replica.read_only_because}{incomplete}")
+        case Finding(HealthProblem.NOT_SERVING, detail):
+            raise ProblemError(Problem.NOT_READY, f"the node {detail}; try another node", must_close=True)
+        case finding:
+            raise ProblemError(Problem.NOT_READY, f"the node {finding.detail}")
+
+
+def _warnings(node: Node, verdict: Verdict) -> Iterator[str]:
+    replica = node.replica
+    if HealthProblem.CLOCK_WRONG in verdict.problems:
+        correction = f"{replica.clock_correction_ms:+} ms"
+        yield f"this node's clock is wrong, and is being corrected by {correction} to match its peers"
+    if gossiped := replica.troubles:
+        yield f"peers are avoiding this node because it is unhealthy: {', '.join(gossiped)}"
+    if (reason := replica.read_only_because) is not None:
+        yield READ_ONLY_PREFIX + reason
+    if (reason := node.why_incomplete) is not None:
+        yield INCOMPLETE_DATA_PREFIX + reason
+    if HealthProblem.NOT_JOINED in verdict.problems:
+        yield "this node has not joined its cluster; see /v1/status for the reason"
     if node.unreached_seeds():
-        warnings.append(f"{UNREACHED_SEEDS_WARNING}\n")
-    return _ok("".join(warnings))
+        yield UNREACHED_SEEDS_WARNING
 
 
 def _ok(warnings: str = "") -> BufferedResponse:

@@ -102,7 +102,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         PUBLIC,
         "Check readiness",
         raw_response("text/plain", "The node is ready to serve clients"),
-        problems=(Problem.NOT_READY, Problem.DISK_STALLED),
+        problems=(Problem.NOT_READY, Problem.CATCHING_UP, Problem.DISK_STALLED),
     ),
     *get_and_head(
         "/metrics",

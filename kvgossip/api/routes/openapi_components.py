@@ -289,6 +289,9 @@ SCHEMAS: Mapping[str, Json] = {
         {"type": _STRING, "title": _STRING, "status": _INTEGER, "detail": _STRING},
         limit=_STRING,
         limit_value=_INTEGER,
+        warnings=_described(
+            _STRINGS, "With `catching-up`, the lines that follow `ok` once the node is ready"
+        ),
     ),
     "Aggregate": _object(
         {
@@ -412,6 +415,17 @@ SCHEMAS: Mapping[str, Json] = {
             "is_ready": _FLAG,
             "has_joined": _FLAG,
             "troubles": _STRINGS,
+            "health": {
+                "description": "Every reason why the node's answers may not be current",
+                "type": "array",
+                "items": _object(
+                    {
+                        "problem": _described(_STRING, "A stable name, such as `catching-up`"),
+                        "detail": _described(_STRING, 'An explanation that follows the words "the node"'),
+                        "reactions": _described(_STRINGS, "Such as `fails-readiness`. Empty for a warning"),
+                    }
+                ),
+            },
             "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
             "entries": _INTEGER,
             "staleness_ms": _OPTIONAL_NUMBER,

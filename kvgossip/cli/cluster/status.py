@@ -98,11 +98,12 @@ def _check_health_anonymously(arguments: argparse.Namespace) -> ExitCode:
 
     A restart fixes neither failure, so a health check must not take a working node down for them.
     """
+    from kvgossip.cli.cluster.readiness import read_warnings
     from kvgossip.cli.remote.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    reply = Client(arguments.url.anonymous()).request("GET", "/readyz").check(200)
-    _, *notes = reply.body.decode().splitlines()
+    reply = Client(arguments.url.anonymous()).request("GET", "/readyz")
+    notes = read_warnings(reply)
     if arguments.output == "json":
         print_json({"is_ready": True, "notes": notes})
     else:

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from itertools import product
 
+from kvgossip.cli.cluster.readiness import read_warnings
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_url
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.client import Client
@@ -125,11 +126,11 @@ def _write(data: bytes | bytearray, descriptor: int, name: str) -> None:
 def _check_complete(nodes: Nodes, *, allows_partial: bool) -> str:
     """Return the node's warning that it may lack data, or an empty string if it is complete.
 
-    Raises ``CommandError`` if the node is not ready, or if it may lack data and ``allows_partial`` is false.
+    Raises ``CommandError`` if the node serves no reads, or may lack data and ``allows_partial`` is false.
     """
     reply = Client(nodes).request("GET", "/readyz")
     # A node whose disk is stalled is not ready, but can still be read.
-    text = reply.detail if reply.problem == "disk-stalled" else reply.check(200).body.decode()
+    text = reply.detail if reply.problem == "disk-stalled" else "\n".join(read_warnings(reply))
     _, prefix, rest = text.partition(INCOMPLETE_DATA_PREFIX)
     warning = prefix + rest.partition("\n")[0]
     if warning and not allows_partial:

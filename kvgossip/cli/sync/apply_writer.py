@@ -31,6 +31,7 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
+from kvgossip.cli.cluster.readiness import is_serving
 from kvgossip.cli.data.reconcile import Action, KeyPair, compare, compare_keys
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.batches import encode_operation, key_fields
@@ -150,7 +151,7 @@ class Planner:
 
     def _check_whole_prefix_is_visible(self, client: Client) -> None:
         # A node whose disk is stalled can still be read, and a proxy may pass only the requests for data.
-        has_readiness = client.request("GET", "/readyz").status == 200
+        has_readiness = is_serving(client.request("GET", "/readyz"))
         has_account = self.prunes and client.request("GET", "/v1/account").status == 200
         try:
             if has_readiness:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from kvgossip.cli.cluster.readiness import read_warnings
 from kvgossip.cli.remote.client import Client, key_target
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode, usage_error
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
@@ -52,8 +53,8 @@ def check_usable(client: Client, action: Action, prefixes: Sequence[str]) -> Per
 
 
 def check_complete(client: Client, action: Action) -> None:
-    """Raise ``CommandError`` unless the node is ready for ``action``, and is not known to lack data."""
-    for warning in client.request("GET", "/readyz").check(200).body.decode(errors="replace").splitlines():
+    """Raise ``CommandError`` unless the node can serve ``action``, and is not known to lack data."""
+    for warning in read_warnings(client.request("GET", "/readyz")):
         blocks_writes = action is Action.WRITE and warning.startswith(READ_ONLY_PREFIX)
         if blocks_writes or warning.startswith(INCOMPLETE_DATA_PREFIX):
             raise CommandError(f"{client.url}: {warning}", ExitCode.UNHEALTHY)

@@ -12,6 +12,9 @@ attempt therefore depends on the request:
   gone, the retry goes to another, unless the node had reported a disk problem: the first attempt may then be
   on its disk, where no other node can learn of it.
 
+A node that is catching up fails ``/readyz``, but serves all requests. That probe therefore moves on to a
+ready node if there is one, and otherwise settles on the first node that is catching up.
+
 For example, a PUT moves on to n2 if n1 refuses the connection. If n1 instead closes the connection after the
 PUT was sent, the caller gets an error that says that the write may have been applied.
 """
@@ -26,6 +29,7 @@ from kvgossip.client.errors import OutcomeUnknown, RequestError, UnreachableErro
 from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 
 FAILOVER_TIMEOUT_S = 2.0
 """The timeout for a node while there are others to try.
@@ -155,9 +159,14 @@ def send_with_failover(node_order: NodeOrder, request: Request, timeout_s: float
         # A batch or range delete can fail halfway, and then cannot fail over. Find a working node first.
         probe = Request("GET", "/readyz", must_be_from_node=request.must_be_from_node)
         ready = yield from send_with_failover(node_order, probe, timeout_s)
-        if ready.status != 200:
+        if ready.status != 200 and not is_catching_up(ready):
             return ready
     return (yield from send_in_order(node_order, node_order.order(), request, timeout_s))
+
+
+def is_catching_up(response: HttpResponse) -> bool:
+    """Whether this response of ``/readyz`` comes from a node that is unready, but serves all requests."""
+    return response.status == 503 and response.problem == "catching-up"
 
 
 def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Attempt:
@@ -190,10 +199,13 @@ def send_in_order(
 ) -> Attempts:
     """Try ``urls`` in order, for a request that is not pinned to a node."""
     rejection: HttpResponse | None = None
+    fallbacks: list[tuple[NodeUrl, HttpResponse]] = []
     errors: dict[NodeUrl, RequestError] = {}
     attempts = [first_attempt(urls[index:], request, timeout_s) for index in range(len(urls))]
     for attempt in attempts:  # the loop appends retries to this list
         url = attempt.url
+        if fallbacks and url in errors:
+            break  # a node that is catching up is better than a long wait for one that has timed out
         outcome = yield attempt
         if isinstance(outcome, RequestError):
             _record_failure(node_order, url, outcome)
@@ -203,6 +215,9 @@ def send_in_order(
                 # The node may only be slow. If all others fail, try it again with the full timeout.
                 attempts.append(Attempt(url, request, timeout_s))
             errors[url] = outcome
+            continue
+        if is_catching_up(outcome) or (fallbacks and _is_restricted(outcome)):
+            fallbacks.append((url, outcome))
             continue
         has_disk_problem = _has_disk_problem(outcome)
         if has_disk_problem:
@@ -216,6 +231,10 @@ def send_in_order(
         # If all nodes fail, the caller must not be told that nothing was stored.
         if rejection is None or rejection.problem != "outcome-unknown":
             rejection = outcome
+    if fallbacks:
+        url, response = min(fallbacks, key=lambda fallback: _is_restricted(fallback[1]))
+        node_order.prefer(url)
+        return response
     if rejection is not None:
         return rejection
     raise _combine_errors(list(errors.values()))
@@ -233,6 +252,13 @@ def _is_final(response: HttpResponse, request: Request) -> bool:
     if request.is_retryable:
         return False
     return response.maybe_applied or request.is_multi_key
+
+
+def _is_restricted(readiness: HttpResponse) -> bool:
+    """Whether this response of ``/readyz`` warns that a serving node lacks data or rejects writes."""
+    is_serving = readiness.status == 200 or is_catching_up(readiness)
+    prefixes = (INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX)
+    return is_serving and any(prefix.encode() in readiness.body for prefix in prefixes)
 
 
 def _record_failure(node_order: NodeOrder, url: NodeUrl, error: RequestError) -> None:

@@ -1,0 +1,15 @@
+"""Reads ``/readyz`` for commands, which use a node that is catching up like a ready one."""
+
+from kvgossip.cli.remote.reply import Reply
+from kvgossip.client.http.failover import is_catching_up
+
+
+def is_serving(reply: Reply) -> bool:
+    return reply.status == 200 or is_catching_up(reply)
+
+
+def read_warnings(reply: Reply) -> list[str]:
+    """Return the node's warnings. Raises ``CommandError`` unless it ``is_serving``."""
+    if is_catching_up(reply):
+        return list(reply.json().get("warnings", ()))
+    return reply.check(200).body.decode(errors="replace").splitlines()[1:]

@@ -1,0 +1,111 @@
+"""A node that is catching up fails ``/readyz``, but commands and clients keep working with it."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kvgossip
+from kvgossip.cli.remote.client import Client
+from kvgossip.cli.sync.guards import check_complete
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX, UNREACHED_SEEDS_WARNING
+from kvgossip.model.health import HealthProblem
+from kvgossip.model.permissions import Action
+from kvgossip.node.replica import Replica
+from kvgossip.runtime.node import Node
+from tests.api.server import RunningServer, memory_node, serving
+from tests.cli.in_process import run_in_process
+
+
+def url(*servers: RunningServer) -> str:
+    return ",".join(f"http://127.0.0.1:{server.port}" for server in servers)
+
+
+@pytest.fixture
+def behind(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
+    with serving(memory_node("behind")) as server:
+        cause = property(
+            lambda replica: HealthProblem.CATCHING_UP if replica is server.node.replica else None
+        )
+        monkeypatch.setattr(Replica, "catch_up_cause", cause)
+        server.put("/v1/kv/app/a", b"1")
+        yield server
+
+
+def test_readiness_fails_while_the_node_serves(behind: RunningServer) -> None:
+    response = behind.get("/readyz")
+    assert (response.status, response.problem, response.json()["warnings"]) == (503, "catching-up", [])
+    assert behind.get("/v1/kv/app/a").body == b"1"
+    status = json.loads(behind.get("/v1/status").body)
+    assert (status["is_ready"], status["troubles"]) == (True, [])
+    (finding,) = status["health"]
+    assert finding["problem"] == "catching-up"
+    assert finding["reactions"] == ["fails-readiness", "declines-sentinel", "moves-followers"]
+
+
+def test_commands_work(behind: RunningServer, tmp_path: Path) -> None:
+    (tmp_path / "x.env").write_text("b=2")
+    commands = [
+        ("status",),
+        ("status", "--local"),
+        ("export",),
+        ("apply", tmp_path / "x.env", "--prefix", "app/"),
+    ]
+    for command in commands:
+        done = run_in_process(*command, "--url", url(behind))
+        assert done.returncode == ExitCode.OK, (command, done.stderr)
+    assert behind.get("/v1/kv/app/b").body == b"2"
+
+
+def test_the_anonymous_health_check_passes_unless_writes_fail(
+    behind: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reject(*_: object) -> None:
+        raise CommandError("a token is required", ExitCode.USAGE)
+
+    monkeypatch.setattr(Client, "request_json", reject)
+    assert run_in_process("status", "--local", "--url", url(behind)).returncode == ExitCode.OK
+    monkeypatch.setattr(Replica, "read_only_because", "the disk failed")
+    assert run_in_process("status", "--local", "--url", url(behind)).returncode == ExitCode.UNHEALTHY
+
+
+def test_warnings_still_reach_commands(behind: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "unreached_seeds", lambda node: ["seed:7701"])
+    assert UNREACHED_SEEDS_WARNING.encode() in behind.get("/readyz").body
+    assert "never reached seed seed:7701" in run_in_process("export", "--url", url(behind)).stderr
+    monkeypatch.setattr(Replica, "read_only_because", "the disk failed")
+    check_complete(Client(url(behind)), Action.READ)
+    with pytest.raises(CommandError, match=READ_ONLY_PREFIX):
+        check_complete(Client(url(behind)), Action.WRITE)
+    monkeypatch.setattr(Node, "why_incomplete", "has not reached its seeds")
+    done = run_in_process("export", "--url", url(behind))
+    assert done.returncode == ExitCode.UNHEALTHY
+    assert f"{INCOMPLETE_DATA_PREFIX}has not reached its seeds;" in done.stderr
+
+
+def test_a_range_delete_prefers_a_ready_node(behind: RunningServer, server: RunningServer) -> None:
+    server.put("/v1/kv/app/a", b"1")
+    with kvgossip.Client(url(behind, server)) as client:
+        client.delete_prefix("app/")
+    assert (behind.get("/v1/kv/app/a").status, server.get("/v1/kv/app/a").status) == (200, 404)
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_range_delete_settles_for_a_node_that_is_catching_up(
+    behind: RunningServer, server: RunningServer, monkeypatch: pytest.MonkeyPatch, is_first: bool
+) -> None:
+    monkeypatch.setattr(Node, "is_ready", property(lambda node: node is behind.node))
+    with kvgossip.Client(url(behind, server) if is_first else url(server, behind)) as client:
+        client.delete_prefix("app/")
+    assert behind.get("/v1/kv/app/a").status == 404
+
+
+def test_a_node_that_is_catching_up_is_preferred_to_one_that_may_lack_data(
+    behind: RunningServer, server: RunningServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    reason = property(lambda node: "has not reached its seeds" if node is server.node else None)
+    monkeypatch.setattr(Node, "why_incomplete", reason)
+    done = run_in_process("export", "--to", tmp_path / "keys", "--url", url(behind, server))
+    assert (done.returncode, "app/a" in (tmp_path / "keys").read_text()) == (ExitCode.OK, True)
