@@ -214,6 +214,7 @@ class FastPath:
                     return False
                 value = Value(b"")  # a member has neither a body nor a content type
             reply = partial(self._finish_put, pending)
+            caller.origin = request.connection.origin  # all connections share the anonymous caller
             operations.begin_put(caller, key, value, context, condition, reply)
         except Exception:
             return False

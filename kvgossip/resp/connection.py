@@ -23,7 +23,7 @@ from kvgossip.resp.parser import CommandParser
 from kvgossip.resp.pipeline import CommandPipeline, Committer, NextStep
 from kvgossip.resp.replies import encode_error
 from kvgossip.resp.reply_buffer import ReplyBuffer, SocketWriter
-from kvgossip.runtime.listeners.lingering_close import LingeringClose
+from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
 from kvgossip.runtime.listeners.listener import LINGER_S
 
 WAITING_BYTES_MAX = 1 << 20
@@ -93,6 +93,7 @@ class RedisConnection(asyncio.Protocol):
         self._pipeline = CommandPipeline(self.client, self._reader, self._replies)
         self._committer = Committer(self.client, self._pipeline, self._replies, self._after_transaction)
         self.client.keyspace.result.try_reserve = self._try_grow_reply
+        self.origin = self.client.node.abandoned_writes.open(self._transport, self._has_unanswered_input)
         if not self._owner.admit(self):
             self.close_gracefully("ERR max number of clients reached")
 
@@ -115,6 +116,7 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Handle a half-close. The client may still be waiting for its replies, as ``nc`` does."""
         self.client.is_half_closed = True
+        self.origin.handle_closed()
         if self.is_lingering or not self._transport.can_write_eof():
             return False
         self._advance()
@@ -133,6 +135,7 @@ class RedisConnection(asyncio.Protocol):
         self.writer.discard_queued()
         self._release_client()
         self._owner.on_closed(self)
+        self.client.node.abandoned_writes.close(self.origin)
 
     # -- used by the server and by command handlers
 
@@ -178,6 +181,9 @@ class RedisConnection(asyncio.Protocol):
         else:
             self._start_next_step(step)
 
+    def _has_unanswered_input(self) -> bool:
+        return not self.is_idle or (not self._transport.is_closing() and has_unread(self._transport))
+
     def _has_output_or_memory(self) -> bool:
         return bool(self._replies.size_bytes or self.client.held_messages or self._is_tracked)
 
@@ -199,6 +205,8 @@ class RedisConnection(asyncio.Protocol):
             self._wait_for(step)
         else:
             self._can_use_cache = self.is_idle and client.accepts_cached_replies()
+            if self.origin.is_delayed:
+                self.origin.handle_answered()
         self._apply_backpressure()
 
     def _wait_for(self, step: NextStep) -> None:
@@ -206,7 +214,7 @@ class RedisConnection(asyncio.Protocol):
         self._pending_step = step
         self._can_use_cache = False  # a cached reply must not overtake an earlier command
         if step is NextStep.TRANSACTION:
-            client.node.begin_transaction(self._committer.run, self._committer.handle_result)
+            client.node.begin_transaction(self._committer.run, self._committer.handle_result, self.origin)
         elif step is NextStep.WAIT:
             self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
         elif step is NextStep.MEMORY:

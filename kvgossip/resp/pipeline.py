@@ -41,7 +41,7 @@ from kvgossip.resp.commands.pubsub import SUBSCRIPTION_COMMANDS
 from kvgossip.resp.replies import CHUNK_BYTES, EncodedReply, Reply
 from kvgossip.resp.reply_buffer import ReplyBuffer
 from kvgossip.resp.reply_encoder import with_encoding
-from kvgossip.runtime.write_batcher import Slices
+from kvgossip.runtime.write_batcher import ABANDONED, Slices
 from kvgossip.service.caller import check_ready
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, NoMemoryError, Steps
@@ -456,7 +456,8 @@ class Committer:
         # A stopping node rejects the transactions that are still queued or suspended. They have stored
         # nothing, so the client gets the same error as for any other command on a node that is not ready.
         is_stopping = step in (None, NextStep.SUSPEND) and not client.node.is_ready
-        reason = Reason.NOT_READY if is_stopping else Reason(rejection.reason.value)
+        is_retryable = is_stopping or rejection is ABANDONED
+        reason = Reason.NOT_READY if is_retryable else Reason(rejection.reason.value)
         error = OperationError(reason, rejection.detail)
         client.server.broker.discard(client.held_messages)
         client.keyspace.uncommitted.writes.clear()

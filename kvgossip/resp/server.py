@@ -144,7 +144,8 @@ class RedisConnections:
         """
         if self.server.discovered_s_by_host and why_declining(self.server.service.node):
             for connection in list(self._activity):
-                if connection.client.uses_sentinel:
+                # An abandoned connection ends by itself, once its writes are rejected and counted.
+                if connection.client.uses_sentinel and not connection.origin.is_abandoned:
                     connection.close_gracefully()
 
     def begin_shutdown(self) -> None:

@@ -3,7 +3,7 @@
 Each ``begin_*`` method is the variant with a ``reply`` callback, which saves a future and a task per request,
 and may call it immediately. In all methods, ``context`` is the causal context from an earlier read,
 ``condition`` is an ``If-Match`` or ``If-None-Match`` precondition, and ``account`` names the author for the
-key's history.
+key's history. ``origin`` is the connection of a remote client (``abandoned_writes.py``).
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from kvgossip.node.interface.results import (
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
+from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.replaced_collections import ReplacedCollections
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
@@ -64,13 +65,14 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
         account: str = "",
+        origin: Origin | None = None,
     ) -> None:
         if self._is_stopping:
             reply(_STOPPING)
         else:
             assert self._engine is not None, "the node was not started"
             write = _new_tuple(Write, (key, value, context, condition, account))
-            self._engine.submit(QueuedWrite(write, reply, len(value.body) + WRITE_OVERHEAD_BYTES))
+            self._engine.submit(QueuedWrite(write, reply, len(value.body) + WRITE_OVERHEAD_BYTES, origin))
 
     async def delete(
         self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
@@ -102,14 +104,14 @@ class ClientWrites:
         assert isinstance(result, WriteOutcomes)
         return result.per_change
 
-    def begin_writes(self, writes: Sequence[Change], reply: Reply) -> None:
+    def begin_writes(self, writes: Sequence[Change], reply: Reply, origin: Origin | None = None) -> None:
         """``reply`` receives all outcomes, or one ``Rejected`` for the whole batch."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._require_engine().write(writes, reply)
+            self._require_engine().write(writes, reply, origin)
 
-    def begin_transaction(self, body: TransactionBody, reply: Reply) -> None:
+    def begin_transaction(self, body: TransactionBody, reply: Reply, origin: Origin | None = None) -> None:
         """Run the function ``body``, which reads and writes local keys with no other write in between.
 
         ``reply`` is called once everything that ``body`` read and wrote is durable, or with ``Rejected``.
@@ -117,7 +119,7 @@ class ClientWrites:
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._require_engine().transact(body, reply)
+            self._require_engine().transact(body, reply, origin)
 
     @property
     def nx_conflicts(self) -> NxConflicts:

@@ -38,9 +38,11 @@ from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.runtime.abandoned_writes import AbandonedWrites, Origin
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
+from kvgossip.runtime.pause_detector import Pause
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.replaced_collections import ReplacedCollections
 from kvgossip.runtime.telemetry.log import Log
@@ -85,6 +87,7 @@ class Engine:
         tuning: Tuning,
         *,
         read_cache: ReadCache,
+        abandoned_writes: AbandonedWrites,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
         """``on_commit`` receives the row count of each commit as it starts."""
@@ -120,6 +123,9 @@ class Engine:
         self._is_closing = False
         """True once the store may close at any moment. The last commit's result is the only further input."""
         self._is_stopped = False
+        self._pauses = abandoned_writes.pauses
+        self._pauses.on_pause(self._handle_pause)
+        abandoned_writes.on_settled = self._schedule_pump
 
         self._pending_replies: dict[Ticket, Reply] = {}
         """The callbacks of the requests that wait for peers."""
@@ -128,6 +134,7 @@ class Engine:
         self._write_replies: dict[Ticket, Reply] = {}
         self._batcher = WriteBatcher(
             replica,
+            abandoned_writes,
             queued_bytes_max=tuning.staged_bytes_max,
             on_staged=self._write_replies.__setitem__,
             on_error=self._record_internal_error,
@@ -191,16 +198,16 @@ class Engine:
         if self._batcher.enqueue(request) and not self._is_pump_scheduled:
             self._schedule_pump()
 
-    def write(self, writes: Sequence[Change], reply: Reply) -> None:
+    def write(self, writes: Sequence[Change], reply: Reply, origin: Origin | None = None) -> None:
         count = len(writes)
         value_bytes = sum(
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
-        self.submit(QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES))
+        self.submit(QueuedBatch(writes, count, reply, value_bytes + count * WRITE_OVERHEAD_BYTES, origin))
 
-    def transact(self, body: TransactionBody, reply: Reply) -> None:
+    def transact(self, body: TransactionBody, reply: Reply, origin: Origin | None = None) -> None:
         """Queue a transaction, in order with other writes. It may be rejected without ``body`` having run."""
-        self.submit(QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES))
+        self.submit(QueuedTransaction(body, reply, WRITE_OVERHEAD_BYTES, origin))
 
     def check(self, reply: Reply) -> None:
         """Request the members' Merkle roots. ``reply`` receives a ``ConvergenceReport``."""
@@ -277,7 +284,7 @@ class Engine:
     def receive(self, sender: Address, data: bytes) -> None:
         self._commit_delay.record_input()
         account_mode = self._replica.account_mode
-        self._feed(self._replica.receive, sender, data, read_now())
+        self._feed(self._replica.receive, sender, data, self._pauses.observe())
         if self._replica.account_mode is not account_mode:
             self._feed(self.on_accounts_required)
 
@@ -305,10 +312,15 @@ class Engine:
         self._feed(self._replica.handle_vitals, vitals, read_now())
 
     def _handle_timer(self) -> None:
-        self._feed(self._replica.handle_timer, read_now())
+        self._feed(self._replica.handle_timer, self._pauses.observe())
 
     def _handle_stall(self) -> None:
         self._feed(self._replica.handle_stall, read_now())
+
+    def _handle_pause(self, pause: Pause) -> None:
+        self._log.write(Event("node-paused", {"duration_ms": pause.duration_ms}))
+        if self.is_started:
+            self._feed(self._replica.begin_catch_up, HealthProblem.PAUSED, pause.ended)
 
     def _handle_commit_stalled(self) -> None:
         self._stalled_at_s = time.monotonic()

@@ -13,6 +13,7 @@ _STEERING = Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS
 
 def assess(node: Node) -> Verdict:
     """Return the node's verdict at this moment. It is cheap, but not meant for every request."""
+    node.pauses.observe()
     return Verdict.of((*_find_service_problems(node), *_find_disk_problems(node), *_find_peer_problems(node)))
 
 

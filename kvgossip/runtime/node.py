@@ -18,6 +18,7 @@ from kvgossip.node.interface.results import Rejected
 from kvgossip.node.interface.status import ConvergenceReport, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.replica import Replica
+from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.accounts import NodeAccounts
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
@@ -31,6 +32,7 @@ from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
+from kvgossip.runtime.pause_detector import PauseDetector
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, choose_advertised_addresses
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import PeerNetwork
@@ -138,7 +140,9 @@ class Node(ClientWrites):
         sizes = choose_sizes(settings.tuning, read_memory_limit())
         self.streams = StreamBudget(sizes.stream_bytes_max)
         self.read_cache = ReadCache(sizes.read_cache_bytes)
-        self._watchdog = Watchdog(self._log.write, self.measures.loop_lag)
+        self.pauses = PauseDetector()
+        self.abandoned_writes = AbandonedWrites(self.pauses)
+        self._watchdog = Watchdog(self._log.write, self.measures.loop_lag, on_heartbeat=self.pauses.observe)
         self.resource_meter = ResourceMeter(settings.data_dir, lambda: self._watchdog.stall_count)
         self._resolver = DnsResolver()
         self._seeds = SeedResolver(settings.seeds, self._resolver, self._log.write)
@@ -236,6 +240,8 @@ class Node(ClientWrites):
             "nx_writes_lost": self.nx_conflicts.lost_count,
             "read_cache_hits": self.read_cache.hit_count,
             "loop_stalls": self._watchdog.stall_count,
+            "pauses": self.pauses.count,
+            "writes_abandoned": self.abandoned_writes.rejected_count,
             **self.compactor.counters(),
         }
 
@@ -317,6 +323,7 @@ class Node(ClientWrites):
         has_lost_rows = isinstance(self._store, RocksStore) and self._store.data_loss_reason is not None
         self.accounts.attach(self.replica, engine, has_lost_rows=has_lost_rows)
         self._log_security_warnings()
+        self.pauses.start()
         self._watchdog.start()
         self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
         await self._network.transport.start(sock)
@@ -400,6 +407,7 @@ class Node(ClientWrites):
             reporter,
             self.settings.tuning,
             read_cache=self.read_cache,
+            abandoned_writes=self.abandoned_writes,
             on_commit=self._on_commit,
         )
         self.backups = BackupManager(self.replica, self._store, engine, self._log, self.settings.tuning)
@@ -463,6 +471,7 @@ class Node(ClientWrites):
             task.cancel()
         await asyncio.gather(*self._tasks, self._network.advertiser.stop(), return_exceptions=True)
         self._watchdog.stop()
+        self.pauses.stop()
         self.pubsub.close()
         await self._network.transport.stop()
         self.is_hung = not await engine.stop(WRITER_TIMEOUT_S)

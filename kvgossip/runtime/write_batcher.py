@@ -8,6 +8,8 @@ writes when it is full.
 Single writes, batches and transactions share the queue, and are staged in arrival order. A long transaction
 runs one *slice* of its work per loop iteration. It is *suspended* between slices, and the queue waits until
 it ends (``node/write_dispatch.py``).
+
+Staging gives a write its timestamp, so this is where abandoned writes are rejected (``abandoned_writes.py``).
 """
 
 import time
@@ -19,10 +21,12 @@ from functools import partial
 from msgspec import Struct
 
 from kvgossip.errors import KvGossipError
+from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, RejectReason, Result, Ticket, WriteOutcomes
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.runtime.abandoned_writes import AbandonedWrites, Origin
 from kvgossip.runtime.clock import read_now
 
 STAGED_WRITES_MAX = 256
@@ -37,6 +41,10 @@ STAGING_BUDGET_S = 0.02
 """The time spent on staging before the remaining writes are deferred to the next loop iteration."""
 WRITE_OVERHEAD_BYTES = 512
 """The approximate memory use of a queued write, excluding its value."""
+ABANDONED = Rejected(
+    RejectReason.OVERLOADED,
+    "the node was paused, and the client has closed the connection, so the write was not executed: try again",
+)
 _COMMIT_OUTCOME_INDEX = 0
 """``Replica.end_transaction`` reports the outcome of the commit first, and then those of the writes."""
 
@@ -53,6 +61,7 @@ class QueuedWrite(Struct):
     write: Write
     reply: Reply
     size_bytes: int
+    origin: Origin | None = None
 
 
 class QueuedBatch(Struct):
@@ -62,6 +71,7 @@ class QueuedBatch(Struct):
     count: int
     reply: Reply
     size_bytes: int
+    origin: Origin | None = None
 
 
 class QueuedTransaction(Struct):
@@ -70,6 +80,7 @@ class QueuedTransaction(Struct):
     body: TransactionBody
     reply: Reply
     size_bytes: int
+    origin: Origin | None = None
 
 
 QueuedRequest = QueuedWrite | QueuedBatch | QueuedTransaction
@@ -96,6 +107,7 @@ class WriteBatcher:
     def __init__(
         self,
         replica: Replica,
+        abandoned: AbandonedWrites,
         *,
         queued_bytes_max: int,
         on_staged: Callable[[Ticket, Reply], None],
@@ -106,6 +118,8 @@ class WriteBatcher:
         ``on_error`` is called while an unexpected exception is being handled.
         """
         self._replica = replica
+        self._abandoned = abandoned
+        self._pauses = abandoned.pauses
         self._on_staged = on_staged
         self._on_error = on_error
         self.queue: deque[QueuedRequest] = deque()
@@ -135,11 +149,16 @@ class WriteBatcher:
             self._resume_transaction(self._suspended)
             return
         while self._suspended is None and self.may_stage():
-            if isinstance(self.queue[0], QueuedTransaction):
-                group = _TransactionGroup(self._replica.begin_transaction(read_now()))
+            now = self._pauses.observe()  # a pause after this line cannot make a timestamp later
+            if self._abandoned.is_settling:
+                return
+            if self._pauses.count and _is_abandoned(self.queue[0]):
+                self._reject_abandoned()
+            elif isinstance(self.queue[0], QueuedTransaction):
+                group = _TransactionGroup(self._replica.begin_transaction(now))
                 self._run_slice(group, partial(self._run_queued_bodies, group, deadline_s))
             else:
-                self._stage_writes()
+                self._stage_writes(now)
             if time.monotonic() >= deadline_s:
                 return
 
@@ -153,7 +172,7 @@ class WriteBatcher:
             return True
         if not self.queue or self.unanswered_count >= STAGED_WRITES_MAX:
             return False
-        if self._replica.is_finishing_transaction:
+        if self._replica.is_finishing_transaction or self._abandoned.is_settling:
             return False
         request = self.queue[0]
         return not (isinstance(request, QueuedBatch) and self._must_wait_for_disk(request.changes))
@@ -185,14 +204,26 @@ class WriteBatcher:
         values = (change.value for change in batch if isinstance(change, Write))
         return not any(value.body for value in values if value is not None)
 
-    def _stage_writes(self) -> None:
+    def _reject_abandoned(self) -> None:
+        request = self.queue.popleft()
+        self._queued_bytes -= request.size_bytes
+        self._abandoned.rejected_count += request.count if isinstance(request, QueuedBatch) else 1
+        try:
+            request.reply(ABANDONED)
+        except Exception:
+            self._on_error()
+
+    def _stage_writes(self, now: Now) -> None:
         """Stage the next few requests in one replica call, and route the outcomes to their callbacks."""
         writes: list[Change] = []
         requests: list[QueuedWrite | QueuedBatch] = []
         # A batch is never split, so the last request of a group may exceed this limit.
         count_max = min(STAGING_GROUP_SIZE, STAGED_WRITES_MAX - self.unanswered_count)
+        was_paused = self._pauses.count
         while self.queue and len(writes) < count_max:
             request = self.queue[0]
+            if was_paused and requests and _is_abandoned(request):
+                break
             if isinstance(request, QueuedWrite):
                 writes.append(request.write)
             elif isinstance(request, QueuedBatch):
@@ -225,7 +256,7 @@ class WriteBatcher:
         self.unanswered_count += len(writes)
         self.uncommitted_count += len(writes)
         try:
-            ticket = self._replica.write(writes, read_now())
+            ticket = self._replica.write(writes, now)
         except Exception as error:
             self._on_error()
             detail = (
@@ -263,6 +294,8 @@ class WriteBatcher:
         while self.queue and group.remaining_slices is None:
             request = self.queue[0]
             if not isinstance(request, QueuedTransaction):
+                return
+            if self._pauses.count and group.replies and _is_abandoned(request):
                 return
             self.queue.popleft()
             self._queued_bytes -= request.size_bytes
@@ -304,3 +337,7 @@ class WriteBatcher:
                 reply(result)
             except Exception:
                 self._on_error()
+
+
+def _is_abandoned(request: QueuedRequest) -> bool:
+    return request.origin is not None and not request.origin.may_stage()

@@ -87,7 +87,13 @@ def begin_put(
         begin_writes(caller, [Write(key, value, context, condition)], lambda outcomes: reply(outcomes[0]))
         return
     caller.node.begin_put(
-        key, value, lambda result: reply(_to_outcome(caller, key, result)), context, condition, account
+        key,
+        value,
+        lambda result: reply(_to_outcome(caller, key, result)),
+        context,
+        condition,
+        account,
+        caller.origin,
     )
 
 
@@ -164,7 +170,7 @@ def _submit(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) 
             ]
         )
 
-    caller.node.begin_writes(changes, on_result)
+    caller.node.begin_writes(changes, on_result, caller.origin)
 
 
 def _submit_while_incomplete(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
@@ -197,7 +203,7 @@ def _submit_checked(caller: Caller, changes: Sequence[Change], reply: OutcomesCa
             [_to_outcome(caller, change.key, result) for change, result in zip(changes, results, strict=True)]
         )
 
-    caller.node.begin_transaction(stage, on_commit)
+    caller.node.begin_transaction(stage, on_commit, caller.origin)
 
 
 def _to_outcome(caller: Caller, key: Key, result: Result | KvGossipError) -> WriteOutcome:

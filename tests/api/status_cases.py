@@ -78,7 +78,7 @@ def rejected_write(reason: RejectReason) -> Trigger:
     def trigger(server: RunningServer, patch: pytest.MonkeyPatch) -> StatusAndProblem:
         rejection = Rejected(reason, "refused by a test")
         patch.setattr(server.node, "begin_put", lambda _key, _value, reply, *_: reply(rejection))
-        patch.setattr(server.node, "begin_writes", lambda _changes, reply: reply(rejection))
+        patch.setattr(server.node, "begin_writes", lambda _changes, reply, _origin: reply(rejection))
         return status_and_problem(server.put("/v1/kv/refused", b"x"))
 
     return trigger

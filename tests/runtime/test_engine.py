@@ -21,9 +21,11 @@ from kvgossip.node.interface.results import Rejected, RejectReason, Result, Writ
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import engine as engine_module
+from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.disk import commit_delay
 from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine
 from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.pause_detector import PauseDetector
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
@@ -75,6 +77,7 @@ def make_engine(replica: StubReplica, store: MemoryStore) -> Engine:
         reporter,
         Tuning(commit_timeout_ms=0),
         read_cache=ReadCache(1),
+        abandoned_writes=AbandonedWrites(PauseDetector()),
     )
 
 

@@ -9,6 +9,7 @@ from kvgossip.api.http.body_stream import BodySource, BodyStream
 from kvgossip.api.http.session import SessionReply
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
+from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.read_recorder import ReadRecorder
 
@@ -56,6 +57,7 @@ class ClientConnection(BodySource, Protocol):
     """The address of the client; empty if it is not known."""
     idle_timeout_s: float
     """How long the connection may be idle."""
+    origin: Origin
 
     @property
     def is_lost(self) -> bool:

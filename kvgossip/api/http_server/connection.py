@@ -18,8 +18,9 @@ A single lazy timer checks all deadlines, so a state that ends in time needs no 
 In every state, the client must read pending output within ``WRITE_TIMEOUT_S``; on a watch stream, any
 progress suffices. The next request does not start while the write buffer is full.
 
-A client that half-closes the connection still receives all its responses. The node uses a lingering close, so
-that a request that races with the close does not cause a TCP reset.
+A client that half-closes the connection still receives all its responses, but its writes are rejected if they
+have waited through a pause (``runtime/abandoned_writes.py``). The node uses a lingering close, so that a
+request that races with the close does not cause a TCP reset.
 """
 
 import asyncio
@@ -33,6 +34,7 @@ from kvgossip.api.http.problem import Problem, ProblemError, drop_tracebacks, pr
 from kvgossip.api.http.request import Request
 from kvgossip.api.http_server.interfaces import Listener, encode_rejection, respond
 from kvgossip.api.http_server.request_reader import RequestReader
+from kvgossip.runtime.abandoned_writes import REQUEST_ORIGIN
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
 from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
 from kvgossip.runtime.transport import tcp
@@ -110,6 +112,7 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass
         peer = transport.get_extra_info("peername")
         self.client = str(peer[0]) if peer else ""
+        self.origin = self._listener.node.abandoned_writes.open(self._transport, self._has_unanswered_input)
         self._arm_timer(self._deadline_s)
         if not self._listener.on_opened(self):
             self._reject(
@@ -125,6 +128,7 @@ class Connection(asyncio.Protocol):
         self._enter(LOST, inf)
         self._stop_timer()
         self._listener.on_closed(self)
+        self._listener.node.abandoned_writes.close(self.origin)
         if self._lingering_close is not None:
             self._lingering_close.stop()
         if self._on_watch_disconnect is not None:
@@ -165,6 +169,7 @@ class Connection(asyncio.Protocol):
         A TLS connection closes immediately, because asyncio and uvloop do not support half-closing it.
         """
         self._has_received_eof = True
+        self.origin.handle_closed()
         is_tls = self._transport is None or not self._transport.can_write_eof()
         has_queued_request = self._state is IDLE and bool(self._reader.buffer)
         has_pending_responses = self._state in (RESPONDING, STREAMING) or has_queued_request
@@ -225,9 +230,11 @@ class Connection(asyncio.Protocol):
     def cancel_on_client_eof(self) -> None:
         """Treat a future half-close as a disconnect, so that an abandoned request stops running.
 
-        A client that has already half-closed still receives its response.
+        A client that has already half-closed still receives its response, as does one whose close has waited
+        through a pause, and is yet to be read.
         """
-        self._closes_on_eof = True
+        self._listener.node.pauses.observe()
+        self._closes_on_eof |= not self.origin.is_abandoned
 
     @property
     def watches_max(self) -> int:
@@ -356,6 +363,7 @@ class Connection(asyncio.Protocol):
             self._task = self._loop.create_task(coroutine)
 
     async def _route_and_respond(self, request: Request) -> None:
+        REQUEST_ORIGIN.set(self.origin)
         try:
             response = await respond(self._listener, request)
             if self._listener.is_shutting_down:
@@ -390,6 +398,8 @@ class Connection(asyncio.Protocol):
 
     def _await_request(self, since_s: float) -> None:
         self._enter(IDLE, since_s + self.idle_timeout_s)
+        if self.origin.is_delayed:
+            self.origin.handle_answered()
         if self._reader.buffer or self._has_received_eof:
             self._loop.call_soon(self._start_next_request)  # deferred for fairness to other clients
         elif not self._is_reading:
@@ -425,6 +435,10 @@ class Connection(asyncio.Protocol):
     def _has_pending_input(self) -> bool:
         """True if request bytes have arrived, including those still in the kernel's buffer."""
         return bool(self._reader.buffer) or (self._transport is not None and has_unread(self._transport))
+
+    def _has_unanswered_input(self) -> bool:
+        state = self._state
+        return state is not STREAMING and (state is not IDLE or self._has_pending_input)
 
     def _arm_timer(self, at_s: float) -> None:
         if at_s < self._timer_s:

@@ -73,6 +73,7 @@ _EVENTS_BY_LEVEL = {
         "peer-unreachable",
         "peer-was-copy",
         "peer-without-tls",
+        "node-paused",
         "nx-write-lost",
         "port-is-open",
         "read-failed",

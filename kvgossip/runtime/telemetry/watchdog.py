@@ -32,8 +32,15 @@ DECAY_FACTOR = 0.9
 
 
 class Watchdog:
-    def __init__(self, write_event: Callable[[Event], None], loop_lag: Histogram) -> None:
-        """``write_event`` is called from another thread."""
+    def __init__(
+        self,
+        write_event: Callable[[Event], None],
+        loop_lag: Histogram,
+        *,
+        on_heartbeat: Callable[[], object] = lambda: None,
+    ) -> None:
+        """``write_event`` is called from another thread, and ``on_heartbeat`` on the loop."""
+        self._on_heartbeat = on_heartbeat
         self.stall_count = 0
         self._write_event = write_event
         self._lag = loop_lag
@@ -72,6 +79,7 @@ class Watchdog:
         self._lag.observe(max(now_s - self._due_s, 0.0))
         self._last_heartbeat_s, self._due_s, self._cpu_s = now_s, now_s + delay_s, cpu_s
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._heartbeat)
+        self._on_heartbeat()
 
     def _watch(self) -> None:
         is_logged = False

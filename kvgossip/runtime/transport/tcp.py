@@ -27,7 +27,9 @@ _LINUX_OPTIONS = {"TCP_USER_TIMEOUT": 18, "TCP_NOTSENT_LOWAT": 25} if sys.platfo
 # spent busy and limited by the receiver's window.
 _INFO_BYTES = 232
 _U32 = Struct("I")
+_STATE_OFFSET, _ESTABLISHED = 0, 1
 _UNACKED_OFFSET = 24
+_LAST_SENT_OFFSET, _LAST_RECEIVED_OFFSET = 44, 52
 _RTT_OFFSET = 68
 _U64_PAIR = Struct("QQ")
 _PACING_RATES_OFFSET = 104
@@ -39,6 +41,8 @@ _NO_ROUND_TRIP = 0xFFFF_FFFF
 _BUSY_TIMES_OFFSET = 168
 _SEND_WINDOW_OFFSET = 228
 _ALGORITHM_BYTES_MAX = 16
+_BACKLOG_BYTES = 8 << 20
+"""Twice the largest send buffer that Linux gives a client by default."""
 _REMEDIES = {
     errno.ENOENT: "the kernel does not have it; run `modprobe tcp_{name}` on the host",
     errno.EPERM: "the kernel does not allow it; add {name} to the sysctl"
@@ -140,6 +144,33 @@ def read_path(sock: Socket | None) -> PathSample | None:
         has_unsent=notsent > 0,
         sending_s=(busy_us - window_limited_us) / 1_000_000,
     )
+
+
+def has_peer_closed(sock: Socket | None) -> bool:
+    """Return True if a FIN or a reset has arrived, even behind unread data. False if that is unknown."""
+    info = _read_info(sock)
+    return info is not None and info[_STATE_OFFSET] != _ESTABLISHED
+
+
+def read_quiet_s(sock: Socket | None) -> float | None:
+    """How long one direction has carried no data, at most since the handshake; None if that is unknown."""
+    info = _read_info(sock)
+    if info is None:
+        return None
+    quiet_ms = max(_U32.unpack_from(info, at)[0] for at in (_LAST_SENT_OFFSET, _LAST_RECEIVED_OFFSET))
+    return float(quiet_ms) / 1_000
+
+
+def enlarge_receive_buffer(sock: Socket | None) -> None:
+    """Make room for the peer's whole send buffer, as far as the sysctl ``tcp_rmem`` allows.
+
+    Linux grows the buffer to fit a low-water mark, and keeps that size. ``SO_RCVBUF`` has a far lower limit,
+    and would turn autotuning off.
+    """
+    if sys.platform == "linux" and sock is not None:
+        with suppress(OSError, ValueError):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _BACKLOG_BYTES)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
 
 def read_congestion_control(sock: Socket | None) -> str | None:

@@ -277,7 +277,7 @@ def test_lines_in_flight_are_bounded_and_results_stay_ordered(monkeypatch: pytes
     in_flight = peak = 0
     begin_writes = node.begin_writes
 
-    def begin_slowly(writes: Sequence[Write], reply: Reply) -> None:
+    def begin_slowly(writes: Sequence[Write], reply: Reply, _origin: object) -> None:
         nonlocal in_flight, peak
         in_flight += len(writes)
         peak = max(peak, in_flight)

@@ -24,7 +24,7 @@ def store_large_fields(server: RunningServer, name: str) -> str:
 def record_commits(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     sizes, change = [], server.node.begin_writes
 
-    def recorded(changes, reply):
+    def recorded(changes, reply, _origin):
         sizes.append(len(changes))
         change(changes, reply)
 

@@ -49,7 +49,7 @@ def test_every_rejection_maps_to_a_problem(
 
     monkeypatch.setattr(server.node, "begin_put", reject_put)
     monkeypatch.setattr(
-        server.node, "begin_writes", lambda _, reply: reply(Rejected(reason, "why it was", context))
+        server.node, "begin_writes", lambda _, reply, _origin: reply(Rejected(reason, "why it was", context))
     )
     for method in ("PUT", "DELETE"):
         response = server.call(method, "/v1/mv/refused", b"x")

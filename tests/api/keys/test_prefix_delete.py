@@ -55,7 +55,7 @@ def test_writes_after_request_start_are_kept(
     begin = server.node.begin_writes
     written = ["race/000", "race/005", "race/new"]
 
-    def write_first(writes: Sequence[Write], reply: Reply) -> None:
+    def write_first(writes: Sequence[Write], reply: Reply, _origin: object) -> None:
         while written:
             key = make_key(Kind[kind.upper()], written.pop().encode())
             server.node.begin_put(key, Value(b"later"), lambda _: None)
@@ -95,7 +95,7 @@ def test_partial_failure_reports_progress_and_can_be_retried(
     monkeypatch.setattr(range_delete, "KEYS_PER_COMMIT", 4)
     begin, calls = server.node.begin_writes, []
 
-    def reject_second(writes: Sequence[Write], reply: Reply) -> None:
+    def reject_second(writes: Sequence[Write], reply: Reply, _origin: object) -> None:
         calls.append(writes)
         if len(calls) == 2:
             reply(Rejected(RejectReason.OVERLOADED, "too much"))
@@ -120,7 +120,7 @@ def test_rejection_matches_single_key_delete(
         return  # the key has changed since it was read
     fill(server, "kv", "refused/", 2)
     rejected = Rejected(reason, "refused by a test")
-    monkeypatch.setattr(server.node, "begin_writes", lambda writes, reply: reply(rejected))
+    monkeypatch.setattr(server.node, "begin_writes", lambda writes, reply, _origin: reply(rejected))
     monkeypatch.setattr(server.node, "begin_delete", lambda key, reply, *more: reply(rejected))
     many, single = (server.call("DELETE", f"/v1/kv{rest}") for rest in ("?prefix=refused/", "/refused/000"))
     assert many.status == single.status >= 400
@@ -155,7 +155,7 @@ def test_delete_stops_when_client_disconnects(server: RunningServer, monkeypatch
     begin = server.node.begin_writes
     with socket.create_connection(("127.0.0.1", server.port), timeout=DEADLINE_S) as client:
 
-        def half_close_first(writes: Sequence[Write], reply: Reply) -> None:
+        def half_close_first(writes: Sequence[Write], reply: Reply, _origin: object) -> None:
             with suppress(OSError):
                 client.shutdown(socket.SHUT_WR)
             begin(writes, reply)
@@ -174,7 +174,7 @@ def test_delete_stops_when_cli_is_killed(server: RunningServer, monkeypatch: pyt
     monkeypatch.setattr(range_delete, "KEYS_PER_COMMIT", 1)
     begin = server.node.begin_writes
 
-    def kill_first(writes: Sequence[Write], reply: Reply) -> None:
+    def kill_first(writes: Sequence[Write], reply: Reply, _origin: object) -> None:
         command.kill()
         command.wait()
         begin(writes, reply)

@@ -29,7 +29,7 @@ class ManualNode:
     async def check(self):
         return SimpleNamespace(members=[])
 
-    def begin_writes(self, changes, finish):
+    def begin_writes(self, changes, finish, _origin):
         ticket = self.replica.write(changes, self.now())
         self._manual.pump()
         self._manual.commit()

@@ -1,0 +1,55 @@
+"""Detects that the node has not run for a while: a stopped process, a paused host or a blocked event loop.
+
+A pause is a gap between two observations of the steady clock. The watchdog's heartbeat makes one about every
+second, even on an idle node. A timer alone would not do, because the loop may run other callbacks first, and
+because timers do not count a suspend. Whatever must not act before a pause is noticed therefore observes the
+clock itself: the staging of writes, a peer's frame, a new client connection and the health verdict.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from kvgossip.node.interface.effects import Now
+from kvgossip.runtime.clock import read_now
+
+PAUSE_MS = 2_000
+"""Every pause of this length is detected. An idle node may also count one that is a second shorter."""
+
+
+class Pause(NamedTuple):
+    ended: Now
+    duration_ms: int
+    """Includes the time since the previous observation."""
+    was_suspended: bool
+    """True if the host slept, so that its kernel received nothing either."""
+
+
+class PauseDetector:
+    def __init__(self) -> None:
+        self.count = 0
+        self._listeners: list[Callable[[Pause], None]] = []
+        self._observed: Now | None = None
+        """None while the detector is not running."""
+
+    def on_pause(self, listener: Callable[[Pause], None]) -> None:
+        self._listeners.append(listener)
+
+    def start(self) -> None:
+        """Start detecting. From now on, the clock must be observed well within every ``PAUSE_MS``."""
+        self._observed = read_now()
+
+    def stop(self) -> None:
+        self._observed = None
+
+    def observe(self) -> Now:
+        """Return the current time, after reporting a pause that has ended since the previous call."""
+        now, previous = read_now(), self._observed
+        if previous is not None:
+            self._observed = now
+            slept_ms = now.suspended_ms - previous.suspended_ms
+            gap_ms = now.monotonic_ms - previous.monotonic_ms + slept_ms
+            if gap_ms >= PAUSE_MS:
+                self.count += 1
+                for listener in self._listeners:
+                    listener(Pause(now, gap_ms, was_suspended=slept_ms >= PAUSE_MS // 2))
+        return now
