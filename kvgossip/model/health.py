@@ -126,6 +126,8 @@ DESCRIPTIONS: Mapping[str, str] = {
     HealthProblem.CLOCK_WRONG: "has a wrong clock",
 }
 """The text for a problem of which only the name is known, phrased to follow "the node"."""
+BLOCKED_BY_FAULT_RULES = "blocked by this node's fault rules, which DELETE /v1/faults removes"
+"""The failure reason of a link or a seed that a fault rule blocks. The CLI and the web UI recognize it."""
 
 
 def causes(problems: Iterable[str], reaction: Reaction) -> bool:
@@ -156,6 +158,11 @@ class Verdict:
     def of(findings: Iterable[Finding]) -> "Verdict":
         by_problem: dict[str, Finding] = {finding.problem: finding for finding in findings}
         return Verdict(tuple(by_problem[problem] for problem in REACTIONS if problem in by_problem))
+
+    @property
+    def unannounced(self) -> tuple[Finding, ...]:
+        """The problems that peers do not learn by gossip."""
+        return tuple(finding for finding in self.findings if not finding.reactions & Reaction.GOSSIPED)
 
     @property
     def problems(self) -> tuple[HealthProblem, ...]:

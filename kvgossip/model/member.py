@@ -18,6 +18,7 @@ from enum import IntEnum
 
 from kvgossip.config import FEATURES
 from kvgossip.errors import EncodingError
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Generation, ReplicaId
 
 NODE_NAME_CHARS_MAX = 64
@@ -29,12 +30,10 @@ TAG_KEY_CHARS_MAX = 32
 TAG_VALUE_CHARS_MAX = 64
 HEALTH_PROBLEMS_MAX = 8
 HEALTH_PROBLEM_CHARS_MAX = 32
-STARTING = "starting"
-"""Health problem: the node is empty and does not yet know whether its cluster has data."""
-DATA_INCOMPLETE = "data-incomplete"
-"""Health problem: the node has not finished bootstrapping."""
-STOPPING = "stopping"
-"""Health problem: the node is leaving the cluster."""
+STARTING = HealthProblem.STARTING.value
+DATA_INCOMPLETE = HealthProblem.DATA_INCOMPLETE.value
+STOPPING = HealthProblem.STOPPING.value
+"""The three problems that mark a phase of a member's life, as they appear in its record."""
 TEXT_BYTES_MAX = 3 << 10
 """The limit on all strings of a record combined, so that a record always fits in one gossip message.
 

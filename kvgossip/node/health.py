@@ -1,8 +1,8 @@
 """Publishes a node's load and health problems in its member record, and remembers its last backup.
 
 Health problems (``troubles``) are short labels such as ``disk-full``, and peers avoid a node that has any.
-Stalled replication (``node/lag/stalls.py``) is logged here, but is not published, so that peers keep
-repairing this node.
+The table in ``model/health.py`` says which are published. Stalled replication (``node/lag/stalls.py``) is
+logged here, but is not published, so that peers keep repairing this node.
 
 The runtime reports process and host measurements every few seconds, and the rest is read from the replica. A
 fluctuating value is published only when it changes by a threshold, so an idle cluster sends no updates.
@@ -11,6 +11,7 @@ fluctuating value is published only when it changes by a threshold, so an idle c
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from kvgossip.model.health import HealthProblem, Reaction, causes
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import METRIC_VALUE_MAX, Load
 from kvgossip.node.interface.effects import EffectQueue, Now
@@ -27,8 +28,6 @@ from kvgossip.store.interface import Store
 CHANGE_THRESHOLD = 0.1
 """A fluctuating value is republished when it differs from the published one by this fraction."""
 CPU_THRESHOLD_PERMILLE = 50
-CLOCK_WRONG = "clock-wrong"
-REPLICATION_STALLED = "replication-stalled"
 MINUTE_MS = 60_000
 
 META_LAST_BACKUP = "last-backup"
@@ -145,8 +144,8 @@ class HealthReporter:
             health_problems.add(self._admission.health_problem)
         # A nonzero correction means that this node's wall clock disagrees with most of its peers.
         if self._offsets.correction_ms:
-            health_problems.add(CLOCK_WRONG)
-        return tuple(sorted(health_problems))
+            health_problems.add(HealthProblem.CLOCK_WRONG)
+        return tuple(sorted(str(name) for name in health_problems if causes((name,), Reaction.GOSSIPED)))
 
     def _damp_load(self, old: Load, new: Load) -> Load:
         cpu_has_changed = abs(new.cpu_permille - old.cpu_permille) >= CPU_THRESHOLD_PERMILLE

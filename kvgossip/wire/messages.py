@@ -579,6 +579,8 @@ class RootAnswer:
     clock_hash: int
     stalled_peers: tuple[ReplicaId, ...] = ()
     """The peers from which the sender's replication is stalled, at most ``STALLED_PEERS_MAX`` of them."""
+    problems: tuple[str, ...] = ()
+    """The sender's health problems that it does not gossip, such as ``catching-up``."""
 
 
 STALLED_PEERS_MAX = 16

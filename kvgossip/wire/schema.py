@@ -392,6 +392,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         row_count=_u64,
         clock_hash=_u128,
         stalled_peers=appended(list_of(_replica, items_max=messages.STALLED_PEERS_MAX), ()),
+        problems=appended(_health_problems, ()),
     ),
     _message(62, messages.WriterAsk, start_number=_u64, writer=_replica),
     _message(63, messages.WriterAnswer, start_number=_u64, writer=_replica, counter=_u64, members=_u64),

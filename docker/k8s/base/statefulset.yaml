@@ -120,7 +120,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A partitioned node stays ready. An empty or restored node is unready until it has caught up with its peers.
+          # A partitioned node stays ready. An empty, restored or restarted node is unready while it catches up.
           # The other two probes succeed in the meantime, so it is not restarted while it waits.
           readinessProbe:
             httpGet:

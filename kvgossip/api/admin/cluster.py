@@ -17,24 +17,23 @@ import json
 from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import reported_problems
-from kvgossip.api.admin.member_json import NO_LINK, join_status_json, statuses_json
+from kvgossip.api.admin.member_json import NO_LINK, join_status_json, link_states, statuses_json
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import EncodingError
+from kvgossip.model.health import DESCRIPTIONS, Reaction, causes
 from kvgossip.model.ids import format_id
-from kvgossip.model.member import DATA_INCOMPLETE, STOPPING
+from kvgossip.model.member import STOPPING
 from kvgossip.node.interface.status import MemberRoot
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.backlog import wait_for_backlog
+from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.service.caller import check_ready
-from kvgossip.service.errors import Reason
-
-_UNSETTLED = frozenset((DATA_INCOMPLETE, Reason.DISK_STALLED.value))
 
 TAGS_BYTES_MAX = 16 << 10
 DRAIN = "drain"
@@ -43,7 +42,9 @@ DRAIN_S_MAX = 86_400
 
 
 async def members(node: Node, request: Request) -> BufferedResponse:
-    return json_response(statuses_json(node.replica.members(node.now()), node.round_trips_s(), node.links()))
+    return json_response(
+        statuses_json(node.replica.members(node.now()), node.round_trips_s(), link_states(node))
+    )
 
 
 async def check(node: Node, request: Request) -> BufferedResponse:
@@ -51,14 +52,15 @@ async def check(node: Node, request: Request) -> BufferedResponse:
 
     A node that has seeds but has not reached any peer never reports convergence. Neither does a cluster
     with an incomplete member, because copies can be equal and still lack data, or with one whose disk is
-    stalled, because its root omits the writes that wait for the disk.
+    stalled, because its root omits the writes that wait for the disk. A member's ``warnings`` are the
+    health problems that its ``troubles`` omit.
     """
     result = await node.check()
     now = node.now()
     statuses = {status.member.replica: status for status in node.replica.members(now)}
     has_remote_hosts = any(not is_loopback_address(status.member.peer) for status in statuses.values())
     uptime_ms = now.monotonic_ms - node.created_ms
-    links = node.links()
+    links = link_states(node)
 
     def describe(root: MemberRoot) -> Json:
         stalled_peers: list[Json] = [
@@ -75,11 +77,18 @@ async def check(node: Node, request: Request) -> BufferedResponse:
                 # The member did not respond, and it advertises a loopback address in a cluster that spans
                 # hosts. Report that as the cause: from here, the address may lead to a different member.
                 link_problem = self_address_reason(member.peer)
+        troubles = reported_problems(health_problems, is_stalled=bool(stalled_peers))
+        details = {name: DESCRIPTIONS.get(name, f"reports {name}") for name in root.problems}
+        if status is not None and status.is_self:
+            details = {finding.problem: finding.detail for finding in assess(node).unannounced}
         return {
             "name": root.name,
             "replica": format_id(root.replica),
             "state": root.state,
-            "troubles": list(reported_problems(health_problems, is_stalled=bool(stalled_peers))),
+            "troubles": list(troubles),
+            "warnings": [
+                {"problem": name, "detail": details[name]} for name in details if name not in troubles
+            ],
             "stalled_peers": stalled_peers,
             "link_trouble": link_problem,
             "silent_ms": 0 if root.root else silent_ms,
@@ -90,7 +99,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
 
     members_json: list[Json] = [describe(root) for root in result.members]
     has_unsettled_member = any(
-        not _UNSETTLED.isdisjoint(statuses[root.replica].member.troubles)
+        causes(statuses[root.replica].member.troubles, Reaction.FAILS_CHECK)
         for root in result.members
         if root.replica in statuses
     )

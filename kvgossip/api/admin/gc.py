@@ -1,5 +1,6 @@
 """``/v1/cluster/retirement``: the size and age of the tombstone GC backlog, and its blockers."""
 
+from kvgossip.api.admin.member_json import blocked_peers
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.model.ids import format_id
@@ -17,7 +18,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     status = node.replica.gc_status()
     now = node.now()
     wall_ms = node.replica.wall_ms(now)
-    blockers: list[Json] = [_blocker_json(peer) for peer in status.blocked_by]
+    blockers: list[Json] = [_blocker_json(node, peer) for peer in status.blocked_by]
     return {
         # These two fields are constant. Clients still read them, because a 0.2.0 node may delay GC.
         "has_begun": True,
@@ -32,10 +33,11 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     }
 
 
-def _blocker_json(peer: TrackedMember) -> Json:
+def _blocker_json(node: Node, peer: TrackedMember) -> Json:
     return {
         "name": peer.member.name,
         "replica": format_id(peer.member.replica),
         "state": state_of(peer),
         "reason": "disk" if has_disk_problem(peer) and peer.is_live else "not-reached",
+        **({"has_fault_rule": True} if peer.member.peer in blocked_peers(node) else {}),
     }

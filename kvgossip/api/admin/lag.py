@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from math import nan
 
 from kvgossip.api.http.response import Json
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import format_id
-from kvgossip.node.health import REPLICATION_STALLED
 from kvgossip.node.interface.status import Lag, LagReason, Stall
 
 _NOT_BEHIND = Lag(LagReason.REPLICATION, 0, 0, 0, 0, 0.0, 0.0, 0, 0)
@@ -43,7 +43,7 @@ def stall_json(stall: Stall) -> Json:
 
 def reported_problems(announced: tuple[str, ...], *, is_stalled: bool) -> tuple[str, ...]:
     """Return a node's health problems for an operator. They include a stall, which is not gossiped."""
-    return tuple(sorted((*announced, REPLICATION_STALLED))) if is_stalled else announced
+    return tuple(sorted((*announced, HealthProblem.REPLICATION_STALLED))) if is_stalled else announced
 
 
 def lag_gauges(lag: Lag | None) -> Iterator[tuple[str, str, float]]:

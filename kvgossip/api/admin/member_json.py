@@ -3,12 +3,17 @@
 ``standing`` is the released name of the SWIM claim about a member: a state with an incarnation number.
 """
 
+from dataclasses import replace
+
 from kvgossip.api.http.response import Json
+from kvgossip.errors import connect_failure_reason
 from kvgossip.model.aggregate import METRICS
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.interface.status import MemberStatus
+from kvgossip.runtime.addresses.seeds import SeedStatus
 from kvgossip.runtime.member_feed import kind_of
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.peer_state import LinkState
@@ -16,6 +21,21 @@ from kvgossip.runtime.transport.peer_state import LinkState
 PHI_DIGITS = 2
 NO_LINK = LinkState()
 """The placeholder for a member for which the transport has no link state."""
+
+
+def blocked_peers(node: Node) -> frozenset[Address]:
+    """Return the peers that this node's fault rules cut off, in either direction."""
+    faults = node.faults
+    return frozenset() if faults is None else faults.dropping_to | faults.dropping_from
+
+
+def link_states(node: Node) -> dict[Address, LinkState]:
+    """Return ``node.links()``, but name a fault rule as the cause, which the transport sees as a timeout."""
+    links = node.links()
+    return links | {
+        peer: replace(links.get(peer, NO_LINK), last_error=BLOCKED_BY_FAULT_RULES)
+        for peer in blocked_peers(node)
+    }
 
 
 def status_json(
@@ -92,7 +112,7 @@ def join_status_json(node: Node) -> dict[str, Json]:
     the latter case, ``refused_because`` gives the reason.
     """
     seeds: list[Json] = [
-        {"seed": status.seed, "state": status.result.state.value, "reason": status.result.reason}
+        {"seed": status.seed, "state": status.result.state.value, "reason": _seed_reason(node, status)}
         for status in node.seeds()
     ]
     return {
@@ -101,3 +121,12 @@ def join_status_json(node: Node) -> dict[str, Json]:
         "seeds": seeds,
         "unreached_seeds": list(node.unreached_seeds()),
     }
+
+
+def _seed_reason(node: Node, status: SeedStatus) -> str:
+    reason, blocked = status.result.reason, blocked_peers(node)
+    if reason and status.seed in blocked:
+        return BLOCKED_BY_FAULT_RULES
+    if blocked and reason == connect_failure_reason(TimeoutError()):  # it may be a blocked peer's other name
+        return f"the connection timed out, and may be {BLOCKED_BY_FAULT_RULES}"
+    return reason

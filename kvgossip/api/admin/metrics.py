@@ -8,7 +8,7 @@ lists every name, and a test compares it with a running node.
 import platform
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
@@ -23,29 +23,23 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from kvgossip.api.admin import account_warnings
-from kvgossip.api.admin.lag import lag_gauges, reported_problems
+from kvgossip.api.admin.lag import lag_gauges
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse
-from kvgossip.model.member import DATA_INCOMPLETE, STARTING, STOPPING
-from kvgossip.node.health import CLOCK_WRONG, REPLICATION_STALLED
+from kvgossip.model.health import HealthProblem, Verdict
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.node.interface.status import MemberStatus, ReplicaStatus
 from kvgossip.node.traffic_stats import KINDS
 from kvgossip.runtime.addresses.seeds import SeedState
+from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.metrics import Histogram, RuntimeMetrics
-from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
+from kvgossip.runtime.telemetry.resource_usage import resident_bytes
 from kvgossip.security.auth.authenticator import Authenticator, AuthFailure
 
 PREFIX = "kvgossip_"
 LIVE_STATES = ("alive", "suspect")
 MEMBER_STATES = (*LIVE_STATES, "down", "left")
-HEALTH_PROBLEMS = (
-    *(DISK_FULL, RejectReason.DISK_FAILED.value, RejectReason.READ_ONLY.value),
-    RejectReason.DISK_STALLED.value,
-    *(CLOCK_WRONG, LOOP_STALLED, REPLICATION_STALLED, STARTING, DATA_INCOMPLETE, STOPPING),
-)
-"""Every possible health problem. Each always has a series, so that alerts can query it."""
 ROOT_DIGITS = 12
 """How many hexadecimal digits of the Merkle root are exported. A float holds 48 bits exactly."""
 
@@ -146,7 +140,7 @@ class NodeCollector(Collector):
             "1 if the node currently rejects all writes, or all writes except deletes.",
             int(is_read_only),
         )
-        yield _health_problems(reported_problems(node.replica.troubles, is_stalled=bool(node.replica.stalls)))
+        yield _health_problems(assess(node))
         yield _gauge(
             "last_backup_timestamp_seconds",
             "Unix time of the last successful backup from this node; 0 if there is none.",
@@ -304,8 +298,9 @@ async def get(node: Node, request: Request) -> BufferedResponse:
     return BufferedResponse(200, {"Content-Type": content_type, "Vary": "Accept"}, encode(registry))
 
 
-def _health_problems(active: Collection[str]) -> Metric:
-    states = [(problem, problem in active) for problem in sorted({*HEALTH_PROBLEMS, *active})]
+def _health_problems(verdict: Verdict) -> Metric:
+    """Every possible problem always has a series, so that alerts can query it."""
+    states = [(problem.value, problem in verdict.problems) for problem in sorted(HealthProblem)]
     return _gauges("trouble", "1 for each health problem that the node currently has.", "kind", states)
 
 

@@ -3,7 +3,7 @@
 Source: Jelasity, Voulgaris, Guerraoui, Kermarrec, van Steen, "Gossip-based peer sampling" (2007), section 2.
 """
 
-from kvgossip.api.admin.member_json import NO_LINK, status_json, statuses_json
+from kvgossip.api.admin.member_json import NO_LINK, link_states, status_json, statuses_json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, json_response
@@ -24,5 +24,5 @@ async def get_peer(node: Node, request: Request) -> BufferedResponse:
     if sampled is None:
         raise ProblemError(Problem.NO_PEER, "no other node is alive and healthy; retry later")
     peer = sampled.member.peer
-    link = node.links().get(peer, NO_LINK)
+    link = link_states(node).get(peer, NO_LINK)
     return json_response({"peer": status_json(sampled, node.round_trips_s().get(peer), link)})

@@ -16,6 +16,7 @@ function clusterScreen(main) {
     const { members } = await requestJson("/v1/cluster/members");
     const status = await requestJson("/v1/status");
     if (!facts.isConnected) return;
+    for (const member of members) member.warnings = member.is_self ? warningsOf(status) : [];
     members.sort((a, b) => healthOf(a).rank - healthOf(b).rank);
     rememberMembers(members);
     addSample(status);
@@ -41,6 +42,7 @@ function healthBanner() {
 
   function show(members, status) {
     const unhealthy = members.filter(isUnhealthy);
+    const has = (name) => status.health.some(({ problem }) => problem === name);
     const count = members.filter((member) => member.state !== "left").length;
     const localProblems = problemsOf(status);
     let words = count === 1 ? "The node is healthy" : `All ${formatNumber(count)} nodes are healthy`;
@@ -48,6 +50,9 @@ function healthBanner() {
     if (warnings.length) words = "The accounts need attention";
     if (localProblems.length) words = "This node has a problem";
     if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
+    if (!unhealthy.length && (has("catching-up") || has("paused"))) words = "This node is catching up";
+    if (has("isolated")) words = "This node is isolated";
+    if (has("fault-rules")) words = "This node's fault rules block other nodes";
     if (!status.has_joined) words = "This node has not joined its cluster";
     const isBad = !status.has_joined || status.accounts.warnings.some(({ kind }) => kind === "open") || unhealthy.some((member) => member.state === "down");
     root.dataset.tone = isBad ? "bad" : unhealthy.length || localProblems.length || warnings.length ? "warn" : "ok";
@@ -62,6 +67,12 @@ function healthBanner() {
   return { root, show };
 }
 
+/** The problems in this node's verdict that have no sentence of their own, here or in its member record. */
+function warningsOf(status) {
+  const worded = ["not-serving", "not-joined", "maybe-incomplete", "accounts-suspended"];
+  return status.health.filter(({ problem, reactions }) => !reactions.includes("gossiped") && !worded.includes(problem));
+}
+
 /** Describe this node's own problems, one sentence each. */
 function problemsOf(status) {
   return [
@@ -69,6 +80,7 @@ function problemsOf(status) {
     !status.is_ready && `This node is not serving clients: it ${status.not_ready_because || "is starting or stopping"}.`,
     status.read_only_because && `This node rejects writes: ${status.read_only_because}.`,
     status.incomplete_because && status.is_ready && `This node ${status.incomplete_because}.`,
+    ...warningsOf(status).map(({ detail }) => `This node ${detail}.`),
     status.lag?.stalled_ms && "This node is behind the other nodes and is not catching up.",
     status.refused_because && `Most nodes reject this node: ${status.refused_because}.`,
   ].filter(Boolean);
@@ -81,15 +93,18 @@ async function checkConvergence() {
   const responders = members.filter((member) => member.root);
   const states = new Set(responders.map((member) => member.root)).size;
   const missing = members.length - responders.length;
-  if (converged) return `Converged at ${clockTime()}: every node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.`;
+  // The first member is this node, whose problems are already listed.
+  const warnings = members.slice(1).flatMap(({ name, warnings }) => warnings.map(({ detail }) => ` ${escapeInvisible(name)} ${detail}.`))
+    .slice(0, PROBLEMS_SHOWN).join("");
+  if (converged) return `Converged at ${clockTime()}: every node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.${warnings}`;
   const summary = states > 1 ? `Not converged at ${clockTime()}: the nodes have ${states} different states, which is normal while clients are writing.`
     : `The nodes that answered had the same data at ${clockTime()}.`;
-  return missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary;
+  return (missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary) + warnings;
 }
 
 function showFacts(list, status) {
   const { retirement, seeds, clock_correction_ms: skewMs } = status;
-  const blockers = retirement.held_up_by.map((member) => `${member.name} (${member.reason === "disk" ? "disk problem" : "unreachable"})`);
+  const blockers = retirement.held_up_by.map((member) => `${member.name} (${member.reason === "disk" ? "disk problem" : member.has_fault_rule ? "fault rule" : "unreachable"})`);
   const tombstones = retirement.waiting ? `${formatNumber(retirement.waiting)} awaiting garbage collection, the oldest for ${formatDuration(retirement.oldest_ms_ago)}` : "None";
   const isBlocked = retirement.waiting > 0 && blockers.length > 0;
   const unreached = seeds.filter((seed) => seed.state !== "reached" && seed.state !== "itself");

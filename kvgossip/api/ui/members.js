@@ -17,6 +17,7 @@ const HEALTH = {
   down: { rank: 0, label: "Down", tone: "bad" },
   degraded: { rank: 1, label: "Degraded", tone: "warn" },
   suspect: { rank: 2, label: "Suspect", tone: "warn" },
+  warned: { rank: 3, label: "Warning", tone: "warn" },
   alive: { rank: 3, label: "Healthy", tone: "ok" },
   left: { rank: 4, label: "Left", tone: "" },
 };
@@ -44,7 +45,9 @@ const COLUMNS = [
   { title: "Disk free", style: "num wide", measured: true, read: ({ load }) => formatBytes(load.disk_free_bytes || null) },
 ];
 
-const healthOf = (member) => HEALTH[member.state === "alive" && !member.is_fit ? "degraded" : member.state];
+/** Only this node has `warnings`, because they are not gossiped. They do not count as unhealthy. */
+const healthOf = (member) => HEALTH[member.state !== "alive" ? member.state : !member.is_fit ? "degraded" : member.warnings?.length ? "warned" : "alive"];
+const hasFaultRule = (member) => member.link_trouble.startsWith("blocked by this node's fault rules");
 const isUnhealthy = (member) => healthOf(member).rank < HEALTH.alive.rank;
 
 /** The state of a node, as a sentence. */
@@ -54,6 +57,8 @@ function describeMember(member) {
   const seen = member.heard_ms_ago == null ? "" : ` It was last seen ${formatDuration(member.heard_ms_ago)} ago.`;
   const link = member.link_trouble ? ` The connection to it failed (${member.link_trouble}).` : "";
   if (member.state === "left") return `${name} has left the cluster.`;
+  if (hasFaultRule(member)) return `${name} is blocked by this node's fault rules${member.state === "down" ? ", and so is considered down" : ""}.${seen}`;
+  if (healthOf(member) === HEALTH.warned) return `${name} ${member.warnings.map(({ detail }) => detail).join(". It ")}.`;
   if (member.state === "alive") return `${name} is ${member.is_fit ? "healthy" : `degraded: ${problems}`}.${link}`;
   return `${name} does not answer and ${member.state === "down" ? "is considered" : "may be"} down.${seen}${link}`;
 }
@@ -120,7 +125,7 @@ function updateRow(row, member, isSelected) {
 
 /** Show a member's details. The buttons are created only once, so that a confirmation stays open while the figures update. */
 function showMember(panel, member) {
-  const isGone = member.state === "down" || member.state === "left";
+  const isGone = (member.state === "down" && !hasFaultRule(member)) || member.state === "left";
   if (panel.dataset.of !== `${member.replica} ${isGone}` || !panel.childElementCount) {
     panel.dataset.of = `${member.replica} ${isGone}`;
     const forget = async () => { await request(`/v1/cluster/forget/${member.replica}`, { method: "POST" }); };

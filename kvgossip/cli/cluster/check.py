@@ -29,6 +29,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.humanize import format_duration
 from kvgossip.errors import REJECTED_BY_PREFIX, SELF_ADDRESS_PREFIX
 from kvgossip.formats.text import pluralize
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, HealthProblem, Reaction, causes
 
 if TYPE_CHECKING:
     from kvgossip.cli.remote.client import Client
@@ -43,12 +44,13 @@ _LIVE_STATES = ("alive", "suspect")
 _LINK_ONLY_PROBLEMS = (
     REJECTED_BY_PREFIX,
     SELF_ADDRESS_PREFIX,
+    BLOCKED_BY_FAULT_RULES,
     "its address leads to this node itself",  # from a node of 0.4.0
 )
 """Prefixes of the ``link_trouble`` texts that point to a configuration error rather than a failed member.
 
-Either one node rejects the other, or the member advertises an address such as localhost. The member may be
-healthy even if it appears down, so the operator is not advised to restart or forget it.
+One node rejects the other, the member advertises an address such as localhost, or a fault rule blocks it. The
+member may be healthy even if it appears down, so the operator is not advised to restart or forget it.
 """
 
 
@@ -134,9 +136,12 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     for line in disk_blocker_advice(report["retirement"]):
         print(escape(line))
     for member in members:
-        if member["root"] is not None and "disk-stalled" in member["troubles"]:
+        if member["root"] is not None and HealthProblem.DISK_STALLED in member["troubles"]:
             print(f"the disk of {escape(member['name'])} does not respond: {DISK_STALLED_REMEDY}")
     alone_reason = explain_not_joined(report)
+    for member in members[1:] if alone_reason else members:
+        for warning in member.get("warnings", ()):  # releases up to 0.6.0 report none
+            print(escape(f"{member['name']} {warning['detail']}"))
     print(escape(alone_reason) if alone_reason else convergence_summary(members, member_count))
     for member in members:
         if _should_report_link(member, is_node_rejected=report["refused_because"] is not None):
@@ -210,7 +215,7 @@ def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int 
     if len(roots) == 1 and not unresponsive:
         if incomplete := _incomplete_names(members):
             return f"not converged: the data is incomplete on {pluralize(len(incomplete), 'node')}"
-        if stalled := [member for member in members if "disk-stalled" in member["troubles"]]:
+        if stalled := [member for member in members if causes(member["troubles"], Reaction.FAILS_CHECK)]:
             return f"not converged: writes wait for a stalled disk on {pluralize(len(stalled), 'node')}"
         if len(members) == 1:
             return "converged: this node is the only member"
@@ -231,7 +236,7 @@ def _incomplete_names(members: Sequence[Mapping[str, Any]]) -> list[str]:
     return [
         member["name"]
         for member in members
-        if member["root"] is not None and "data-incomplete" in member["troubles"]
+        if member["root"] is not None and HealthProblem.DATA_INCOMPLETE in member["troubles"]
     ]
 
 

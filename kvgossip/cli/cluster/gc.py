@@ -75,7 +75,9 @@ def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
         name = member["name"]
         if member["reason"] == "disk":
             continue
-        if member["state"] == "down":
+        if member.get("has_fault_rule"):
+            yield f"waiting for {name}, which this node's fault rules block"
+        elif member["state"] == "down":
             yield (
                 f"waiting for {name}, which is down; only if it will never return, run `kvgossip forget"
                 f" {quote(name)}`"

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from kvgossip.cli.cluster import status_format as member_format
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES
 
 if TYPE_CHECKING:
     from kvgossip.cli.remote.client import Client
@@ -114,7 +115,7 @@ def _print_changes(client: "Client", arguments: argparse.Namespace) -> None:
 
 
 def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
-    from kvgossip.cli.terminal.output import print_json, print_rows
+    from kvgossip.cli.terminal.output import print_json, print_note, print_rows
 
     if arguments.output == "json":
         print_json(response)
@@ -122,6 +123,9 @@ def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
         print_rows("plain", WIDE_HEADER, [_wide_row(member, is_plain=True) for member in response["members"]])
     else:
         print_rows("table", *_table(response, is_wide=arguments.wide))
+        for member in response["members"]:
+            if member["link_trouble"] == BLOCKED_BY_FAULT_RULES:
+                print_note(f"{member['name']} is {BLOCKED_BY_FAULT_RULES}")
 
 
 def _table(response: dict[str, Any], *, is_wide: bool) -> tuple[TableRow, list[TableRow]]:

@@ -5,10 +5,16 @@ import json
 from typing import Any
 
 from kvgossip.cli.cluster.gc import describe_gc_status
-from kvgossip.cli.cluster.status_format import describe_seed, explain_not_joined, unreached_seeds_warning
+from kvgossip.cli.cluster.status_format import (
+    describe_seed,
+    explain_not_joined,
+    read_health,
+    unreached_seeds_warning,
+)
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import READ_ONLY_PREFIX
+from kvgossip.model.health import HealthProblem, Reaction
 
 SCAN_ENTRIES_MAX = 10_000
 """Above this many entries, keys are scanned only if the node does not know their number."""
@@ -49,11 +55,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         if not arguments.local:
             raise
         return _check_health_anonymously(arguments)
-    health_problems = status["troubles"]
-    accepts_writes = status["read_only_because"] is None and "disk-full" not in health_problems
-    is_complete = arguments.local or status.get("incomplete_because") is None
-    is_replicating = arguments.local or "replication-stalled" not in health_problems
-    is_healthy = status["is_ready"] and accepts_writes and is_complete and is_replicating
+    (failure,) = (Reaction.FAILS_LOCAL_STATUS if arguments.local else Reaction.FAILS_STATUS).names
+    is_healthy = not any(failure in finding["reactions"] for finding in read_health(status))
     not_joined_reason = (
         None if arguments.local else explain_not_joined(status, lists_seeds=arguments.output != "table")
     )
@@ -69,7 +72,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_note(not_joined_reason)
     if not arguments.local and (warning := unreached_seeds_warning(status)):
         print_note(warning)
-    return ExitCode.OK if is_healthy and not_joined_reason is None else ExitCode.UNHEALTHY
+    return ExitCode.OK if is_healthy else ExitCode.UNHEALTHY
 
 
 def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | None:
@@ -108,7 +111,9 @@ def _check_health_anonymously(arguments: argparse.Namespace) -> ExitCode:
         print_json({"is_ready": True, "notes": notes})
     else:
         print_rows("plain", (), [("is_ready", "true"), *(("note", note) for note in notes)])
-    accepts_writes = not any(note.startswith(READ_ONLY_PREFIX) or "disk-full" in note for note in notes)
+    accepts_writes = not any(
+        note.startswith(READ_ONLY_PREFIX) or HealthProblem.DISK_FULL in note for note in notes
+    )
     return ExitCode.OK if accepts_writes else ExitCode.UNHEALTHY
 
 
@@ -117,6 +122,8 @@ def _rows(status: dict[str, Any]) -> list[tuple[str, str]]:
     seeds = {f"seed {seed['seed']}": describe_seed(seed) for seed in status["seeds"]}
     status.pop("seeds")
     status["deleted"] = "; ".join(describe_gc_status(status.pop("retirement")))
+    if "health" in status:
+        status["health"] = [finding["problem"] for finding in status["health"]]
     clock, counters = status.pop("clock"), status.pop("counters")
     ranges = {
         f"clock {replica}": ", ".join(f"{first}-{last}" for first, last in covered)

@@ -10,6 +10,14 @@ from kvgossip.cli.cluster.gc import describe_gc_status
 from kvgossip.cli.terminal.humanize import format_duration
 from kvgossip.errors import group_by_reason
 from kvgossip.formats.text import pluralize
+from kvgossip.model.health import (
+    BLOCKED_BY_FAULT_RULES,
+    DESCRIPTIONS,
+    REACTIONS,
+    HealthProblem,
+    Reaction,
+    causes,
+)
 
 StatusJson: TypeAlias = dict[str, Any]
 
@@ -24,11 +32,16 @@ Seed: TypeAlias = dict[str, str]
 
 CANNOT_SERVE = "cannot serve: "
 
-HEALTH_PROBLEM_TEXTS = {
-    "clock-wrong": "its clock is wrong",
-    "loop-stalled": "it is too busy to respond in time",
-    "replication-stalled": "replication is stalled",
-    "stopping": "it is stopping",
+HEALTH_PROBLEM_TEXTS: dict[str, str] = {
+    HealthProblem.ACCOUNTS_SUSPENDED: "its accounts are suspended",
+    HealthProblem.CATCHING_UP: "it is catching up",
+    HealthProblem.CLOCK_WRONG: "its clock is wrong",
+    HealthProblem.FAULT_RULES: "it has fault rules",
+    HealthProblem.ISOLATED: "it is isolated",
+    HealthProblem.LOOP_STALLED: "it is too busy to respond in time",
+    HealthProblem.PAUSED: "it is catching up",
+    HealthProblem.REPLICATION_STALLED: "replication is stalled",
+    HealthProblem.STOPPING: "it is stopping",
 }
 """Descriptions of health problems by API name. The node supplies a reason for the others."""
 LOOPBACK_PREFIXES = ("127.", "[::1]:", "localhost:")
@@ -52,15 +65,45 @@ NO_MAJORITY = (
 )
 
 
+_SUMMARIZED_PROBLEMS = (
+    *(HealthProblem.NOT_SERVING, HealthProblem.MAYBE_INCOMPLETE, HealthProblem.NOT_JOINED),
+    *(problem for problem, reactions in REACTIONS.items() if reactions & Reaction.GOSSIPED),
+    HealthProblem.REPLICATION_STALLED,
+)
+"""The problems that ``status`` words itself, from fields that all releases report."""
+
+
+def read_health(status: StatusJson) -> list[dict[str, Any]]:
+    """Return the node's verdict. For releases up to 0.6.0, which report none, infer it from other fields."""
+    if "health" in status:
+        return list(status["health"])
+    conditions = (
+        (HealthProblem.NOT_SERVING, not status["is_ready"]),
+        (HealthProblem.READ_ONLY, status["read_only_because"] is not None),
+        (HealthProblem.MAYBE_INCOMPLETE, status.get("incomplete_because") is not None),
+        (HealthProblem.NOT_JOINED, not status.get("has_joined", True)),
+    )
+    problems = {*status["troubles"], *(problem for problem, applies in conditions if applies)}
+    return [
+        {"problem": problem, "detail": DESCRIPTIONS[problem], "reactions": reactions.names}
+        for problem, reactions in REACTIONS.items()
+        if problem in problems
+    ]
+
+
 def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple[str, str]]:
     """Yield the summary as (label, text) rows. ``key_count`` is the number of live keys, if known."""
     yield "node", status["node"]
     yield "cluster", status["cluster"]
     yield "release", status["software"]
-    yield "health", "; ".join(_health(status))
-    if status["is_ready"] and "data-incomplete" in status["troubles"]:
+    verdict = {finding["problem"]: finding["detail"] for finding in read_health(status)}
+    others = {name: detail for name, detail in verdict.items() if name not in _SUMMARIZED_PROBLEMS}
+    yield "health", "; ".join(_health(status, list(others)))
+    for detail in others.values():
+        yield "warning", f"this node {detail}"
+    if status["is_ready"] and HealthProblem.DATA_INCOMPLETE in status["troubles"]:
         yield "warning", INCOMPLETE_REMEDY
-    if "disk-stalled" in status["troubles"]:
+    if HealthProblem.DISK_STALLED in status["troubles"]:
         yield "warning", f"its data is getting stale: {DISK_STALLED_REMEDY}"
     for stall in status.get("stalled_peers", ()):  # releases up to 0.5.0 do not report them
         duration = format_duration(stall["stalled_ms"])
@@ -73,7 +116,7 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
     members = status.get("members")  # release 0.3.0 does not report it
     if members is not None:
         yield "members", _members(members)
-        if not members["has_majority"]:
+        if not members["has_majority"] and HealthProblem.FAULT_RULES not in verdict:
             yield "warning", NO_MAJORITY
     gc_status = status["retirement"]
     if key_count is None:
@@ -123,7 +166,7 @@ def _abbreviated_list(names: list[str]) -> str:
     return ", ".join(names[:NAMES_MAX]) + more
 
 
-def _health(status: StatusJson) -> Iterator[str]:
+def _health(status: StatusJson, others: list[str]) -> Iterator[str]:
     """Yield the clauses of the health row: whether the node serves requests, then any other problems."""
     # Each problem is reported once: where the node supplies a reason in words, the bare API names of the
     # problems that this reason explains are left out.
@@ -133,7 +176,7 @@ def _health(status: StatusJson) -> Iterator[str]:
         name for name in status["troubles"] if name in HEALTH_PROBLEM_TEXTS or rejection_reason is None
     ]
     if incomplete_reason is not None:  # the reason is more specific than these problems
-        problems = [name for name in problems if name not in ("starting", "data-incomplete")]
+        problems = [name for name in problems if not causes((name,), Reaction.LACKS_COPY)]
     if not status["is_ready"]:
         problems = [name for name in problems if name in HEALTH_PROBLEM_TEXTS]
         yield (
@@ -141,14 +184,14 @@ def _health(status: StatusJson) -> Iterator[str]:
         )
     elif rejection_reason is not None:
         yield f"reads work, but writes are rejected ({rejection_reason})"
-    elif "data-incomplete" in status["troubles"]:
+    elif HealthProblem.DATA_INCOMPLETE in status["troubles"]:
         if status.get("serve_incomplete", True):  # releases up to 0.4.0 always do
             yield "serving clients, but keys that were not copied appear absent"
         else:
             yield "serving the keys that it has, but listings, watches and reads of other keys fail"
     elif not problems:
-        yield "ok"
-    for name in problems:
+        yield "serving clients" if others else "ok"
+    for name in (*problems, *others):
         yield HEALTH_PROBLEM_TEXTS.get(name, name)
     if incomplete_reason is not None and status["is_ready"]:
         yield f"it {incomplete_reason}"
@@ -271,7 +314,9 @@ def health(member: Member) -> str:
 
 
 def short_health(member: Member) -> str:
-    """Like ``health``, without the "cannot serve" prefix."""
+    """Like ``health``, without the "cannot serve" prefix, and with the warnings of a convergence check."""
+    if warnings := [warning["problem"] for warning in member.get("warnings", ())]:
+        return ", ".join([*member["troubles"], *warnings])
     return health(member).removeprefix(CANNOT_SERVE)
 
 
@@ -312,6 +357,7 @@ def link_state(member: Member) -> str:
     if not member["is_linked"]:
         return f"none: {member['link_trouble'] or 'not needed'}"
     details = (
+        member["link_trouble"] == BLOCKED_BY_FAULT_RULES and "blocked by fault rules",
         member.get("link_compression") == "deflate" and "compressed",
         member.get("link_congestion_control"),
         member.get("link_bbr_refused") and "BBR refused",

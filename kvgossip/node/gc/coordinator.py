@@ -30,11 +30,11 @@ from kvgossip.model.gc.deadline import (
     tombstone_ms,
 )
 from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, GcHorizon
+from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address
 from kvgossip.node.gc.expiry_sweeper import expiry_grace_ms
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.interface.results import RejectReason
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
 from kvgossip.protocol.gc_agreement import RETRY_MS, AgreedHorizon, GcAgreement, GcReport
@@ -53,13 +53,6 @@ LARGE_FACTOR = 5
 """The round interval is this many times longer with more than ``LARGE_CLUSTER`` members."""
 NEW_DOT_INTERVALS_MAX = 32
 """More new writers and restarts than this since the last GC horizon trigger a new round."""
-
-_DISK_PROBLEMS = {
-    RejectReason.READ_ONLY.value,
-    RejectReason.DISK_FULL.value,
-    RejectReason.DISK_FAILED.value,
-    RejectReason.DISK_STALLED.value,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +73,7 @@ class GcStatus:
 
 def has_disk_problem(peer: TrackedMember) -> bool:
     """Return True if a member's health problems keep it from writing, which blocks GC."""
-    return not _DISK_PROBLEMS.isdisjoint(peer.member.troubles)
+    return causes(peer.member.troubles, Reaction.CANNOT_STORE)
 
 
 class GcCoordinator:

@@ -148,6 +148,8 @@ class MemberRoot:
     clock_hash: str
     stalled_peers: tuple[ReplicaId, ...] = ()
     """The peers from which the member's replication is stalled. Releases up to 0.5.0 report none."""
+    problems: tuple[str, ...] = ()
+    """The member's health problems that are not gossiped. Releases up to 0.6.0 report none."""
 
 
 @dataclass(frozen=True, slots=True)

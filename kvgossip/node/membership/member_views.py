@@ -1,8 +1,9 @@
 """Views of the member table: the zone map for cross-zone replication, and the statuses for operators."""
 
 from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
+from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
+from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import MemberStatus, state_name, state_of
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
@@ -25,8 +26,8 @@ def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
         member.peer,
         member.zone,
         is_live=is_live,
-        is_bootstrapped=STARTING not in member.troubles and DATA_INCOMPLETE not in member.troubles,
-        is_healthy=not member.troubles,
+        is_bootstrapped=not causes(member.troubles, Reaction.LACKS_COPY),
+        is_healthy=member.is_fit,
         supports_gateways=member.features >= GATEWAYS_SINCE,
         can_relay=member.features >= RELAYS_SINCE,
     )

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Member
+from kvgossip.model.member import HEALTH_PROBLEMS_MAX, Member
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import ConvergenceReport, MemberRoot, Stall, state_of
@@ -43,6 +43,8 @@ class ConvergenceChecks:
         self._store = store
         self._group_commit = group_commit
         self._read_stalls = read_stalls
+        self.read_problems: Callable[[], tuple[str, ...]] = tuple
+        """Returns the health problems that are not gossiped. Only the runtime knows all of them."""
         self._checks = RootChecks(outbox)
         self.tickets: dict[int, Ticket] = {}
         """The tickets of the running checks, by sequence number."""
@@ -88,7 +90,8 @@ class ConvergenceChecks:
     def _local_response(self, sequence: int) -> RootAnswer:
         root, clock_hash = self._store.tree.root, self._group_commit.committed_clock_hash
         stalled_peers = tuple(stall.replica for stall in self._read_stalls()[:STALLED_PEERS_MAX])
-        return RootAnswer(sequence, root.sum, root.row_count, clock_hash, stalled_peers)
+        problems = self.read_problems()[:HEALTH_PROBLEMS_MAX]
+        return RootAnswer(sequence, root.sum, root.row_count, clock_hash, stalled_peers, problems)
 
     def _report(self, check: RootCheck) -> ConvergenceReport:
         local = _member_root(self._table.local_member, "alive", self._local_response(check.sequence))
@@ -107,5 +110,12 @@ def _member_root(member: Member, state: str, response: RootAnswer | None) -> Mem
         return MemberRoot(member.replica, member.name, state, None, 0, "")
     root, clock_hash = format_digest(response.root), format_digest(response.clock_hash)
     return MemberRoot(
-        member.replica, member.name, state, root, response.row_count, clock_hash, response.stalled_peers
+        member.replica,
+        member.name,
+        state,
+        root,
+        response.row_count,
+        clock_hash,
+        response.stalled_peers,
+        response.problems,
     )

@@ -8,13 +8,11 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 
-from kvgossip.model.member import STOPPING
+from kvgossip.model.health import HealthProblem
 from kvgossip.node.health import Vitals
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import free_bytes
 
-DISK_FULL = "disk-full"
-LOOP_STALLED = "loop-stalled"
 STALL_REPORTED_S = 30.0
 """How long a stall is reported as a health problem.
 
@@ -69,7 +67,11 @@ class ResourceMeter:
             memory_bytes = resident_bytes()
         # Below this much free space, the node accepts deletes but no new values.
         is_full = disk_free_bytes is not None and disk_free_bytes < VALUES_BYTES_MIN
-        conditions = ((DISK_FULL, is_full), (LOOP_STALLED, has_stalled), (STOPPING, self.is_stopping))
+        conditions = (
+            (HealthProblem.DISK_FULL, is_full),
+            (HealthProblem.LOOP_STALLED, has_stalled),
+            (HealthProblem.STOPPING, self.is_stopping),
+        )
         return Vitals(
             cpu_permille=max(round(cpu_fraction * 1_000), 0),
             memory_bytes=memory_bytes,

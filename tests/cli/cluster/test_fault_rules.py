@@ -1,0 +1,94 @@
+"""Commands name a node's own fault rules and its isolation, and do not blame its peers for them."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from kvgossip.cli.cluster.status_format import read_health
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.config import Tuning
+from kvgossip.model.health import DESCRIPTIONS, REACTIONS, HealthProblem
+from kvgossip.node.replica import Replica
+from kvgossip.runtime.node import Node
+from tests.api.server import RunningServer, memory_node, serving
+from tests.cli.in_process import run_in_process
+from tests.waiting import until
+
+pytestmark = pytest.mark.long
+
+TUNING = Tuning(probe_interval_ms=100, probe_timeout_ms=50)
+
+
+def output(server: RunningServer, *command: str) -> tuple[int, str]:
+    done = run_in_process(*command, "--url", f"http://127.0.0.1:{server.port}")
+    return done.returncode, " ".join((done.stdout + done.stderr).split())
+
+
+def members(server: RunningServer) -> dict[str, object]:
+    return dict(json.loads(server.get("/v1/status").body)["members"])
+
+
+@pytest.fixture(scope="module")
+def blocking() -> Iterator[RunningServer]:
+    """A node that has declared its only peer down because of a fault rule, and holds a tombstone."""
+    with (
+        serving(memory_node("peer", tuning=TUNING)) as peer,
+        serving(memory_node(allow_faults=True, seeds=(str(peer.node.peer_bound),), tuning=TUNING)) as server,
+    ):
+        until(lambda: members(server)["alive"] == 2 and server.put("/v1/kv/a", b"1").status < 300)
+        assert server.call("POST", "/v1/faults", b'{"block": ["peer"]}').status == 200
+        server.call("DELETE", "/v1/kv/a")
+        until(lambda: members(server)["down"] == ["peer"])
+        yield server
+
+
+@pytest.mark.parametrize("command", ["status", "check", "members"])
+def test_commands_name_the_rules_and_blame_nothing_else(blocking: RunningServer, command: str) -> None:
+    _, text = output(blocking, command)
+    assert "fault rules" in text
+    assert "DELETE /v1/faults" in text
+    assert not [word for word in ("firewall", "forget", "restart") if word in text]
+
+
+def test_fault_rules_and_isolation_only_warn(blocking: RunningServer) -> None:
+    code, text = output(blocking, "status")
+    assert (code, "reaches no other member" in text) == (ExitCode.OK, True)
+    assert blocking.get("/readyz").status == 200
+    metrics = blocking.get("/metrics").body
+    assert b'kvgossip_trouble{kind="fault-rules"} 1.0' in metrics
+    assert b'kvgossip_trouble{kind="isolated"} 1.0' in metrics
+    local, peer = json.loads(blocking.get("/v1/cluster/members").body)["members"]
+    assert not {"fault-rules", "isolated"} & set(local["troubles"])
+    assert "fault rules" in peer["link_trouble"]
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "value", "codes"),
+    [
+        (Replica, "catch_up_cause", HealthProblem.PAUSED, (ExitCode.OK, ExitCode.OK)),
+        (Node, "why_incomplete", "has not reached its seeds", (ExitCode.UNHEALTHY, ExitCode.OK)),
+        (Node, "has_joined", False, (ExitCode.UNHEALTHY, ExitCode.OK)),
+        (Node, "is_ready", False, (ExitCode.UNHEALTHY, ExitCode.UNHEALTHY)),
+        (Replica, "troubles", ("disk-full",), (ExitCode.UNHEALTHY, ExitCode.UNHEALTHY)),
+        (Replica, "troubles", ("loop-stalled",), (ExitCode.OK, ExitCode.OK)),
+    ],
+)
+def test_a_node_without_a_verdict_is_judged_like_one_with_it(
+    server: RunningServer,
+    monkeypatch: pytest.MonkeyPatch,
+    owner: type,
+    name: str,
+    value: object,
+    codes: tuple[ExitCode, ExitCode],
+) -> None:
+    monkeypatch.setattr(owner, name, value)
+    assert (output(server, "status")[0], output(server, "status", "--local")[0]) == codes
+    status = json.loads(server.get("/v1/status").body)
+    del status["health"]
+    reactions = {reaction for finding in read_health(status) for reaction in finding["reactions"]}
+    assert ["fails-status" in reactions, "fails-local-status" in reactions] == [bool(code) for code in codes]
+
+
+def test_every_problem_has_reactions_and_a_description() -> None:
+    assert set(HealthProblem) == set(REACTIONS) == set(DESCRIPTIONS)
