@@ -455,7 +455,19 @@ class Committer:
         client = self._client
         # A stopping node rejects the transactions that are still queued or suspended. They have stored
         # nothing, so the client gets the same error as for any other command on a node that is not ready.
-        is_stopping = step in (None, NextStep.SUSPEND) and not client.node.is_ready
+        is_stopping = step in (None, NextStep.SUSPEND) and (
+            client.node.is_handing_off or not client.node.is_ready
+        )
+        waiting = self._pipeline.current
+        if (
+            is_stopping
+            and client.uses_sentinel
+            and waiting is not None
+            and waiting.steps is None
+            and step is None
+        ):
+            client.is_quitting = True  # unlike an error, a close makes it repeat the command at another node
+            return
         is_retryable = is_stopping or rejection is ABANDONED
         reason = Reason.NOT_READY if is_retryable else Reason(rejection.reason.value)
         error = OperationError(reason, rejection.detail)

@@ -41,6 +41,10 @@ class ClientWrites:
     def __init__(self) -> None:
         self._engine: Engine | None = None
         self._is_stopping = False
+        self.is_handing_off = False
+        """True while a stopping node still looks ready, so that no client arrives at another node ahead of
+        its writes. Reads are served, and writes wait for their rejection."""
+        self._held_replies: list[Reply] = []
         self.postpone_python_gc: Callable[[], None] = lambda: None
         """Called while a large request would make a full collection slow. A no-op in an embedded node."""
 
@@ -67,8 +71,8 @@ class ClientWrites:
         account: str = "",
         origin: Origin | None = None,
     ) -> None:
-        if self._is_stopping:
-            reply(_STOPPING)
+        if self._is_stopping or self.is_handing_off:
+            self._reject_after_handoff(reply)
         else:
             assert self._engine is not None, "the node was not started"
             write = _new_tuple(Write, (key, value, context, condition, account))
@@ -90,8 +94,8 @@ class ClientWrites:
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> None:
-        if self._is_stopping:
-            reply(_STOPPING)
+        if self._is_stopping or self.is_handing_off:
+            self._reject_after_handoff(reply)
         else:
             write = Write(key, None, context, condition)
             self._require_engine().submit(QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES))
@@ -106,8 +110,8 @@ class ClientWrites:
 
     def begin_writes(self, writes: Sequence[Change], reply: Reply, origin: Origin | None = None) -> None:
         """``reply`` receives all outcomes, or one ``Rejected`` for the whole batch."""
-        if self._is_stopping:
-            reply(_STOPPING)
+        if self._is_stopping or self.is_handing_off:
+            self._reject_after_handoff(reply)
         else:
             self._require_engine().write(writes, reply, origin)
 
@@ -116,8 +120,8 @@ class ClientWrites:
 
         ``reply`` is called once everything that ``body`` read and wrote is durable, or with ``Rejected``.
         """
-        if self._is_stopping:
-            reply(_STOPPING)
+        if self._is_stopping or self.is_handing_off:
+            self._reject_after_handoff(reply)
         else:
             self._require_engine().transact(body, reply, origin)
 
@@ -135,6 +139,23 @@ class ClientWrites:
             lambda reply: self._require_engine().find_copies(dot, goal, wait_ms, reply)
         )
         return result if isinstance(result, WriteAckReport) else WriteAckReport(dot, ())
+
+    async def wait_for_handoff(self) -> None:
+        """Return once a handoff that is in progress has ended."""
+        if self.is_handing_off:
+            await await_reply(self._reject_after_handoff)
+
+    def _reject_after_handoff(self, reply: Reply) -> None:
+        if self.is_handing_off:
+            self._held_replies.append(reply)
+        else:
+            reply(_STOPPING)
+
+    def _end_handoff(self) -> None:
+        self._is_stopping, self.is_handing_off = True, False
+        replies, self._held_replies = self._held_replies, []
+        for reply in replies:
+            asyncio.get_running_loop().call_soon(reply, _STOPPING)
 
     def _require_engine(self) -> Engine:
         assert self._engine is not None, "the node was not started"

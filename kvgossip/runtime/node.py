@@ -443,25 +443,36 @@ class Node(ClientWrites):
     async def drain(self) -> None:
         """Stop accepting writes, finish pending ones, hand off data and announce the leave.
 
-        Returns within six seconds, and sets ``unreplicated_count``. A second call waits for the first. Reads
-        and health checks are served until ``stop``.
+        Returns within six seconds, and sets ``unreplicated_count``. A second call waits for the first.
+        The node stays ready until its peers have its writes, unless none is there to take them.
         """
         if self._drain_task is None:
             # The meter reports "stopping" as a health problem, which ``handle_vitals`` passes on at once.
-            self._is_stopping = self.resource_meter.is_stopping = True
-            self.read_cache.clear()
+            self.resource_meter.is_stopping = True
             engine = self._require_engine()
             engine.handle_vitals(self.resource_meter.read())
             self._network.unreachable_log.close()
-            self.member_feed.close()
-            self.key_feed.close()
+            peers = self.replica.members(self.now())[1:]
+            self.is_handing_off = self.is_ready and any(peer.state in ("alive", "suspect") for peer in peers)
+            if not self.is_handing_off:
+                self._send_clients_on()
             self._drain_task = asyncio.create_task(self._leave(engine))
         await asyncio.shield(self._drain_task)
 
     async def _leave(self, engine: Engine) -> None:
-        left = await leave_cluster(engine, self.replica, self._network)
+        try:
+            left = await leave_cluster(engine, self.replica, self._network)
+        finally:
+            if self.is_handing_off:
+                self._send_clients_on()
         self.unreplicated_count = left.unreplicated_count
         self._log.write(node_left_event(left, self.settings.data_dir))
+
+    def _send_clients_on(self) -> None:
+        self._end_handoff()
+        self.read_cache.clear()
+        self.member_feed.close()
+        self.key_feed.close()
 
     async def stop(self) -> None:
         """Drain the node if necessary, and close everything. Returns within ten seconds."""

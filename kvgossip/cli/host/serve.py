@@ -411,7 +411,7 @@ async def _serve(settings: "Settings", shutdown: "ShutdownController") -> bool:
         log.write(Event("node-restarts", {"reason": "the cluster secret was added to its data directory"}))
     shutdown.start_deadline()
     ready_line_task.cancel()
-    await node.drain()  # meanwhile the API says that it is not ready
+    await node.drain()  # the ports stay open, so that no client leaves before its writes
     await asyncio.gather(node.stop(), ports.close())
     log.close()
     must_restart = has_new_secret and not shutdown.was_signaled

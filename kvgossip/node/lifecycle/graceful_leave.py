@@ -10,6 +10,9 @@ For example, A leaves with writes 1 to 10. B reports 1 to 8, and C is leaving to
 and leaves once B reports all ten. If the timeout expires first, ``LeaveResult`` counts two writes as
 unreplicated.
 
+The node's clients may move to any peer, and should find their writes there. The node therefore also waits
+until each live peer that accepts clients has the writes that were made here.
+
 The *staying members* are those that have not left and are not known to be leaving. They include members that
 are down, because a crashed node may return, but only the live ones are queried. The *targets* of the handover
 are the staying members' addresses, or the seeds if no member is known.
@@ -20,6 +23,7 @@ from dataclasses import dataclass, field
 from kvgossip.config import HANDOVER_SINCE
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
+from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.node.interface.effects import Done, EffectQueue
@@ -37,6 +41,8 @@ LEAVE_TIMEOUT_MS = 5_000
 """The maximum time to wait for a remaining peer to confirm this node's writes."""
 GRACE_MS = 1_000
 """The shorter wait that applies if no peer is likely to respond."""
+SILENT_PEER_MS = 2_000
+"""How long a live peer that does not respond is waited for, if other peers have the writes."""
 RETRY_MS_MIN, RETRY_MS_MAX = 5, 250
 """The delay between two rounds of requests doubles from the first value up to the second."""
 PEERS_PER_ROUND = 4
@@ -187,8 +193,11 @@ class GracefulLeave:
             is_replicated=unreplicated_count == 0,
             now_ms=now_ms,
         )
-        if is_finished or now_ms >= leave.deadline_ms:
+        lagging = self._find_lagging(leave, now_ms) if is_finished and confirmed is not None else []
+        if (is_finished and not lagging) or now_ms >= leave.deadline_ms:
             self._announce_departure(leave, targets, unreplicated_count)
+        elif now_ms >= leave.retry_at_ms and lagging:
+            self._run_round_for_lagging(leave, lagging, now_ms)
         elif now_ms >= leave.retry_at_ms:
             self._run_round(leave, now_ms)
 
@@ -270,6 +279,32 @@ class GracefulLeave:
             if clock is not None:
                 confirmed = clock if confirmed is None else confirmed.join(clock)
         return confirmed
+
+    def _find_lagging(self, leave: _LeaveState, now_ms: int) -> list[Member]:
+        """Return the members to which clients may move, and that are not known to have this node's writes."""
+        writer = self._group_commit.writer.id
+        own_ranges = leave.to_hand_over.ranges.get(writer)
+        if own_ranges is None:
+            return []
+        own_writes, lagging = NodeClock({writer: own_ranges}), []
+        for member in (peer.member for peer in self._table.live()):
+            if not self._may_stay(leave, member) or causes(member.troubles, Reaction.DECLINES_SENTINEL):
+                continue
+            clock = leave.peer_clocks.get(_instance_id(member))
+            if clock is None:
+                if member.features < HANDOVER_SINCE or now_ms >= leave.started_ms + SILENT_PEER_MS:
+                    continue
+                clock = self._exchanges.peer_clocks.get(member.peer)
+            if not clock.includes(own_writes):
+                lagging.append(member)
+        return lagging
+
+    def _run_round_for_lagging(self, leave: _LeaveState, lagging: list[Member], now_ms: int) -> None:
+        self._request_clocks(lagging)
+        responders = leave.responders_among(lagging)
+        if responders and leave.round_count >= GOSSIP_ROUNDS:
+            self._request_exchange(responders, leave.round_count, now_ms)
+        leave.schedule_next_round(now_ms)
 
     def _run_round(self, leave: _LeaveState, now_ms: int) -> None:
         """Ask some live staying members for their clocks, sync with one, and schedule the next round."""

@@ -35,6 +35,7 @@ async def wait_for_replicas(
     round_s = FIRST_ROUND_S
     confirmed: set[ReplicaId] = set()
     while True:
+        await node.wait_for_handoff()  # which further rounds would delay
         check_ready(node)
         _local_node, *others = node.replica.members(node.now())
         peers = [status for status in others if status.state != "left"]

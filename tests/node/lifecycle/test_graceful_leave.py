@@ -7,7 +7,7 @@ import pytest
 from kvgossip.config import HANDOVER_SINCE
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.results import LeaveResult
-from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
+from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS, SILENT_PEER_MS
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, run
 
@@ -90,6 +90,24 @@ def unreplicated_count(node: ManualReplica) -> int | None:
     return next((r.unreplicated_count for r in node.results.values() if isinstance(r, LeaveResult)), None)
 
 
+def test_leaving_node_waits_until_every_live_peer_has_its_writes() -> None:
+    n1, n2, n3 = three_nodes()
+    write_orders(n1)
+    start_leaving(n1)
+    run([n1, n2, n3], 300, drops=lambda send: send.to == n3.address)
+    assert n2.store.tree.root.row_count == 20
+    assert unreplicated_count(n1) is None
+    run([n1, n2, n3], 1_000)
+    assert unreplicated_count(n1) == 0
+    assert n3.store.tree.root.row_count == 20
+
+
+def test_silent_third_node_does_not_use_up_the_timeout() -> None:
+    n1, n2, _ = three_nodes()
+    write_orders(n1)
+    assert leave(n1, [n2], within_ms=SILENT_PEER_MS + 300).unreplicated_count == 0
+
+
 def test_two_leaving_nodes_wait_for_a_paused_remaining_node() -> None:
     n1, n2, n3 = three_nodes()
     write_orders(n2)
@@ -108,7 +126,7 @@ def test_writes_inherited_from_a_departed_node_are_handed_over_or_counted() -> N
     n1.write(kv("old"), b"v")
     run([n1, n2, n3], 60_000)
     write_orders(n2)
-    assert leave(n2, [n3], within_ms=100).unreplicated_count == 0
+    assert leave(n2, [n3], within_ms=SILENT_PEER_MS + 300).unreplicated_count == 0
     run([n3], 20_000)
     assert leave(n3, [], within_ms=LEAVE_TIMEOUT_MS).unreplicated_count == 20
 
