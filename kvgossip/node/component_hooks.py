@@ -137,6 +137,9 @@ def build_registry(node: Components) -> ComponentRegistry:
             has_work=lambda: node.catch_up.cause is not None,
             react=_with_monotonic_ms(node.catch_up.advance),
         ),
+        ComponentHooks(
+            node.freshness, next_deadline_ms=node.freshness.next_deadline_ms, react=node.freshness.advance
+        ),
         ComponentHooks(node.last_backup, stage=node.last_backup.stage),
         ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
         ComponentHooks(

@@ -41,6 +41,7 @@ from kvgossip.node.peer_events import PeerEventHandler
 from kvgossip.node.replication.anti_entropy import ExchangeManager
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.node.replication.disseminator import Disseminator
+from kvgossip.node.replication.freshness import Freshness
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.stale_filter import StaleFilter
@@ -112,8 +113,7 @@ class Components:
         """
         if self.has_found_cluster() and not self.peers.membership.table.expected_members():
             return 0
-        synced_ms = self.exchanges.scheduler.synced_ms
-        return None if synced_ms is None else now.monotonic_ms - synced_ms
+        return self.freshness.staleness_ms(now)
 
     # -- construction
 
@@ -258,6 +258,7 @@ class Components:
             tombstone_collector=self.tombstone_collector,
             is_replaying_log=self.disseminator.is_replaying_log,
             is_delivering=self.disseminator.is_delivering,
+            has_missed_writes=lambda now_ms: bool(self.freshness.find_peers_ahead(now_ms)),
             has_full_disk=lambda address: has_full_disk(self.peers, address),
             handle_synced=self._handle_synced,
             admission=self.admission,
@@ -270,6 +271,14 @@ class Components:
             rng=self._rng,
             outbox=self.outbox,
             now_ms=now.monotonic_ms,
+        )
+        self.freshness: Freshness = Freshness(
+            self.peers,
+            self.group_commit,
+            scheduler=self.exchanges.scheduler,
+            is_collecting=lambda: self.tombstone_collector.is_collecting,
+            outbox=self.outbox,
+            now=now,
         )
         self.bootstrap = Bootstrap(
             self.store,
@@ -408,8 +417,9 @@ class Components:
 
     # -- callbacks between components
 
-    def _handle_synced(self, peer: Address, at_ms: int) -> None:
+    def _handle_synced(self, peer: Address, at_ms: int, is_initiator: bool) -> None:
         """Record that this node has everything that ``peer`` had at ``at_ms``."""
+        self.freshness.record_synced(peer, at_ms, is_initiator=is_initiator)
         self.bootstrap.handle_synced(peer, at_ms)
         self.lag.record_synced(peer, at_ms)
         self.convergence_checks.record_synced(peer, at_ms)

@@ -183,6 +183,7 @@ class InboundDispatcher:
             case messages.HandoverTold():
                 self._components.graceful_leave.handle_response(sender, message)
                 self._components.catch_up.handle_response(sender, message, now_ms)
+                self._components.freshness.handle_response(sender, message)
             case messages.GatewayAsk() | messages.GatewayAnswer():
                 self._exchanges.zone_router.receive(sender, message, now_ms)
             case messages.RouteAsk() | messages.RouteAnswer():

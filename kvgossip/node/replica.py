@@ -152,9 +152,13 @@ class Replica(ReplicaQueries):
         return ticket
 
     def request_anti_entropy(self, now: Now) -> None:
-        """Request anti-entropy with all peers, at most once per ``REFRESH_MS``."""
+        """Request anti-entropy with all peers, at most once per ``REFRESH_MS``.
+
+        If it is delayed, node clocks prove freshness instead (``node/replication/freshness.py``).
+        """
         if now.monotonic_ms >= self._next_refresh_ms:
             self._next_refresh_ms = now.monotonic_ms + REFRESH_MS
+            self._components.freshness.request(now.monotonic_ms)
             self._exchanges.scheduler.request_each(now.monotonic_ms)
             self._react(now)
 
@@ -356,6 +360,8 @@ class Replica(ReplicaQueries):
 
         Call this before passing in the frames that arrived meanwhile.
         """
+        if cause is HealthProblem.PAUSED:
+            self._components.freshness.handle_pause(now)
         self._components.catch_up.begin(cause, now.monotonic_ms)
         self._registry.invalidate_deadlines(self._components.catch_up)
 

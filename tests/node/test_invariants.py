@@ -20,6 +20,7 @@ from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.lifecycle.copy_progress import _Stage
 from kvgossip.node.lifecycle.graceful_leave import _LeaveState
 from kvgossip.node.membership.seed_discovery import DiscoveryRecord
+from kvgossip.node.replication.freshness import _Probe
 from kvgossip.node.replication.write_acks import AckGoal, WaitingRequest
 from kvgossip.node.watches.changes import ChangeReason
 from kvgossip.node.watches.cursor import Resetting, Watch
@@ -104,6 +105,9 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     ),
     "anti-entropy is paused without a running GC scan": lambda c: set_fields(
         c.tombstone_collector, _is_pausing_exchanges=True
+    ),
+    "clock probe has outlasted a pause": lambda c: set_fields(
+        c.freshness, _probes={UNKNOWN_PEER: _Probe(1, -9)}
     ),
     "has the wrong GC deadline": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
     "is not covered by the node clock": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),

@@ -67,6 +67,7 @@ class _IndexScan:
     last: int
     after: Key | None = None
     """The last key processed at the deadline ``first``, since many rows can share a deadline."""
+    finds_collections: bool = False
 
 
 @dataclass(slots=True)
@@ -106,6 +107,11 @@ class GcScanner:
     def has_scans(self) -> bool:
         return bool(self._index_scans or self._element_scans)
 
+    @property
+    def has_collection_scans(self) -> bool:
+        """True while a queued scan may still find elements of expired sets or maps."""
+        return bool(self._element_scans) or any(scan.finds_collections for scan in self._index_scans)
+
     def has_expired_values(self, until_ms: int) -> bool:
         return bool(self._store.scan_gc_deadlines(_FIRST_VALUE_DEADLINE, until_ms, rows_max=1))
 
@@ -121,9 +127,8 @@ class GcScanner:
         """Queue the expired counters and collections, and the tombstones, within the horizon in effect."""
         horizon = self._horizon_state.effective
         if horizon.expired_ms:
-            self._index_scans.append(
-                _IndexScan(SHARED_EXPIRY_BIT, shared_expiry_deadline(horizon.expired_ms))
-            )
+            last = shared_expiry_deadline(horizon.expired_ms)
+            self._index_scans.append(_IndexScan(SHARED_EXPIRY_BIT, last, finds_collections=True))
         self._index_scans.append(_IndexScan(TOMBSTONE_BIT, tombstone_deadline(horizon.stable_stamp)))
 
     def clear(self) -> None:

@@ -10,14 +10,16 @@ Each new horizon triggers a pass. So does a *late row*, one that is already garb
 3. Anti-entropy takes the tombstone to B. Shortly afterward, A repeats its pass to remove it.
 
 All nodes scan at about the same time. Anti-entropy pauses meanwhile, because it would report the rows that
-only one side has processed as differences. A scan that stalls must not block repair, so the pause has a
-timeout, which each step restarts.
+only one side has processed as differences. A long scan must not block repair, so after ``STRICT_PAUSE_MS``
+the pause admits the exchanges that deliver missed writes (``allows_repair``). If a scan stalls, the pause
+ends altogether after a timeout, which each step restarts.
 """
 
 from collections.abc import Callable
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.gc.deadline import HORIZON_DEADLINE_MIN
 from kvgossip.model.gc.horizon import INITIAL_HORIZON
 from kvgossip.node.clocks.cluster_time import ClusterTime
@@ -41,6 +43,8 @@ LATE_ROW_DELAY_MS = 2_000
 The other nodes refuse to store it, so their Merkle roots differ from A's until it is gone.
 """
 
+STRICT_PAUSE_MS = 2_000
+"""How long a scan holds back even the exchanges that would repair missed writes."""
 EXCHANGE_PAUSE_MS_MAX = 30_000
 """How long a scan that makes no progress may keep anti-entropy paused."""
 
@@ -90,7 +94,10 @@ class TombstoneCollector:
         """True from the commit of a late row until ``react`` has set the timer."""
         self._late_row_timer_ms: int | None = None
         self._is_pausing_exchanges = False
+        self._pause_began_ms = now_ms
         self._pause_ends_ms = 0
+        self._emptied_ms = 0
+        """No set or map that had expired by this time has elements left here."""
         self._last_timer_horizon_id = INITIAL_HORIZON.id
 
     @property
@@ -114,6 +121,15 @@ class TombstoneCollector:
         is_new = horizon.id != self._last_timer_horizon_id
         is_about_to_collect = is_new and horizon.allows_removing_collection_ttls
         return is_about_to_collect and not self._commit_failed
+
+    def allows_repair(self, now_ms: int) -> bool:
+        """Return True if an exchange may run although ``is_collecting``, because the pause has lasted long.
+
+        Tombstones are safe to exchange, because a node that has collected one does not store it again.
+        Elements whose TTL the peers may have removed are not, so those must be gone first.
+        """
+        is_long = self._is_pausing_exchanges and now_ms >= self._pause_began_ms + STRICT_PAUSE_MS
+        return is_long and self._horizon_state.effective.cleared_ms <= self._emptied_ms
 
     @property
     def cleared_ms(self) -> int:
@@ -141,21 +157,25 @@ class TombstoneCollector:
         if now_ms >= self._next_step_ms:
             self._step(now)
         is_scanning = self._has_work and self._gc_index.is_complete  # a rebuild does not pause anti-entropy
+        if not self._is_pausing_exchanges:
+            self._pause_began_ms = now_ms
         self._is_pausing_exchanges = is_scanning and now_ms < self._pause_ends_ms
         if not is_scanning:
             self._pause_ends_ms = now_ms + EXCHANGE_PAUSE_MS_MAX  # the next scan gets the full time
         self._last_timer_horizon_id = self._horizon_state.effective_id
+        is_pass_coming = self.is_pass_due or self.has_late_rows or self._late_row_timer_ms is not None
+        if self._gc_index.is_complete and not is_pass_coming and not self._scanner.has_collection_scans:
+            self._emptied_ms = self._horizon_state.effective.expired_ms
 
     def handle_committed(self, committed: PendingBatch) -> None:
         """Note whether the commit has stored a late row."""
-        if self.has_late_rows:
-            return
         for row in committed.rows.values():
             # A cheap test first: only tombstones and expiring counters, sets and maps have such a deadline.
             may_be_garbage = row.gc_deadline >= HORIZON_DEADLINE_MIN
             if may_be_garbage and row.entry is not None and self._horizon_state.can_collect(row.entry):
                 self.has_late_rows = True
-                return
+                if isinstance(row.entry, CollectionExpiry):  # it may expire elements that are still here
+                    self._emptied_ms = 0
 
     def react(self, now: Now) -> None:
         """Restart the timer if there are new late rows.
@@ -174,6 +194,7 @@ class TombstoneCollector:
         """
         self._commit_failed = True
         self._is_pausing_exchanges = False
+        self._emptied_ms = 0
         self._scanner.clear()
         self._request_repeat()
 

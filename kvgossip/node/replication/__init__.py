@@ -15,6 +15,7 @@ write, which travels by ordinary replication.
 
 In reading order: ``disseminator`` sends committed updates, ``merger`` receives them, and ``stale_filter``
 removes stale data from them. ``anti_entropy`` runs both sides of an exchange, which ``repair_limits`` paces,
-and ``exchange_merges`` stores what it delivers. ``write_acks`` lets a client wait until enough replicas have
-its write, and ``convergence_check`` compares the Merkle roots of all members for an operator.
+and ``exchange_merges`` stores what it delivers. ``freshness`` tracks how stale the node's data may be.
+``write_acks`` lets a client wait until enough replicas have its write, and ``convergence_check`` compares the
+Merkle roots of all members for an operator.
 """

@@ -13,6 +13,9 @@ Declining also saves bandwidth after an outage. A returning node C could get the
   may start a full-speed exchange while the one that C opened with A is slowed by a bandwidth limit.
 * From an exchange and from A's replication log. While that log is delivering what C lacks, A postpones
   exchanges with C.
+
+During a GC pass, an exchange would mostly transfer tombstones that the receiver discards. In a long pass, the
+node therefore initiates one only if it has missed writes, and accepts one only if the node clocks differ.
 """
 
 from collections.abc import Callable
@@ -47,6 +50,8 @@ JOIN_EXCHANGES_MAX = 16
 
 Hundreds of exchanges would overload the node, and its peers would then suspect it.
 """
+GC_EXCHANGE_GAP_MS = 2_000
+"""During a GC pass, a peer must wait this long after one exchange before this node accepts its next."""
 
 
 class ExchangeManager:
@@ -60,6 +65,7 @@ class ExchangeManager:
         tombstone_collector: TombstoneCollector,
         is_replaying_log: Callable[[int], bool],
         is_delivering: Callable[[Address, int, int], bool],
+        has_missed_writes: Callable[[int], bool],
         has_full_disk: IsDiskFull,
         handle_synced: OnSynced,
         admission: Admission,
@@ -73,10 +79,11 @@ class ExchangeManager:
         outbox: Outbox,
         now_ms: int,
     ) -> None:
-        """``handle_synced(peer, at_ms)`` is called when this node has all that the peer had at that time.
+        """``handle_synced`` is called when this node has all that a peer had at some time.
 
         ``is_replaying_log(now_ms)`` and ``is_delivering(peer, missing_count, now_ms)`` tell whether a
         replication log is already sending missed writes, so that an exchange should wait.
+        ``has_missed_writes(now_ms)`` tells whether a peer's clock has shown the need for an exchange.
         """
         self._store = store
         self._group_commit = group_commit
@@ -84,6 +91,7 @@ class ExchangeManager:
         self._tombstone_collector = tombstone_collector
         self._is_replaying_log = is_replaying_log
         self._is_delivering = is_delivering
+        self._has_missed_writes = has_missed_writes
         self._has_full_disk = has_full_disk
         self._admission = admission
         self._limits = limits
@@ -277,11 +285,22 @@ class ExchangeManager:
         """Return True while this node must not initiate an exchange."""
         sessions = self._responder.sessions
         is_slot_taken = sessions.is_receiving(now_ms) or sessions.next_in_line(now_ms) is not None
-        return self._is_tree_changing(now_ms) or is_slot_taken
+        return self._is_tree_changing(now_ms, lambda: self._has_missed_writes(now_ms)) or is_slot_taken
 
-    def _is_tree_changing(self, now_ms: int) -> bool:
-        """True during tombstone GC or a log replay, which are about to remove differences from the peers."""
-        return self._tombstone_collector.is_collecting or self._is_replaying_log(now_ms)
+    def _is_tree_changing(self, now_ms: int, needs_repair: Callable[[], bool]) -> bool:
+        """True during tombstone GC or a log replay, which are about to remove differences from the peers.
+
+        A long GC pass makes an exception if ``needs_repair``.
+        """
+        collector = self._tombstone_collector
+        waits_for_gc = collector.is_collecting and not (collector.allows_repair(now_ms) and needs_repair())
+        return waits_for_gc or self._is_replaying_log(now_ms)
+
+    def _may_need_repair(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> bool:
+        """Return True if the sender's node clock differs, and no exchange with it has just ended."""
+        if request.clock_hash == self._group_commit.committed_clock_hash:
+            return False
+        return self.peer_clocks.get_if_updated_since(sender, now_ms - GC_EXCHANGE_GAP_MS) is None
 
     def _read_clock(self) -> tuple[NodeClock, int]:
         return self._group_commit.committed_clock, self._group_commit.committed_clock_hash
@@ -301,7 +320,7 @@ class ExchangeManager:
         elif request.gc_horizon_id < horizon.id and not request.is_behind:  # the sender is unaware of it
             self._outbox.send(sender, messages.FrontierShare(horizon.encode()))
             self._decline(sender, request)
-        elif self._is_tree_changing(now_ms):
+        elif self._is_tree_changing(now_ms, lambda: self._may_need_repair(sender, request, now_ms)):
             self._decline(sender, request)
         else:
             self._record_peer_state(sender, request, now_ms, roots_match=roots_match)

@@ -41,8 +41,11 @@ IsBusy = Callable[[int], bool]
 That is the case while a peer's exchange is pushing entries here, during a tombstone GC pass, and during a
 replay of missed writes (``protocol/gossip/log_replay.py``).
 """
-OnSynced = Callable[[Address, int], None]
-"""Called when this node has all the data that a peer had at the given time."""
+OnSynced = Callable[[Address, int, bool], None]
+"""Called when this node has all the data that a peer had at the given time, the start of an exchange.
+
+The flag is True if this node was the initiator.
+"""
 
 
 class Attempt(Enum):
@@ -107,11 +110,8 @@ class ExchangeScheduler:
         self._periodic_at_ms = self._next_periodic_ms(now_ms)
         self.current: Exchange | None = None
         self._started_ms = now_ms
-        self.synced_ms: int | None = None
-        """The latest time up to which this node has all the data of some peer, or None.
-
-        For an exchange that this node initiated, that is its start, since it may have missed later writes.
-        """
+        self._held_since_ms: int | None = None
+        """When an exchange was first held back or postponed, if none has completed since."""
         self.has_synced = False
         """True once an exchange, initiated by either side, has brought this node in sync with a peer."""
         self.peer_clocks = PeerClocks()
@@ -134,6 +134,13 @@ class ExchangeScheduler:
     @property
     def target_count(self) -> int:
         return len(self._targets)
+
+    @property
+    def delayed_since_ms(self) -> int | None:
+        """Since when exchanges have been waiting for a busy node or repairing differences, or None."""
+        if self._held_since_ms is None and self.current is not None and self.current.is_receiving:
+            return self._started_ms
+        return self._held_since_ms
 
     def exchange_with(self, peer: Address) -> Exchange | None:
         exchange = self.current
@@ -178,10 +185,9 @@ class ExchangeScheduler:
         self.has_synced = True
         self._queue.remove(peer)
 
-    def record_synced(self, peer: Address, at_ms: int) -> None:
+    def record_synced(self, peer: Address, at_ms: int, *, is_initiator: bool = False) -> None:
         """Record that this node has all the data that ``peer`` had at ``at_ms``."""
-        self.synced_ms = at_ms if self.synced_ms is None else max(self.synced_ms, at_ms)
-        self._on_synced(peer, at_ms)
+        self._on_synced(peer, at_ms, is_initiator)
         if self._router is not None:
             self._router.handle_synced(peer, at_ms)
 
@@ -225,8 +231,11 @@ class ExchangeScheduler:
         while self.current is None:
             peer = self._queue.next_peer()
             if peer is None:
+                if not self._queue.postponed:
+                    self._held_since_ms = None
                 return
             if self._is_busy(now_ms):
+                self._record_held(now_ms)
                 self._recheck_at_ms = now_ms + BUSY_RETRY_MS
                 return
             self._current_attempt = self._queue.take_turn(peer)
@@ -266,6 +275,10 @@ class ExchangeScheduler:
             is_due = self._recheck_at_ms is None and self._queue.next_peer() is not None
             assert not is_due, "an exchange is wanted, and does not begin"
 
+    def _record_held(self, now_ms: int) -> None:
+        if self._held_since_ms is None:
+            self._held_since_ms = now_ms
+
     def _is_approved(self, peer: Address, now_ms: int) -> bool:
         if self._router is None or peer == self._urgent_peer:
             return True
@@ -286,14 +299,16 @@ class ExchangeScheduler:
             case ExchangePhase.COMPLETE:
                 self.has_synced = True
                 self.completed_count += 1
+                self._held_since_ms = None
                 if ended.common_clock is not None:
                     self.peer_clocks.record(peer, ended.common_clock, now_ms)
-                self.record_synced(peer, self._started_ms)
+                self.record_synced(peer, self._started_ms, is_initiator=True)
                 may_repeat = self._current_attempt is Attempt.FIRST and peer in self._targets
                 if ended.roots_differ_at_end and may_repeat:
                     self._queue.requested.setdefault(peer, Attempt.REPEAT)
             case ExchangePhase.POSTPONED:
                 self.postponed_count += 1
+                self._record_held(now_ms)
                 if peer in self._targets:
                     self._queue.postponed[peer] = self._jittered_retry_ms(now_ms, BUSY_RETRY_MS)
             case _:
