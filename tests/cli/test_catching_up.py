@@ -59,6 +59,16 @@ def test_commands_work(behind: RunningServer, tmp_path: Path) -> None:
     assert behind.get("/v1/kv/app/b").body == b"2"
 
 
+def test_status_and_check_show_it(behind: RunningServer) -> None:
+    for command in ("status", "check"):
+        assert "has restarted, and is catching up" in run_in_process(command, "--url", url(behind)).stdout
+
+
+def test_backup_works(behind: RunningServer, tmp_path: Path) -> None:
+    done = run_in_process("backup", tmp_path / "backup", "--url", url(behind))
+    assert done.returncode == ExitCode.OK, done.stderr
+
+
 def test_the_anonymous_health_check_passes_unless_writes_fail(
     behind: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,7 +51,6 @@ function healthBanner() {
     if (localProblems.length) words = "This node has a problem";
     if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
     if (!unhealthy.length && (has("catching-up") || has("paused"))) words = "This node is catching up";
-    if (has("isolated")) words = "This node is isolated";
     if (has("fault-rules")) words = "This node's fault rules block other nodes";
     if (!status.has_joined) words = "This node has not joined its cluster";
     const isBad = !status.has_joined || status.accounts.warnings.some(({ kind }) => kind === "open") || unhealthy.some((member) => member.state === "down");

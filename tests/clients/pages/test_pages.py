@@ -117,6 +117,15 @@ def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
     assert tab.errors == []
 
 
+def test_the_cluster_screen_names_the_fault_rules_of_the_node(tab: Tab) -> None:
+    with serving(memory_node(allow_faults=True)) as server:
+        assert server.call("POST", "/v1/faults", b'{"block": ["127.0.0.1:1"]}').status == 200
+        tab.open(page(server, SCREENS["cluster"]))
+        tab.shows("This node's fault rules block other nodes")
+        server.call("DELETE", "/v1/faults")
+        tab.shows("The node is healthy")
+
+
 def test_every_control_has_an_accessible_name(tab: Tab, server: RunningServer) -> None:
     for screen in SCREENS.values():
         tab.open(page(server, screen))
