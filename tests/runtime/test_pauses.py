@@ -14,6 +14,7 @@ from kvgossip.runtime.health import assess
 from kvgossip.runtime.pause_detector import PAUSE_MS, PauseDetector
 from kvgossip.runtime.telemetry.watchdog import IDLE_HEARTBEAT_S
 from kvgossip.runtime.transport import tcp
+from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import read_to_end
 from tests.resp.port import cluster, encode, redis_port
 from tests.security.certificates import write_authority, write_certificate
@@ -223,3 +224,45 @@ def test_write_over_tls_is_abandoned_too(tmp_path, name):
         during_pause(port, lambda: (sock.sendall(WRITES[name]), sock.close()))
         until(lambda: port.node.abandoned_writes.rejected_count == 1)
         assert port.http.in_loop(port.node.replica.status).entry_count == 0
+
+
+def test_write_whose_body_ends_during_the_pause_is_abandoned(port):
+    sock = dial(port, PUT)
+    sock.sendall(PUT[:-1])
+    during_pause(port, lambda: send_and_half_close(sock, PUT[-1:]))
+    assert b"the node was paused" in read_to_end(sock)
+    assert value(port) == b"new"
+
+
+@pytest.mark.long
+def test_write_that_waits_for_its_session_through_the_pause_is_abandoned():
+    with cluster(2) as (port, other):
+        port.http.in_loop(lambda: port.node.faults.replace(to=[], from_=[str(other.node.peer_bound)]))
+        session = other.http.put("/v1/kv/k", b"new", kv_session="new").headers["kv-session"]
+        request = http("PUT", "/v1/kv/k?max-wait=60", b"stale", f"Kv-Session: {session}\r\n")
+        sock = send_and_half_close(dial(port, request), request)
+        until(lambda: any(origin._is_closed for origin in list(port.node.abandoned_writes._origins)))
+        during_pause(port, lambda: port.node.faults.replace(to=[], from_=[]))
+        assert b"the node was paused" in read_to_end(sock)
+        assert value(port) == b"new"
+
+
+def test_account_change_is_abandoned_too(tmp_path):
+    request = http(
+        "PUT",
+        "/v1/accounts/app",
+        b'{"grant": ["read"], "token": true}',
+        f"Authorization: Bearer {ADMIN}\r\n",
+    )
+    with replicating_server(tmp_path) as server:
+
+        def connect():
+            sock = send_and_half_close(
+                socket.create_connection(("127.0.0.1", server.port), DEADLINE_S), request
+            )
+            until(lambda: tcp.read_quiet_s(sock) > 0.05)
+            pause(server.node)
+            return sock
+
+        with server.in_loop(connect) as sock:
+            assert b"the node was paused" in read_to_end(sock)
