@@ -355,6 +355,10 @@ class Replica(ReplicaQueries):
             self._peers.membership.detect_local_stall(now.monotonic_ms)
             self._registry.invalidate_all_deadlines()
 
+    def set_problem_source(self, read_problems: Callable[[], tuple[str, ...]]) -> None:
+        """Tell convergence checks where to read the health problems that are not gossiped."""
+        self._components.convergence_checks.read_problems = read_problems
+
     def begin_catch_up(self, cause: HealthProblem, now: Now) -> None:
         """Report that this node has restarted or was paused (``node/lifecycle/catch_up.py``).
 

@@ -14,6 +14,15 @@ _STEERING = Reaction.DECLINES_SENTINEL | Reaction.MOVES_FOLLOWERS
 def assess(node: Node) -> Verdict:
     """Return the node's verdict at this moment. It is cheap, but not meant for every request."""
     node.pauses.observe()
+    return _read_verdict(node)
+
+
+def unannounced_problems(node: Node) -> tuple[str, ...]:
+    """Return the problems that are not gossiped. The replica calls this, so it must not change it."""
+    return tuple(finding.problem.value for finding in _read_verdict(node).unannounced)
+
+
+def _read_verdict(node: Node) -> Verdict:
     return Verdict.of((*_find_service_problems(node), *_find_disk_problems(node), *_find_peer_problems(node)))
 
 

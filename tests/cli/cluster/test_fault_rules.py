@@ -90,5 +90,12 @@ def test_a_node_without_a_verdict_is_judged_like_one_with_it(
     assert ["fails-status" in reactions, "fails-local-status" in reactions] == [bool(code) for code in codes]
 
 
+def test_check_shows_the_fault_rules_of_another_member(server: RunningServer) -> None:
+    with serving(memory_node("other", allow_faults=True, seeds=(str(server.node.peer_bound),))) as other:
+        assert other.call("POST", "/v1/faults", b'{"block": ["127.0.0.1:1"]}').status == 200
+        until(lambda: members(server)["alive"] == 2)
+        until(lambda: "other drops the messages of some peers" in output(server, "check")[1])
+
+
 def test_every_problem_has_reactions_and_a_description() -> None:
     assert set(HealthProblem) == set(REACTIONS) == set(DESCRIPTIONS)
