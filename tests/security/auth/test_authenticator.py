@@ -1,6 +1,7 @@
 """Tests authentication, login throttling and reloading of accounts, on a fake clock."""
 
 import asyncio
+import threading
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from kvgossip.security.auth.authenticator import AuthenticationError, Authentica
 from kvgossip.security.auth.password_hash import PasswordHash
 from kvgossip.security.auth.password_verifier import FREE_ATTEMPTS
 from tests.security.accounts import basic, password, token, write_accounts
-from tests.waiting import until_async
+from tests.waiting import DEADLINE_S, until_async
 
 CLIENT_IP = "192.0.2.1"
 OTHER_IP = "192.0.2.2"
@@ -61,6 +62,21 @@ def authenticator(path: Path, env: FakeEnvironment) -> Authenticator:
 
 def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(scenario())
+
+
+def reject_passwords_later(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Make each check outlast the loop iteration that starts it, as a real one does. Return the passwords."""
+    loop, checks = asyncio.get_running_loop(), []
+
+    def verify(stored: PasswordHash, text: str) -> bool:
+        checks.append(text)
+        has_loop_run = threading.Event()
+        loop.call_soon_threadsafe(has_loop_run.set)
+        has_loop_run.wait(DEADLINE_S)
+        return False
+
+    monkeypatch.setattr(PasswordHash, "verify", verify)
+    return checks
 
 
 async def expect_failure(
@@ -273,25 +289,26 @@ def test_same_attempt_from_many_addresses_is_hashed_once(
     authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        header = basic("ada", "123456")
+        header, checks = basic("ada", "123456"), reject_passwords_later(monkeypatch)
         await asyncio.gather(
             *(expect_failure(authenticator, header, f"192.0.2.{index}") for index in range(100))
         )
         assert len(authenticator._verifier._throttle) == 100
+        assert checks == ["123456"]
 
-    checks: list[str] = []
-    monkeypatch.setattr(PasswordHash, "verify", lambda stored, text: bool(checks.append(text)))
     run(scenario)
-    assert checks == ["123456"]
     assert not authenticator._verifier._queue
 
 
-def test_canceled_attempt_counts_as_a_failure(authenticator: Authenticator, env: FakeEnvironment) -> None:
+def test_canceled_attempt_counts_as_a_failure(
+    authenticator: Authenticator, env: FakeEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
+        reject_passwords_later(monkeypatch)
         for index in range(FREE_ATTEMPTS):
             guess = asyncio.create_task(authenticator.authenticate(basic("ada", f"guess {index}"), CLIENT_IP))
-            while not authenticator._verifier._lock.locked():
-                await asyncio.sleep(0)
+            await asyncio.sleep(0)
+            assert authenticator._verifier._lock.locked()
             guess.cancel()
             await asyncio.gather(guess, return_exceptions=True)
         await expect_failure(authenticator, basic("ada", "guess"))
