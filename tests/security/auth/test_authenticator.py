@@ -1,7 +1,6 @@
 """Tests authentication, login throttling and reloading of accounts, on a fake clock."""
 
 import asyncio
-import threading
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,7 @@ from kvgossip.security.auth.authenticator import AuthenticationError, Authentica
 from kvgossip.security.auth.password_hash import PasswordHash
 from kvgossip.security.auth.password_verifier import FREE_ATTEMPTS
 from tests.security.accounts import basic, password, token, write_accounts
-from tests.waiting import DEADLINE_S, until_async
+from tests.waiting import until_async
 
 CLIENT_IP = "192.0.2.1"
 OTHER_IP = "192.0.2.2"
@@ -61,22 +60,23 @@ def authenticator(path: Path, env: FakeEnvironment) -> Authenticator:
 
 
 def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    asyncio.run(scenario())
+    """Let each password check outlast the loop iteration that starts it, although the test hashes are cheap.
 
+    On Python 3.14, a thread that finishes at once completes its future before the caller awaits it.
+    """
 
-def reject_passwords_later(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Make each check outlast the loop iteration that starts it, as a real one does. Return the passwords."""
-    loop, checks = asyncio.get_running_loop(), []
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        run_in_executor = loop.run_in_executor
 
-    def verify(stored: PasswordHash, text: str) -> bool:
-        checks.append(text)
-        has_loop_run = threading.Event()
-        loop.call_soon_threadsafe(has_loop_run.set)
-        has_loop_run.wait(DEADLINE_S)
-        return False
+        async def run_later(*arguments: Any) -> Any:
+            await asyncio.sleep(0)
+            return await run_in_executor(*arguments)
 
-    monkeypatch.setattr(PasswordHash, "verify", verify)
-    return checks
+        loop.run_in_executor = run_later
+        await scenario()
+
+    asyncio.run(main())
 
 
 async def expect_failure(
@@ -289,26 +289,25 @@ def test_same_attempt_from_many_addresses_is_hashed_once(
     authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        header, checks = basic("ada", "123456"), reject_passwords_later(monkeypatch)
+        header = basic("ada", "123456")
         await asyncio.gather(
             *(expect_failure(authenticator, header, f"192.0.2.{index}") for index in range(100))
         )
         assert len(authenticator._verifier._throttle) == 100
-        assert checks == ["123456"]
 
+    checks: list[str] = []
+    monkeypatch.setattr(PasswordHash, "verify", lambda stored, text: bool(checks.append(text)))
     run(scenario)
+    assert checks == ["123456"]
     assert not authenticator._verifier._queue
 
 
-def test_canceled_attempt_counts_as_a_failure(
-    authenticator: Authenticator, env: FakeEnvironment, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_canceled_attempt_counts_as_a_failure(authenticator: Authenticator, env: FakeEnvironment) -> None:
     async def scenario() -> None:
-        reject_passwords_later(monkeypatch)
         for index in range(FREE_ATTEMPTS):
             guess = asyncio.create_task(authenticator.authenticate(basic("ada", f"guess {index}"), CLIENT_IP))
-            await asyncio.sleep(0)
-            assert authenticator._verifier._lock.locked()
+            while not authenticator._verifier._lock.locked():
+                await asyncio.sleep(0)
             guess.cancel()
             await asyncio.gather(guess, return_exceptions=True)
         await expect_failure(authenticator, basic("ada", "guess"))
