@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -13,7 +14,7 @@ from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import ConvergenceReport, StallCause
-from kvgossip.node.lag.stalls import KEYS_MAX, OVERWRITTEN_MS, SILENT_MS, StallDetector
+from kvgossip.node.lag.stalls import HEARD_MS, KEYS_MAX, OVERWRITTEN_MS, SILENT_MS, StallDetector
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.wire import codec
@@ -123,6 +124,23 @@ def test_a_link_that_carries_only_probes_is_a_stall(keeps_writing: bool) -> None
 
 
 @pytest.mark.long
+def test_a_link_that_drops_large_frames_is_a_stall_although_small_writes_arrive() -> None:
+    pair = Pair(ManualReplica("n1"), ManualReplica("n2", seeds=["n1"]), step_ms=100)
+    n1, n2 = pair.nodes
+    n1.write(HOT, b"small")
+    pair.run(10_000)
+    receive_bytes = n2.receive_bytes
+    vars(n2)["receive_bytes"] = lambda sender, data: len(data) < 1_400 and receive_bytes(sender, data)
+    n1.write(HOT, bytes(3_000))
+    run_s(pair, LONG_S, lambda: n1.write(kv("heartbeat"), b"%d" % n1.ms))
+    assert n2.bodies(kv("heartbeat"))
+    assert (stalls(n1), stalls(n2)) == ([], [("n1", StallCause.SILENT)])
+    del vars(n2)["receive_bytes"]
+    run_s(pair, 40)
+    assert [name for name, _ in logged(n2)] == ["replication-stalled", "replication-stall-ended"]
+
+
+@pytest.mark.long
 def test_an_idle_busy_partitioned_or_returning_peer_is_no_stall() -> None:
     pair = two_zones()
     n1, n2 = pair.nodes
@@ -204,7 +222,7 @@ class Observer:
 
     def receive_write(self, writer: ReplicaId) -> None:
         """Receive a write through the other peer."""
-        self.clock = self.clock.with_dots([Dot(writer, self.now_ms)])
+        self.clock = self.clock.with_dots([Dot(writer, self.clock.max_counter(writer) + 1)])
         self.detector.on_merged(self.other.address, [(kv("cold"), 1)], self.now_ms)
 
     def receive_chunk(self, data: bytes, offset: int = 0, name: str = "hot") -> None:
@@ -224,16 +242,82 @@ def test_only_writes_that_could_be_the_peers_are_its_progress(writer: ReplicaId,
     [
         lambda peer: setattr(peer, "heard_ms", None),
         lambda peer: setattr(peer, "heard_ms", 0),
-        lambda peer: setattr(peer, "claim", replace(peer.claim, state=MemberState.SUSPECT)),
         lambda peer: setattr(peer, "member", replace(peer.member, troubles=("disk-full",))),
         lambda peer: setattr(peer, "member", replace(peer.member, root=0)),
     ],
-    ids=["never heard", "not heard lately", "suspect", "unhealthy", "equal roots"],
+    ids=["never heard", "not heard lately", "unhealthy", "equal roots"],
 )
 def test_a_stall_ends_when_nothing_is_expected_from_the_peer(excuse: Callable[[TrackedMember], None]) -> None:
     observer = Observer()
     assert observer.run(LONG_S) == {StallCause.SILENT}
     assert observer.run(LONG_S, lambda: excuse(observer.peer)) == set()
+
+
+def set_state(observer: Observer, state: MemberState) -> None:
+    observer.peer.claim = replace(observer.peer.claim, state=state)
+
+
+def test_a_stall_ends_when_the_peer_stays_down_although_its_frames_arrive() -> None:
+    observer = Observer()
+    assert observer.run(LONG_S) == {StallCause.SILENT}
+    set_state(observer, MemberState.DOWN)
+    observer.run(HEARD_MS // 1_000)
+    assert observer.run(LONG_S) == set()
+
+
+def receive_small_write_after_gap(observer: Observer) -> None:
+    """Receive the peer's writes from the second one on."""
+    observer.clock = observer.clock.with_dots([Dot(PEER, observer.now_ms // 1_000 + 1)])
+    observer.detector.on_merged(observer.peer.address, [(kv("heartbeat"), 1)], observer.now_ms)
+    observer.detector.record_catch_up(100, observer.now_ms)
+    observer.detector.on_exchange_message(session=observer.now_ms)
+
+
+def test_a_missing_write_is_a_steady_stall_despite_small_entries_suspicions_and_reconnects() -> None:
+    observer = Observer()
+    states = cycle([MemberState.ALIVE, *[MemberState.SUSPECT] * 4, *[MemberState.DOWN] * 2])
+
+    def flap() -> None:
+        set_state(observer, next(states))
+        receive_small_write_after_gap(observer)
+        observer.detector.on_hello(observer.peer.address, Dot(PEER, 1))
+        observer.detector.record_synced(observer.other.address, observer.now_ms)
+
+    assert observer.run(SILENT_MS // 1_000, flap) == set()
+    for _ in range(30):
+        observer.run(1, flap)
+        assert list(observer.detector.stalls) == [observer.peer.address]
+    observer.clock = observer.clock.with_dots([Dot(PEER, 1)])
+    assert observer.run(LONG_S, flap) == set()
+
+
+@pytest.mark.parametrize(
+    "proof",
+    [
+        lambda o: o.detector.record_synced(o.peer.address, o.now_ms),
+        lambda o: o.detector.record_synced(o.other.address, o.now_ms),
+        lambda o: o.detector.record_new_writes(o.peer.address, 2_000, o.now_ms),
+        lambda o: o.detector.record_catch_up(2_000, o.now_ms),
+    ],
+    ids=["exchange", "exchange with another peer", "large push", "large repair"],
+)
+def test_a_gap_is_no_stall_while_the_link_proves_to_work(proof: Callable[[Observer], None]) -> None:
+    observer = Observer()
+    for _ in range(5):
+        observer.run(30, lambda: receive_small_write_after_gap(observer))
+        assert observer.peer.address not in observer.detector.stalls
+        proof(observer)
+
+
+@pytest.mark.parametrize("exchanges_fail", [True, False])
+def test_a_write_that_a_handshake_reveals_may_wait_for_one_slow_exchange(exchanges_fail: bool) -> None:
+    observer = Observer()
+    observer.run(1)
+    observer.detector.on_hello(observer.other.address, Dot(OTHER, 1))
+    observer.run(
+        LONG_S, lambda: observer.detector.on_exchange_message(observer.now_ms if exchanges_fail else 1)
+    )
+    assert (observer.other.address in observer.detector.stalls) == exchanges_fail
 
 
 def test_transfers_that_keep_starting_over_are_a_stall_but_one_that_advances_is_not() -> None:

@@ -111,10 +111,14 @@ class LagMeter:
     def on_hello(self, sender: Address, hello: messages.Hello) -> None:
         if self._is_active:
             # A Hello names its sender's latest write, which bounds its backlog.
-            self._sources.record_last_write(sender, Dot(hello.sender.replica, hello.sender.counter))
+            last_write = Dot(hello.sender.replica, hello.sender.counter)
+            self._sources.record_last_write(sender, last_write)
+            self._stalls.on_hello(sender, last_write)
 
     def on_exchange_message(self, message: messages.ExchangeMessage) -> None:
-        """Record a peer's entry count at the start of anti-entropy. The count that SWIM gossips is older."""
+        """Record an exchange, and the peer's entry count at its start. SWIM gossips an older count."""
+        if not isinstance(message, messages.ExchangeOpen | messages.ExchangeOver):
+            self._stalls.on_exchange_message(message.session)
         if (
             isinstance(message, messages.ExchangeOpen | messages.ExchangeOpened)
             and self._read_bootstrap_phase() is BootstrapPhase.COPYING
@@ -140,13 +144,16 @@ class LagMeter:
         overdue_before_ms = wall_ms - self._overdue_age_ms
         first_key, _ = job.updates[0]
         if route not in CATCH_UP_ROUTES and not _is_older(rows.get(first_key), overdue_before_ms):
+            if self._stalls.has_missing_writes:
+                size = sum(len(key) + len(rows[key].data or b"") for key, _ in job.updates if key in rows)
+                self._stalls.record_new_writes(job.sender, size, now_ms)
             return  # the hot path: new writes that arrived on time
         merged = [rows[key] for key, _ in job.updates if key in rows]
         overdue_fraction = _fraction_older(merged, overdue_before_ms)
         sizes = [len(row.key) + len(row.data or b"") for row in merged]
         byte_count = inline_bytes(route, sizes, self._tuning)  # ``on_chunk`` has counted the rest
         self._progress.add(entry_count=len(job.updates), byte_count=byte_count, now_ms=now_ms)
-        self._stalls.record_catch_up(now_ms)
+        self._stalls.record_catch_up(sum(sizes), now_ms)
 
         self._sources.record_batch(
             job.sender,
@@ -209,7 +216,7 @@ class LagMeter:
         is_receptive = BOOTSTRAP_PROBLEMS.issuperset(self._table.local_member.troubles)
         self._stalls.sample_transfers(self._chunk_fetcher.missing_bytes(), now_ms)
         self._stalls.sample(
-            list(self._table.live()) if is_receptive else [],
+            self._table.expected_members() if is_receptive else [],
             root=self._store.tree.root.sum,
             is_ahead=self._is_ahead,
             clock=self._group_commit.committed_clock,
