@@ -1,12 +1,12 @@
 """This node's state for sending writes to one other zone: which node receives them, and by which route."""
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.cross_zone.zone_queue import ZoneQueue
+from kvgossip.protocol.cross_zone.zone_queue import ZonePush, ZoneQueue
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorPush
 
@@ -27,6 +27,7 @@ class RemoteZone:
     queue: ZoneQueue
     receivers: "ZoneReceivers"
     route: "ZoneRoute"
+    race: "ReceiverRace"
     relay_seekers: list[Address] = field(default_factory=list)
     """The live peers that are looking for a relay, and wait to learn whether this node reaches the zone."""
     anti_entropy_due_ms: int | None = None
@@ -86,6 +87,7 @@ class ZoneReceivers:
         self._outbox = outbox
         self.members: Sequence[Address] = ()
         """The zone's live members by rank, gateway first. Never empty after ``set_members``."""
+        self._standbys: Sequence[Address] = ()
         self._avoided_until_ms: dict[Address, int] = {}
         self._probing: _ProbeState | None = None
         self.is_unreachable = False
@@ -95,8 +97,9 @@ class ZoneReceivers:
         """When ``poll_probes`` is next due, or None if no probing is in progress."""
         return None if self._probing is None else self._probing.deadline_ms
 
-    def set_members(self, members: Sequence[Address]) -> None:
-        self.members = members
+    def set_members(self, members: Sequence[Address], standbys: Sequence[Address]) -> None:
+        """``standbys`` are the members that are fit to replace a receiver that is merely late."""
+        self.members, self._standbys = members, standbys
         self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if a in members}
 
     def choose(self, now_ms: int) -> Address | None:
@@ -104,6 +107,26 @@ class ZoneReceivers:
         if self._probing is not None or self.is_unreachable:
             return None
         return self._by_preference(now_ms)[0] if self._avoided_until_ms else self.members[0]
+
+    def has_standby_for(self, receiver: Address) -> bool:
+        return self._probing is None and any(address != receiver for address in self._standbys)
+
+    def choose_standbys(self, receiver: Address, now_ms: int) -> list[Address]:
+        """Return a few members that could replace ``receiver``, and have not been replaced themselves."""
+        avoided = self._avoided_until_ms
+        fit = [a for a in self._standbys if a != receiver and avoided.get(a, now_ms) <= now_ms]
+        return fit[: PROBED_MAX - 1]
+
+    def prefer(self, responders: Container[Address], now_ms: int) -> None:
+        """Avoid every member that ranks ahead of the best responder, so that ``choose`` returns it."""
+        for address in self.members:
+            if address in responders:
+                self._avoided_until_ms.pop(address, None)
+                break
+            self._avoided_until_ms[address] = now_ms + AVOID_MS
+
+    def avoid(self, address: Address, now_ms: int) -> None:
+        self._avoided_until_ms[address] = now_ms + AVOID_MS
 
     def handle_failed(self, address: Address, now_ms: int) -> None:
         """Start probing because a push was not acknowledged. ``poll_probes`` sends the first probes."""
@@ -145,12 +168,7 @@ class ZoneReceivers:
             return ProbeResult.UNREACHABLE
         if probing.failed in probing.responders:
             return ProbeResult.RECOVERED
-        # Avoid every member that ranks ahead of the best responder, so that ``choose`` returns it.
-        for address in self.members:
-            if address in probing.responders:
-                self._avoided_until_ms.pop(address, None)
-                break
-            self._avoided_until_ms[address] = now_ms + AVOID_MS
+        self.prefer(probing.responders, now_ms)
         return ProbeResult.REPLACED
 
     def _probe(self, probing: _ProbeState, now_ms: int) -> None:
@@ -167,6 +185,48 @@ class ZoneReceivers:
         """Return the members by rank, with those that are still being avoided moved to the end."""
         self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if now_ms < ms}
         return sorted(self.members, key=lambda address: address in self._avoided_until_ms)
+
+
+LATE_MS = 200
+"""A push is late if it has taken this much longer than the link needs."""
+
+
+class ReceiverRace:
+    """Detects a receiver that is much slower than its neighbors, long before a push to it would fail.
+
+    A receiver gossips a write only after committing it, so its slow or hung disk would delay its whole zone.
+    When a push is late, standbys are therefore probed, while pushes continue. If one responds before the push
+    is acknowledged, it takes over. In a partition or on a congested link, the probes fare no better than the
+    push, and nothing changes. A push is raced only once, because a later probe might only reveal a heal.
+    """
+
+    def __init__(self, tuning: Tuning, outbox: Outbox) -> None:
+        self._tuning = tuning
+        self._outbox = outbox
+        self._late_push: ZonePush | None = None
+        self._probed: Sequence[Address] = ()
+        self._started_ms = -tuning.rumor_timeout_ms
+        self._round_trip_ms = 0
+        """That of the last probe."""
+
+    def start_at_ms(self, delivered_ms: int) -> int:
+        """Return when to race a push that the link should have delivered by ``delivered_ms``."""
+        late_ms = delivered_ms + self._round_trip_ms + LATE_MS
+        return max(late_ms, self._started_ms + self._tuning.rumor_timeout_ms)
+
+    def start(self, late_push: ZonePush, standbys: Sequence[Address], now_ms: int) -> None:
+        late_push.was_raced = True
+        self._late_push, self._probed, self._started_ms = late_push, standbys, now_ms
+        for address in standbys:
+            self._outbox.send(address, PROBE)
+
+    def finish(self, responder: Address, now_ms: int) -> ZonePush | None:
+        """Return the late push if ``responder`` is the first standby to respond in time, or else None."""
+        if responder not in self._probed or now_ms - self._started_ms >= self._tuning.rumor_timeout_ms:
+            return None
+        late_push, self._late_push, self._probed = self._late_push, None, ()
+        self._round_trip_ms = now_ms - self._started_ms
+        return late_push
 
 
 # -- the route

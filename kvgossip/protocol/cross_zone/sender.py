@@ -14,6 +14,8 @@ If a push to B1 fails, ``_fail_pushes`` queues its keys again, and two searches 
   writes enter C's queue instead, marked for forwarding. C commits them, and then queues them for B like
   writes of its own.
 
+If B1 is merely late, for example because of its disk, ``race`` probes B2, which takes over if it is faster.
+
 While B is unreachable or relayed, its ``accepts_pushes`` is False. Any frame from B ends both conditions.
 
 Writes that have no way to B are left to anti-entropy, as is the oldest key of a queue that overflows. A2
@@ -32,11 +34,12 @@ from kvgossip.protocol.cross_zone.remote_zone import (
     BACKLOG_NOTICE,
     PROBE,
     ProbeResult,
+    ReceiverRace,
     RemoteZone,
     ZoneReceivers,
     ZoneRoute,
 )
-from kvgossip.protocol.cross_zone.zone_map import ZoneMap
+from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 from kvgossip.protocol.cross_zone.zone_queue import SendWindow, Update, ZonePush, ZoneQueue
 from kvgossip.protocol.gossip.pushes import ReadRow
 from kvgossip.protocol.outbox import Outbox
@@ -77,7 +80,7 @@ class ZoneSender:
         for name, members in zone_map.other_zones.items():
             zone = previous[name] if name in previous else self._new_zone(name)
             self._zones[name] = zone
-            self._set_receivers(zone, [member.address for member in members], now_ms)
+            self._set_receivers(zone, members, now_ms)
         for name, zone in previous.items():
             if name not in self._zones:
                 self._stop_relaying_through(zone, zone.queue.take_all(), now_ms)
@@ -131,6 +134,7 @@ class ZoneSender:
             zone.receivers.handle_probe_response(sender, now_ms)
             while zone.relay_seekers:
                 self._outbox.send(zone.relay_seekers.pop(), RouteAnswer(zone.name, is_reachable=True))
+            self._finish_race(zone, sender, now_ms)
             return
         is_small = ack.sequence in zone.queue.small_window.pushes
         window = zone.queue.small_window if is_small else zone.queue.large_window
@@ -187,6 +191,7 @@ class ZoneSender:
             probe_result = zone.receivers.poll_probes(now_ms)
             if probe_result is not None:
                 self._apply_probe_result(zone, probe_result, now_ms)
+            self._start_race_if_due(zone, now_ms)
             if zone.route.is_timer_due(now_ms):
                 self._handle_route_timer(zone, now_ms)
             if is_flush_due or probe_result is not None:
@@ -198,6 +203,8 @@ class ZoneSender:
         deadlines = [self._flush_ms]
         for zone in self._zones.values():
             deadlines += [zone.receivers.probing_until_ms, zone.anti_entropy_due_ms, zone.route.deadline_ms]
+            if (race := self._next_race(zone)) is not None:
+                deadlines.append(race[0])
             for window in zone.queue.windows:
                 push = window.oldest_push
                 if push is not None:
@@ -216,10 +223,13 @@ class ZoneSender:
 
     def _new_zone(self, name: str) -> RemoteZone:
         queue = ZoneQueue(self._tuning, self._load, self._load_offer)
-        return RemoteZone(name, queue, ZoneReceivers(self._tuning, self._outbox), ZoneRoute(self._tuning))
+        receivers, race = ZoneReceivers(self._tuning, self._outbox), ReceiverRace(self._tuning, self._outbox)
+        return RemoteZone(name, queue, receivers, ZoneRoute(self._tuning), race)
 
-    def _set_receivers(self, zone: RemoteZone, live: list[Address], now_ms: int) -> None:
-        zone.receivers.set_members(live)
+    def _set_receivers(self, zone: RemoteZone, members: Sequence[ZoneMember], now_ms: int) -> None:
+        live = [member.address for member in members]
+        standbys = [member.address for member in members if member.is_healthy and member.can_relay]
+        zone.receivers.set_members(live, standbys)
         for address in live:
             self._zone_by_address[address] = zone
         for window in zone.queue.windows:
@@ -291,6 +301,36 @@ class ZoneSender:
             relay_to = ()
             self._stop_relaying_through(zone, updates, now_ms)
         self._outbox.send(to, batch.to_message(sequence, relay_to))
+
+    # -- late receivers
+
+    def _next_race(self, zone: RemoteZone) -> tuple[int, ZonePush] | None:
+        """Return when a push becomes late, and that push, unless no node could replace its receiver."""
+        expected = zone.queue.first_expected()
+        if expected is None:
+            return None
+        delivered_ms, push = expected
+        if push.was_raced or not zone.receivers.has_standby_for(push.to):
+            return None
+        return zone.race.start_at_ms(delivered_ms), push
+
+    def _start_race_if_due(self, zone: RemoteZone, now_ms: int) -> None:
+        if (race := self._next_race(zone)) is not None:
+            start_at_ms, push = race
+            if start_at_ms <= now_ms:
+                zone.race.start(push, zone.receivers.choose_standbys(push.to, now_ms), now_ms)
+
+    def _finish_race(self, zone: RemoteZone, responder: Address, now_ms: int) -> None:
+        """Make ``responder`` the receiver if its probe has overtaken a late push."""
+        push = zone.race.finish(responder, now_ms)
+        if push is None or not any(window.oldest_push is push for window in zone.queue.windows):
+            return
+        zone.receivers.avoid(push.to, now_ms)
+        zone.receivers.prefer([responder], now_ms)
+        zone.queue.forget_link_speed()  # in case it is the link that has become slow
+        for window in zone.queue.windows:
+            zone.queue.requeue(window, push.to)
+        self._flush_by(now_ms)
 
     # -- failures
 

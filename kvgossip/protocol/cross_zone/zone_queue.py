@@ -70,6 +70,8 @@ class ZoneQueue:
         self.held: OrderedDict[Key, Update] = OrderedDict()
         """Medium entries that wait for room in the small window. A key that is rewritten keeps its place."""
         self._allowance = Allowance()
+        self._bytes_per_ms = SLOW_BYTES_PER_MS
+        """The highest rate at which a push was delivered. It is a lower bound on the speed of the link."""
 
     @property
     def windows(self) -> "tuple[SendWindow, SendWindow]":
@@ -85,6 +87,21 @@ class ZoneQueue:
         push_bytes = 0 if oldest is None else oldest.size
         chunk_bytes = CHUNK_BYTES if self.large_window.pushes else 0
         return (push_bytes + chunk_bytes) // SLOW_BYTES_PER_MS
+
+    def first_expected(self) -> "tuple[int, ZonePush] | None":
+        """Return the push whose acknowledgment is due first, and when the link should have delivered it.
+
+        Both windows share the link, so a push may be queued behind the oldest push of the other one.
+        """
+        pushes = [push for window in self.windows if (push := window.oldest_push) is not None]
+        if not pushes:
+            return None
+        first = min(pushes, key=lambda push: push.started_ms)
+        size = sum(min(push.size, 2 * self._tuning.batch_bytes_max) for push in pushes)
+        return first.started_ms + size // self._bytes_per_ms, first
+
+    def forget_link_speed(self) -> None:
+        self._bytes_per_ms = SLOW_BYTES_PER_MS
 
     def add(self, update: Update) -> None:
         """Queue an update, which takes the place of any earlier update of its key.
@@ -202,8 +219,10 @@ class ZoneQueue:
     def acknowledge(self, window: "SendWindow", sequence: int, now_ms: int) -> None:
         """Remove an acknowledged push, and update the timeouts of the other pushes to its receiver."""
         push = window.pushes.pop(sequence)
+        delay_ms = now_ms - push.sent_ms
+        if not any(update.is_forward_only for update in push.updates):  # these are rarely fetched
+            self._bytes_per_ms = max(self._bytes_per_ms, push.size // max(delay_ms, 1))
         if window is self.small_window:
-            delay_ms = now_ms - push.sent_ms
             self._allowance.record_delivery(push.bytes_ahead + push.size, delay_ms=delay_ms, now_ms=now_ms)
         # A key that was written again since the push has a newer update, which remains unacknowledged.
         for update in push.updates:
@@ -369,6 +388,8 @@ class ZonePush:
     """The start of the silence timeout. Any frame from the receiver restarts it, unless ``is_lost``."""
     is_lost: bool = False
     """A later push was acknowledged, so this one is lost rather than queued."""
+    was_raced: bool = False
+    """It was late, and other nodes of the zone were probed (``ReceiverRace``)."""
     sent_ms: int = 0
     bytes_ahead: int = 0
     """The size of the window's pushes that were in flight when this one was sent."""
