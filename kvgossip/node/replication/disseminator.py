@@ -7,7 +7,11 @@ The log sends every version, in order, so on a slow link its backlog would delay
 peer has no room (``LogRoom``), the log therefore takes only small entries whose key is not in the backlog.
 The others are *held* in a FIFO queue, where a new version of a key takes the place of the old one. They enter
 the log as acknowledgments make room, or become rumors after ``HELD_MS_MAX``. A peer that is briefly short of
-CPU time thus causes no gossip, which would cost it more, and a slow peer delays the others only that long.
+CPU time thus causes no gossip, which would cost it more.
+
+All peers share the log, so holding an entry for one of them delays the others too. If only stragglers lack
+room, whether because of their disk, their link or a freeze, held entries therefore become rumors at once.
+Rumors have a queue for each peer, which keeps only the latest version of a key.
 
 **Rumors.** Everything else spreads by rumor mongering: writes in other kinds of cluster (see
 ``handle_members``), large entries, and the updates received from peers, which the ``Forwarder`` passes on.
@@ -25,6 +29,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvgossip.config import BACKLOG_SINCE, Mechanism, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Member
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
@@ -91,6 +96,8 @@ class Disseminator:
         self._log = ReplicationLog(tuning, outbox, start_number, is_limited)
         self._held: OrderedDict[Key, _Held] = OrderedDict()
         self._held_bytes = 0
+        self._release_at_ms = 0
+        """When the oldest held entry may have to become a rumor."""
         self._hold_nothing_until_ms = 0
         self._incoming_replays = IncomingReplays()
         self.forwarder = Forwarder(rumors, cross_zone, self._incoming_replays, tuning)
@@ -305,7 +312,7 @@ class Disseminator:
             self._cross_zone.next_deadline_ms(),
             self._log.next_deadline_ms(),
             self._deferred.next_deadline_ms(),
-            next(iter(self._held.values())).until_ms if self._held else None,
+            self._release_at_ms if self._held else None,
         )
         return min([deadline_ms for deadline_ms in deadlines_ms if deadline_ms is not None], default=None)
 
@@ -335,7 +342,8 @@ class Disseminator:
         if not self._held:
             return
         free_bytes, entry_bytes_max, _ = self._log.room(now_ms)
-        may_hold = entry_bytes_max > 0 and now_ms >= self._hold_nothing_until_ms
+        patience_ms = self._log.patience_ms(now_ms)
+        may_hold = entry_bytes_max > 0 and patience_ms != 0 and now_ms >= self._hold_nothing_until_ms
         entries: list[InlineEntry] = []
         superseded: dict[int, tuple[Dot, ...]] = {}
         while self._held:
@@ -348,6 +356,7 @@ class Disseminator:
                 entries.append(InlineEntry(key, row.data))
                 free_bytes -= size
             elif free_bytes <= 0 and may_hold and now_ms < until_ms and not is_full:
+                self._release_at_ms = min(until_ms, now_ms + (patience_ms or HELD_MS_MAX))
                 break
             else:
                 self._gossip(key, row, now_ms, was_held=True)
@@ -362,6 +371,9 @@ class Disseminator:
         down = _down_replicas(self._table, live)
         fingerprint = _members_fingerprint([local_member, *live])
         self._deferred.members_fingerprint = fingerprint
+        self._log.unable_to_store = {
+            member.peer for member in live if causes(member.troubles, Reaction.CANNOT_STORE)
+        }
         self._log.set_peers(peers, down=down, members=fingerprint, now_ms=now_ms)
 
 

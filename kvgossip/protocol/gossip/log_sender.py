@@ -273,6 +273,8 @@ class LogCursor:
     """The value of ``sent`` at the last probe, or None after a rewind."""
     round_trip_ms: int = 0
     """The smoothed acknowledgment delay. It rises immediately and decays gradually."""
+    unacked_since_ms: int | None = None
+    """When the oldest push that has had no acknowledgment was sent, even if it was given up as lost."""
     allowance: Allowance = field(default_factory=Allowance)
     timeouts: int = 0
     """How many times in a row the pushes to this peer were given up as lost."""
@@ -306,6 +308,11 @@ class LogCursor:
             return True
         return bool(self.pushes) and now_ms - self.pushes[0].sent_ms > SLOW_LINK_MS + 2 * self.round_trip_ms
 
+    def delay_ms(self, now_ms: int) -> int:
+        """Return how long the peer takes to acknowledge: its round trip, or the current wait if longer."""
+        waited_ms = 0 if self.unacked_since_ms is None else now_ms - self.unacked_since_ms
+        return max(self.round_trip_ms, waited_ms)
+
     def find_unacked_push(self, ack: RumorAnswer) -> _Push | None:
         for push in self.pushes:
             if push.sequence == ack.sequence and push.count == len(ack.was_new) and not push.is_acked:
@@ -331,6 +338,8 @@ class LogCursor:
         self.sent += len(entries)
         if not self.pushes:
             self.timer.restart(now_ms)
+        if self.unacked_since_ms is None:
+            self.unacked_since_ms = now_ms
         size = bytes_of(entries)
         self.pushes.append(_Push(self.sent, len(entries), size, now_ms, self.bytes_in_flight + size))
 
@@ -348,6 +357,7 @@ class LogCursor:
             self.acked = pushes.popleft().sequence
             self.timeouts = 0
             self.timer.restart(now_ms)
+        self.unacked_since_ms = pushes[0].sent_ms if pushes else None
 
     def rewind(self, retry_at_ms: int) -> None:
         """Resend from ``acked``. ``TIMEOUTS_MAX`` rewinds in a row mark the peer as unresponsive."""

@@ -11,13 +11,15 @@ For example, the log holds the positions 10 to 19:
 * When C returns, it resumes at 20, and 10 to 19 are replayed alongside new writes (``log_replay.py``).
 * If the log grows too large first, C's entries are dropped.
 
+Only the *pacing* peers, which are responsive and can store entries, limit what the log takes.
+
 Anti-entropy always follows a return, so the log may safely be truncated, or lost in a restart.
 
 Invariants: the log has at most ``LOG_BYTES_MAX`` bytes and ``rumors_hot_max`` entries. For the cursor of each
 live peer, ``start <= acked <= sent <= end``.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from itertools import count
 from typing import NamedTuple
 
@@ -48,16 +50,19 @@ HEAL_INTERVAL_MS = 3 * CONNECT_GRACE_MS
 ORIGIN_GRACE_MS = 500
 """How long anti-entropy waits for other writers to start their replays to a returning peer."""
 
+STRAGGLER_MS = 100
+"""A peer is a *straggler* if it takes this much longer to acknowledge than twice the fastest peer does."""
+
 
 class LogRoom(NamedTuple):
-    """What the log can take now without delaying later writes to any responsive peer."""
+    """What the log can take now without delaying later writes to any pacing peer."""
 
     free_bytes: int
     """The smallest unused allowance of a peer. The last entry may exceed it, or none would fit."""
     entry_bytes_max: int
-    """A larger entry would occupy some link for too long on its own. It is 0 if no peer is responsive."""
+    """A larger entry would occupy some link for too long on its own. It is 0 without a pacing peer."""
     backlog_start: int
-    """The position from which some responsive peer has not acknowledged the log."""
+    """The position from which some pacing peer has not acknowledged the log."""
 
 
 class ReplicationLog:
@@ -85,6 +90,8 @@ class ReplicationLog:
         self._cursors: dict[Address, LogCursor] = {}
         self._down_positions: dict[ReplicaId, int] = {}
         """The retained positions of the members that are down."""
+        self.unable_to_store: Container[Address] = ()
+        """The peers that announce a problem with their disk. They are sent the log, but never waited for."""
         self._pacer = LogPacer(tuning)
         self._sender = LogSender(tuning, outbox, self._buffer, self._pacer)
         self.peers_to_sync: list[Address] = []
@@ -123,7 +130,7 @@ class ReplicationLog:
     def room(self, now_ms: int) -> LogRoom:
         buffer, tuning = self._buffer, self._tuning
         free_bytes, entry_bytes_max = LOG_BYTES_MAX // 2, min(tuning.batch_bytes_max, ENTRY_BYTES_MAX)
-        cursors = [cursor for cursor in self._cursors.values() if not cursor.is_unresponsive]
+        cursors = self._pacing_cursors()
         if not cursors:
             return LogRoom(free_bytes, entry_bytes_max=0, backlog_start=buffer.end)
         for cursor in cursors:
@@ -133,8 +140,22 @@ class ReplicationLog:
         backlog_start = min([cursor.acked for cursor in cursors])
         return LogRoom(free_bytes, max(entry_bytes_max, tuning.inline_bytes_max), backlog_start)
 
+    def patience_ms(self, now_ms: int) -> int | None:
+        """Return how much longer entries may wait for room, at the expense of the peers that have room now.
+
+        It is 0 once only stragglers lack room, and None if all pacing peers have room or none has.
+        """
+        with_room_ms: list[int] = []
+        without_room_ms: list[int] = []
+        for cursor in self._pacing_cursors():
+            has_room = self._buffer.bytes_from(cursor.acked) < cursor.allowance.size(now_ms)
+            (with_room_ms if has_room else without_room_ms).append(cursor.delay_ms(now_ms))
+        if not with_room_ms or not without_room_ms:
+            return None
+        return max(STRAGGLER_MS + 2 * min(with_room_ms) - min(without_room_ms), 0)
+
     def is_in_backlog(self, key: Key, room: LogRoom) -> bool:
-        """Return True if some responsive peer has yet to acknowledge an earlier version of ``key``."""
+        """Return True if some pacing peer has yet to acknowledge an earlier version of ``key``."""
         return self._buffer.has_key_from(room.backlog_start, key)
 
     def is_replaying(self, now_ms: int) -> bool:
@@ -297,6 +318,13 @@ class ReplicationLog:
             cursor.check_invariants()
             can_progress = cursor.pushes or self._sender.send_at_ms is not None or cursor.is_unresponsive
             assert can_progress or cursor.sent == self._buffer.end, "writes that nothing will send"
+
+    def _pacing_cursors(self) -> list[LogCursor]:
+        return [
+            cursor
+            for address, cursor in self._cursors.items()
+            if not cursor.is_unresponsive and address not in self.unable_to_store
+        ]
 
     # -- replay
 
