@@ -44,11 +44,12 @@ class InProcessWatchPool(AsyncConnectionPool):
         watcher = None
         try:
             watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
+            watcher.report_health_changes()
             # ``send`` consumes this empty event, which signals that the watch has started.
             yield {}
             while watcher.end_reason is None:
-                for name, token_after, view, *_ in await watcher.next_events_or_heartbeat():
-                    event: Event = {"event": name, "token": token_after or ""}
+                for name, token_after, view, *_, health in await watcher.next_events_or_heartbeat():
+                    event: Event = {"event": name, "token": token_after or "", "health": health}
                     if view is not None:
                         event |= {
                             "key": key_or_element_name(view),

@@ -22,6 +22,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.member_feed import EndReason
+from kvgossip.runtime.watch_health import WatchHealth
 
 SYNC_AFTER_S = 0.05
 """Anti-entropy is triggered if the node stays behind a token for this long.
@@ -51,6 +52,8 @@ class WatchSubscription:
         """The hash of the client's resume token, or 0 if it had none."""
         self.first_seen_s = first_seen_s
         """The event loop time at which the token was first presented."""
+        self.is_heartbeat_due = False
+        """While this is set, ``next`` does not wait. The owner clears it."""
         self._engine = engine
         self._wakeup = asyncio.Event()
         self.watch: Watch = engine.watch(target, self._wakeup.set, seen=seen, reset_reason=reset_reason)
@@ -79,7 +82,7 @@ class WatchSubscription:
                 self._reset()
                 continue
             remaining_s = deadline_s - loop.time()
-            if remaining_s <= 0:
+            if remaining_s <= 0 or self.is_heartbeat_due:
                 return None
             try:
                 async with asyncio.timeout(
@@ -90,6 +93,10 @@ class WatchSubscription:
                 if self.watch.is_behind:
                     self._engine.refresh()
         return None
+
+    def request_heartbeat(self) -> None:
+        self.is_heartbeat_due = True
+        self._wakeup.set()
 
     def end(self, reason: EndReason) -> None:
         self.end_reason = self.end_reason or reason
@@ -105,6 +112,7 @@ class WatchSubscription:
 
 class WatchFeed:
     def __init__(self, engine: Engine) -> None:
+        self.health = WatchHealth()
         self._engine = engine
         self._subscriptions: dict[WatchSubscription, None] = {}
         self._waiting_tokens: OrderedDict[int, tuple[float, float]] = OrderedDict()
@@ -136,6 +144,7 @@ class WatchFeed:
 
     def unsubscribe(self, subscription: WatchSubscription) -> None:
         del self._subscriptions[subscription]
+        self.health.remove_listener(subscription.request_heartbeat)
         self._engine.end_watch(subscription.watch)
         if subscription.token_hash and subscription.watch.is_behind:
             self._waiting_tokens[subscription.token_hash] = (

@@ -2,6 +2,8 @@
 
 A typical stream is ``put a``, ``put b``, ``present`` (caught up), ``delete a``, ``mark`` (a heartbeat).
 ``node/watches`` decides which keys to send, and this module adds permissions, events and signed tokens.
+
+A watch also reports the node's health problems that make followers move to another node.
 """
 
 import asyncio
@@ -14,6 +16,7 @@ from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.expiry import CollectionExpiry, Expiry
 from kvgossip.model.gc.horizon import NO_HORIZON, horizon_number
+from kvgossip.model.health import Reaction
 from kvgossip.model.ids import Key, Kind, ReplicaId, element_bounds, is_element, kind_of
 from kvgossip.model.permissions import Action
 from kvgossip.model.tokens.watch_token import decode_token, encode_token, read_base_id
@@ -21,8 +24,10 @@ from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
 from kvgossip.node.watches.delivery import KeyUpdate, WatchStep
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.node.watches.target import WatchTarget
+from kvgossip.runtime.health import assess
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.watch_health import Problems
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason
@@ -51,6 +56,8 @@ class WatchEvent(NamedTuple):
     stamp: Stamp | None = None
     """The timestamp of the write. For a whole set or map, all elements written before it are gone."""
     reason: str = ""
+    health: Problems = ()
+    """In ``present``, ``mark`` and ``reset``, the value of ``Watcher.read_health``."""
 
 
 def keys_target(caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> WatchTarget:
@@ -134,6 +141,16 @@ class Watcher:
     def end_reason(self) -> EndReason | None:
         return self._subscription.end_reason
 
+    def read_health(self) -> Problems:
+        """Return the node's problems for which a client should move to another node."""
+        node = self._caller.node
+        return node.key_feed.health.read(partial(_find_problems, node))
+
+    def report_health_changes(self) -> None:
+        """Make a heartbeat due whenever the node's health changes, and more often while it is bad."""
+        node = self._caller.node
+        node.key_feed.health.add_listener(self._subscription.request_heartbeat, partial(_find_problems, node))
+
     def close(self) -> None:
         self._caller.node.key_feed.unsubscribe(self._subscription)
 
@@ -155,14 +172,18 @@ class Watcher:
     async def next_events_or_heartbeat(self) -> list[WatchEvent]:
         """Like ``next_events``, but return a heartbeat after ``HEARTBEAT_S``, and nothing at the end.
 
-        Changes that cause no event, such as touches, do not postpone the heartbeat.
+        Changes that cause no event, such as touches, do not postpone the heartbeat. A heartbeat that reports
+        the node's health never interrupts a backlog, because clients may take it for being caught up.
         """
+        if self._subscription.is_heartbeat_due and self.is_caught_up:
+            await self._caller.node.streams.time_slices.take()  # it is due in all watches at once
+            return [self.heartbeat()]
         loop = asyncio.get_running_loop()
         due_s = loop.time() + HEARTBEAT_S
         while (events := await self.next_events(due_s - loop.time())) is not None:
             if events:
                 return events
-            if self.is_caught_up and loop.time() >= due_s:
+            if self.is_caught_up and (loop.time() >= due_s or self._subscription.is_heartbeat_due):
                 break
         return [self.heartbeat()] if self.end_reason is None else []
 
@@ -176,7 +197,8 @@ class Watcher:
             self.token = encode_token(
                 node.secret, position, node.replica.gc_horizon, node.replica.checkpoints
             )
-        return WatchEvent("mark", self.token)
+        self._subscription.is_heartbeat_due = False
+        return WatchEvent("mark", self.token, health=self.read_health())
 
     def _events_of(self, step: WatchStep) -> list[WatchEvent]:
         events: list[WatchEvent] = []
@@ -184,7 +206,7 @@ class Watcher:
             self.token = ""
             if self._phase is not _Phase.SKIPPING_EXISTING:
                 self._phase = _Phase.CATCHING_UP
-                events.append(WatchEvent("reset", None, reason=step.reset_reason))
+                events.append(WatchEvent("reset", None, reason=step.reset_reason, health=self.read_health()))
         node = self._caller.node
         wall_ms = self._caller.wall_ms()
         tokens, self.token = step.tokens(
@@ -200,8 +222,13 @@ class Watcher:
         self.is_caught_up = step.is_caught_up
         if step.is_caught_up and self._phase is not _Phase.LIVE:
             self._phase = _Phase.LIVE
-            events.append(WatchEvent("present", self.token))
+            events.append(WatchEvent("present", self.token, health=self.read_health()))
         return events
+
+
+def _find_problems(node: Node) -> Problems:
+    findings = assess(node).findings
+    return tuple(each.problem.value for each in findings if Reaction.MOVES_FOLLOWERS & each.reactions)
 
 
 # -- from changed rows to events

@@ -66,6 +66,7 @@ EXPOSED_HEADERS = (
     "Kv-Unrecorded",
     "Kv-Clock-Correction",
     "Kv-Cluster-Id",
+    "Kv-Health",
     "Retry-After",
     "Allow",
     "Accept-Encoding",

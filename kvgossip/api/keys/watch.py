@@ -21,6 +21,9 @@ Each event has a resume token. A client reconnects to any node with its last tok
 ``Last-Event-ID``, and receives the changes that it missed (``node/watches/cursor.py``). Events since the last
 ``mark`` may be redelivered.
 
+The header ``Kv-Health`` is ``ok``, or names the node's problems for which a client should use another node.
+While there are any, ``present``, ``mark`` and ``reset`` list them as ``health``. A change causes a ``mark``.
+
 A large value is encoded once, and all its watchers send the same buffer. So that they cannot starve other
 requests, all watches share one slice of event loop time and one memory budget (``runtime/stream_budget.py``).
 
@@ -99,6 +102,10 @@ class _EventSource:
         self.watcher = watcher
         self._keys_only = keys_only
 
+    def node_headers(self) -> dict[str, str]:
+        health = ", ".join(self.watcher.read_health()) or "ok"
+        return {"Kv-Cluster-Id": self.node.cluster_id, "Kv-Health": health}
+
     async def next(self, timeout_s: float) -> list[_EncodedEvent] | None:
         events = await self.watcher.next_events(timeout_s)
         return None if events is None else self.encode_all(events)
@@ -124,7 +131,9 @@ class _EventSource:
         fields: dict[str, Json] = {"event": event.name}
         view = event.view
         if view is None:
-            return fields | {"reason": event.reason} if event.reason else fields
+            if event.reason:
+                fields["reason"] = event.reason
+            return fields | {"health": [*event.health]} if event.health else fields
         if view.value is not None and not self._keys_only:
             fields |= describe_with_values(self.node.secret, view)
         else:
@@ -220,12 +229,13 @@ async def _stream(request: Request, source: _EventSource) -> Response:
         "Content-Type": JSON_LINES_TYPE if is_json_lines else EVENT_STREAM_TYPE,
         "Cache-Control": "no-store",
         "Vary": "Accept",
-        "Kv-Cluster-Id": source.node.cluster_id,
+        **source.node_headers(),
     }
     encode: Callable[[_EncodedEvent], tuple[bytes, ...]] = (
         _encode_line if is_json_lines else _SseEncoder().encode
     )
     watcher = source.watcher
+    watcher.report_health_changes()
     stream = StreamingResponse(source.node, request, 200, headers)
     stream.force_close()  # the connection ends with the stream
     await stream.prepare()
@@ -254,7 +264,7 @@ async def _long_poll(request: Request, source: _EventSource, wait_s: float, *, o
     """Respond as soon as there are updates. A first request gets the current state, unless ``only-new``."""
     deadline_s = asyncio.get_running_loop().time() + wait_s
     watcher = source.watcher
-    page = _LongPollResponse(source.node, request)
+    page = _LongPollResponse(source, request)
     # A first request must not wait: the current state is its update, even if that state is empty.
     has_updates = not (watcher.token or watcher.only_new)
     while page.size < PAGE_BYTES_MAX and not (has_updates and watcher.is_caught_up):
@@ -283,9 +293,9 @@ class _LongPollResponse:
     them into one body.
     """
 
-    def __init__(self, node: Node, request: Request) -> None:
+    def __init__(self, source: _EventSource, request: Request) -> None:
         self.size = 0
-        self._node = node
+        self._source = source
         self._request = request
         self._buffers: list[bytes] = []
         self._stream: StreamingResponse | None = None
@@ -299,7 +309,7 @@ class _LongPollResponse:
                 self.size += len(fields) + len(suffix)
         if self.size > BUFFERED_PAGE_BYTES_MAX:
             if self._stream is None:
-                self._stream = StreamingResponse(self._node, self._request, 200, _PAGE_HEADERS)
+                self._stream = StreamingResponse(self._source.node, self._request, 200, self._headers())
                 self._buffers.insert(0, b'{"events": [')
                 await self._stream.prepare()
             await self._stream.write_buffers(self._buffers, CHUNK_BYTES)
@@ -309,11 +319,14 @@ class _LongPollResponse:
         fields = json.dumps(summary).removeprefix("{").removesuffix("}").encode()
         if self._stream is None:
             return BufferedResponse(
-                200, _PAGE_HEADERS, b'{%b, "events": [%b]}\n' % (fields, b"".join(self._buffers))
+                200, self._headers(), b'{%b, "events": [%b]}\n' % (fields, b"".join(self._buffers))
             )
         await self._stream.write(b"], %b}\n" % fields)
         await self._stream.write_eof()
         return self._stream
+
+    def _headers(self) -> dict[str, str]:
+        return _PAGE_HEADERS | self._source.node_headers()
 
 
 def _encode_fields(fields: dict[str, Json]) -> bytes:

@@ -24,6 +24,7 @@ _COMMON_HEADERS = (
     "Date",
     "Kv-Clock-Correction",
     "Kv-Cluster-Id",
+    "Kv-Health",
     "Vary",
     "Access-Control-Allow-Origin",
     "Access-Control-Expose-Headers",

@@ -84,6 +84,11 @@ class Replicator:
     def has_compared_all(self) -> bool:
         return all(comparison.has_finished_a_pass for comparison in self._comparisons)
 
+    @property
+    def node_problems(self) -> tuple[Sequence[str], Sequence[str]]:
+        """The health problems of the source node and of the destination node."""
+        return self._source_watches.problems, self._destination_watches.problems
+
     def start(self) -> None:
         self._source_watches.start()
         self._destination_watches.start()

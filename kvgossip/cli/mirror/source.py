@@ -197,6 +197,10 @@ class Source:
         ]
         return not self.is_behind
 
+    def is_ahead_of(self, other: Client) -> bool:
+        """Return True if another node of the cluster cannot serve all the writes that were read here."""
+        return self._request_in_session(self._session, other).status != 200
+
     def read(self, keys: Sequence[Key]) -> Iterator[KeyState]:
         """Yield the current state of each key, buffering one at a time."""
         return zip(keys, parse_get_results(self.node, keys, self._get(keys)), strict=True)
@@ -221,9 +225,9 @@ class Source:
         self._session = reply.check(200).session or self._session
         return SessionStatus.ACCEPTED
 
-    def _request_in_session(self, session: str) -> Reply:
+    def _request_in_session(self, session: str, client: Client | None = None) -> Reply:
         target = prefix_target("kv", raw(self._prefixes[0]), {"keys": FLAG, "limit": 1, "max-wait": "0"})
-        return self.client.request("GET", target, headers={"Kv-Session": session})
+        return (client or self.client).request("GET", target, headers={"Kv-Session": session})
 
     def _get(self, keys: Sequence[Key]) -> Iterator[Mapping[str, Any]]:
         """Yield the batch result of each key, and note its writers or its tombstone."""

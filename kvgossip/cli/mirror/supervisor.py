@@ -5,6 +5,9 @@ Single requests never fail over, because a source node must be verified before i
 A node that is cut off may lack its peers' writes for as long as the partition lasts. It is used only if no
 other is usable, since its peers may merely be down. The mirror is then ``degraded``, and keeps looking for a
 better node.
+
+A node whose watches report a health problem is left too, but only for one that is healthy and not behind.
+Without such a node, the mirror warns once and carries on.
 """
 
 import random
@@ -26,11 +29,13 @@ from kvgossip.cli.mirror.replicator import Replicator
 from kvgossip.cli.mirror.source import Source, check_separate_clusters, read_markers, resume_record
 from kvgossip.cli.mirror.source_record import RecordFile, SourceRecord
 from kvgossip.cli.mirror.status import State, Status
+from kvgossip.cli.mirror.watches import is_unhealthy
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.sync.guards import CutOff, check_usable, find_cut_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.errors import RequestError
+from kvgossip.client.following.node_health import NodeHealth
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
 
@@ -41,6 +46,8 @@ CHECK_INTERVAL_S = 1.0
 SEARCH_INTERVAL_S = 2.0
 SWITCH_INTERVAL_S = 30.0
 """The least time between two switches to a better node, each of which costs a full comparison."""
+CATCH_UP_GRACE_S = 3.0
+"""A node that catches up within this time after a pause is not worth a switch."""
 _TRANSIENT = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
 
 
@@ -50,11 +57,12 @@ class _Choice(NamedTuple):
     source: Source
     acceptance: Acceptance
     cut_off: CutOff | None
+    is_unhealthy: bool
 
     @property
-    def rank(self) -> tuple[bool, bool]:
+    def rank(self) -> tuple[bool, bool, bool]:
         """Lower is better."""
-        return self.cut_off is not None, self.source.is_behind
+        return self.cut_off is not None, self.source.is_behind, self.is_unhealthy
 
 
 @dataclass(slots=True)
@@ -66,7 +74,12 @@ class _Side:
     client: Client
     cluster_id: str | None
     cut_off: CutOff | None
+    health: NodeHealth
+    source: Source | None = None
+    """None on the destination's side."""
     has_better_node: bool = False
+    has_searched: bool = False
+    """Whether a search has failed to find a better node since this one was last well."""
     search: Thread | None = None
     """Looks for a better node. It has its own thread, so that unreachable nodes do not delay the copying."""
 
@@ -84,6 +97,10 @@ class Supervisor:
     _failure_count: int = field(default=0, init=False)
     _acceptance: Acceptance | None = field(default=None, init=False)
     _sides: Sequence[_Side] = field(default=(), init=False)
+    _health: tuple[NodeHealth, NodeHealth] = field(
+        default_factory=lambda: (NodeHealth(), NodeHealth()), init=False
+    )
+    """That of each side. It outlasts a connection, so that a warning is not repeated."""
     _check_due_s: float = field(default=0.0, init=False)
     _search_due_s: float = field(default=0.0, init=False)
 
@@ -143,19 +160,28 @@ class Supervisor:
     def connect(self) -> Replicator:
         """Choose the nodes, and have the source accepted. Raises ``CommandError`` if that is impossible."""
         destination, destination_cut_off = self._choose_destination(Action.WRITE)
-        source, acceptance, source_cut_off = self._choose_source(destination, may_write=True)
+        source, acceptance, source_cut_off, _ = self._choose_source(destination, may_write=True)
         if not self._has_connected:
             self._warn_of_empty_prefixes(source)
         self.record_file.set_scope(acceptance.claim())
         self._acceptance = acceptance
         self._sides = (
-            _Side(self.source, Action.READ, source.client, source.cluster_id, source_cut_off),
+            _Side(
+                self.source,
+                Action.READ,
+                source.client,
+                source.cluster_id,
+                source_cut_off,
+                self._health[0],
+                source,
+            ),
             _Side(
                 self.destination,
                 Action.WRITE,
                 acceptance.destination,
                 acceptance.destination_id,
                 destination_cut_off,
+                self._health[1],
             ),
         )
         self._report_cut_off()
@@ -169,7 +195,8 @@ class Supervisor:
         if time.monotonic() >= self._check_due_s:
             assert self._acceptance is not None
             self._acceptance.recheck()
-            for side in self._sides:
+            for side, problems in zip(self._sides, replicator.node_problems, strict=True):
+                side.health.update(problems)
                 self._check_side(side)
             self._report_cut_off()
             self._check_due_s = time.monotonic() + CHECK_INTERVAL_S
@@ -197,24 +224,25 @@ class Supervisor:
     # -- choosing nodes
 
     def _choose_destination(self, action: Action) -> tuple[Nodes, CutOff | None]:
-        errors, fallback = [], None
+        errors, fallbacks = [], []
         for node in self._candidates(self.destination):
             try:
                 with closing(Client(node)) as client:
                     check_usable(client, action, self.prefixes)
                     cut_off = find_cut_off(client, self.prefixes[0])
+                    rank = cut_off is not None, is_unhealthy(client, self.prefixes[0])
             except CommandError as error:
                 errors.append(error)
                 continue
-            if cut_off is None:
+            if not any(rank):
                 return node, None
-            fallback = fallback or (node, cut_off)
-        if fallback is None:
+            fallbacks.append((rank, node, cut_off))
+        if not fallbacks:
             raise _no_node_error("destination", errors)
-        return fallback
+        return min(fallbacks, key=lambda fallback: fallback[0])[1:]
 
     def _choose_source(self, destination: Nodes, *, may_write: bool) -> _Choice:
-        """Return the first node that is neither cut off nor behind, or else the best of the others."""
+        """Return the first node that is not cut off, behind or unhealthy, or else the best of the others."""
         record = self._load_record()
         errors, choices = [], []
         for node in self._candidates(self.source):
@@ -240,7 +268,7 @@ class Supervisor:
         if self._acceptance is not None:
             acceptance.continue_from(self._acceptance)
         acceptance.check(override, record, is_proven=is_proven)
-        return _Choice(source, acceptance, cut_off)
+        return _Choice(source, acceptance, cut_off, is_unhealthy(source.client, self.prefixes[0]))
 
     def _load_record(self) -> SourceRecord:
         """Load the record. In one of release 0.5.0, fill in what the default file name proves."""
@@ -255,20 +283,23 @@ class Supervisor:
             random.shuffle(nodes)
         return nodes
 
-    # -- nodes that are cut off
+    # -- nodes that are cut off or unhealthy
 
     def _check_side(self, side: _Side) -> None:
         """Update ``side.cut_off``. Raises ``CommandError`` to start over if there is a better node."""
         if side.cut_off is None:
             side.cut_off = find_cut_off(side.client, self.prefixes[0])
-            side.has_better_node = False
         else:  # waiting for a peer every second would delay the copying
             side.cut_off = find_cut_off(side.client, self.prefixes[0], wait_s=0.05)
-        if side.cut_off is None:
+        if side.cut_off is None and not side.health.is_serious(CATCH_UP_GRACE_S):
+            side.has_better_node = side.has_searched = False
             return
         if side.has_better_node:
+            reason = side.health.describe(side.client.url) if side.cut_off is None else side.cut_off.reason
             self._search_due_s = time.monotonic() + SWITCH_INTERVAL_S
-            raise CommandError(f"{side.cut_off.reason}; switching to another node", ExitCode.UNHEALTHY)
+            raise CommandError(f"{reason}; switching to another node", ExitCode.UNHEALTHY)
+        if side.has_searched and (warning := side.health.take_warning(side.client.url)):
+            print_note(warning)
         if time.monotonic() >= self._search_due_s and not (side.search and side.search.is_alive()):
             side.search = Thread(target=self._search_better_node, args=(side,), daemon=True)
             side.search.start()
@@ -280,6 +311,7 @@ class Supervisor:
                     if client.url != side.client.url and self._is_better_node(client, side):
                         side.has_better_node = True
                         return
+        side.has_searched = True
         time.sleep(SEARCH_INTERVAL_S)
 
     def _is_better_node(self, client: Client, side: _Side) -> bool:
@@ -287,7 +319,10 @@ class Supervisor:
         cluster_id, _ = read_markers(client, self.prefixes, asks_status=True)
         if cluster_id and side.cluster_id and cluster_id != side.cluster_id:
             return False
-        return find_cut_off(client, self.prefixes[0]) is None
+        if is_unhealthy(client, self.prefixes[0]) or find_cut_off(client, self.prefixes[0]) is not None:
+            return False
+        # The other nodes may never get the latest writes of a node that is cut off, so it is left regardless.
+        return side.cut_off is not None or side.source is None or not side.source.is_ahead_of(client)
 
     def _report_cut_off(self) -> None:
         cut_offs = [side.cut_off for side in self._sides if side.cut_off is not None]

@@ -21,6 +21,7 @@ from kvgossip.cli.mirror.comparison import ChangedCollections, KeyRange
 from kvgossip.cli.remote.client import Client, raw
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import RequestError
+from kvgossip.client.following.node_health import read_problems
 from kvgossip.client.http.connection import Stream
 from kvgossip.client.http.request import Request
 from kvgossip.client.http.urls import FLAG, prefix_target
@@ -55,6 +56,11 @@ class Watches:
         """False for release 0.5.0 and older, which cannot watch sets and maps by prefix."""
         self.ranges = [each for each in ranges if self.reports_collections or each.kind not in COLLECTIONS]
         self._watches = [_Watch(node, each, self.reports_touches, self._queue) for each in self.ranges]
+
+    @property
+    def problems(self) -> Sequence[str]:
+        """The node's health problems, as its streams have last reported them."""
+        return self._watches[0].problems
 
     def start(self) -> None:
         """Return once every later write in ``ranges`` will be reported, or ``take_keys`` will raise."""
@@ -113,6 +119,7 @@ class _Watch(Thread):
         super().__init__(daemon=True)
         self.opened_or_failed = Event()
         self.failure = ""
+        self.problems: Sequence[str] = ()
         self._client = Client(node)
         self._kind = key_range.kind
         target = _watch_target(key_range, {"touches": FLAG} if has_touches else {})
@@ -146,6 +153,8 @@ class _Watch(Thread):
         for event in map(json.loads, self._stream):
             if self._is_cancelled or event["event"] in ("reset", "end"):
                 return
+            if event["event"] in ("present", "mark"):
+                self.problems = event.get("health", ())
             if event["event"] == "present":
                 self.opened_or_failed.set()
             elif "key" in event:
@@ -191,6 +200,11 @@ class ChangeFeed:
         keys = [key_of(self._range.kind, event) for event in events if "key" in event]
         # Successive polls repeat the events of whole sets and maps, which are too costly to act on each time.
         return [key for key in keys if not is_collection_key(key)]
+
+
+def is_unhealthy(client: Client, prefix: str) -> bool:
+    """Ask a node whether its followers should leave. Raises ``CommandError`` if it does not respond."""
+    return bool(read_problems(client.request("GET", _watch_target(KeyRange(Kind.KV, prefix), {"wait": "0"}))))
 
 
 def key_of(kind: Kind, event: Mapping[str, str]) -> Key:

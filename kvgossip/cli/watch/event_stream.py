@@ -5,7 +5,8 @@ watch always reconnects and resumes from its latest token, as the Python client 
 If the node is incomplete, the watch keeps retrying even before the first event.
 
 For a command that keeps a copy of the keys, the client adds ``connected`` before the events of each stream,
-with the node's ``url`` and its ``cluster_id``, which is empty if the node does not send it.
+with the node's ``url`` and its ``cluster_id``, which is empty if the node does not send it. It also adds
+``partial`` to a ``present`` event that must not delete the keys that were not resent.
 """
 
 import random
@@ -13,6 +14,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from math import inf
 from threading import Lock
 
 from kvgossip.cli.remote.client import Client
@@ -53,6 +55,7 @@ class OutageReporter:
         self._is_reported = False
         self._reported_causes: set[str] = set()
         self._quiet_until_s = 0.0
+        self._warned_at_s = -inf
 
     def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
         """Print ``error`` if it starts a new outage, or if it has a special cause not yet reported."""
@@ -72,6 +75,13 @@ class OutageReporter:
                 self._quiet_until_s = time.monotonic() + QUIET_S
                 with suppress(OSError):  # a closed stderr must not stop the program under `run`
                     print(f"kvgossip: {escape(str(error))}; trying again", file=sys.stderr)
+
+    def warn_of_unhealthy_node(self, message: str) -> None:
+        with self._lock:
+            if time.monotonic() >= self._warned_at_s + QUIET_S:
+                self._warned_at_s = time.monotonic()
+                with suppress(OSError):
+                    print(f"kvgossip: {escape(message)}", file=sys.stderr)
 
     def record_recovery(self, target: str) -> None:
         with self._lock:
@@ -93,14 +103,14 @@ def follow(
     Raises ``CommandError`` only before the first event.
     """
     outage = outage or OutageReporter()
-    events = _Events(target, only_new, is_copied)
+    events = _Events(target, only_new, is_copied, outage)
     reconnect_policy = ReconnectPolicy(client.pool.node_order)
     connected: list[Event] = []
     for step in read_forever(client.pool, events, reconnect_policy):
         if isinstance(step, Connected) and is_copied:
             url = client.pool.node_order.first
             connected = [{"event": "connected", "url": url, "cluster_id": events.source.cluster_id}]
-        elif isinstance(step, list):
+        elif isinstance(step, list) and step:
             if step[-1]["event"] in ("present", "mark"):  # caught up, or a heartbeat
                 outage.record_recovery(target)
             yield from connected + step
@@ -122,10 +132,11 @@ def follow(
 class _Events(Subscription[Event]):
     """The events as a node sends them, and a ``reset`` if the watch has to start over without a token."""
 
-    def __init__(self, target: str, only_new: bool, is_copied: bool) -> None:
+    def __init__(self, target: str, only_new: bool, is_copied: bool, outage: OutageReporter) -> None:
         super().__init__(f"{target}&only-new" if only_new else target)
         # Used after the first event. It omits only-new, so that a watch that starts over gets all keys.
         self._resume_target = target
+        self._outage = outage
         self._needs_reset = False
         self._rejection_count = 0
         self._is_copied = is_copied
@@ -137,6 +148,13 @@ class _Events(Subscription[Event]):
     @property
     def has_copy(self) -> bool:
         return self._had_keys or bool(self._keys)
+
+    @property
+    def has_earlier_keys(self) -> bool:
+        return self._is_copied or self.event_count > 0  # a copy may hold the files of an earlier run
+
+    def log_unhealthy_node(self, message: str) -> None:
+        self._outage.warn_of_unhealthy_node(message)
 
     def log_other_cluster(self) -> None:
         with suppress(OSError):
@@ -162,7 +180,8 @@ class _Events(Subscription[Event]):
             raise TypeError
         if kind == "end":
             return []
-        events = [event]
+        is_partial_copy = kind == "present" and self.is_partial and self._is_copied
+        events = [event | {"partial": True} if is_partial_copy else event]
         if self._needs_reset:
             events.insert(0, {"event": "reset", "reason": "the watch has no token to resume from"})
         self.target = self._resume_target
@@ -171,13 +190,15 @@ class _Events(Subscription[Event]):
         if self._is_copied:
             for each in events:
                 self._track_keys(each)
+        elif self.is_partial:  # a script that reads the output would discard its keys
+            return [each for each in events if each["event"] != "reset"]
         return events
 
     def _track_keys(self, event: Event) -> None:
         kind = event["event"]
         if kind == "reset":
             self._had_keys, self._keys = self.has_copy, set()
-        elif kind == "present":
+        elif kind == "present" and not self.is_partial:
             self._had_keys = False
         elif kind in ("put", "conflict"):
             self._keys.add(event["key"])

@@ -25,6 +25,8 @@ class ChangeTracker:
         """The last event of each key that has a value."""
         self._current: dict[str, bytes] = {}
         """The digest of each key's values."""
+        self._not_resent: dict[str, tuple[bytes, Event]] = {}
+        """The digests and events from before a reset, which are restored if the resend is partial."""
         self._reported: dict[str, bytes] | None = None
         """The digests as of the last report, or None before the first one."""
         self.is_caught_up = False
@@ -36,10 +38,16 @@ class ChangeTracker:
     def handle_event(self, kind: str, event: Event) -> None:
         if kind == "reset":
             self.is_caught_up = False
+            events = self.events or {}
+            self._not_resent |= {key: (digest, events.get(key, {})) for key, digest in self._current.items()}
             self._current.clear()
             if self.events is not None:
                 self.events.clear()
         elif kind == "present":
+            not_resent, self._not_resent = self._not_resent, {}
+            if event.get("partial"):
+                for key, (digest, last_event) in not_resent.items():
+                    self._update(key, digest, last_event)
             self.is_caught_up = True
             self._record_change()
         elif kind in ("put", "conflict"):
@@ -88,6 +96,7 @@ class ChangeTracker:
     def _update(self, key: str, digest: bytes | None, event: Event) -> None:
         if self._current.get(key) != digest:
             self._record_change()
+        self._not_resent.pop(key, None)
         self._current.pop(key, None)
         if digest is not None:
             self._current[key] = digest

@@ -102,7 +102,7 @@ class WatchSync:
         has_changed = False
         if kind == "reset":
             files.start_resync()
-        elif kind == "present":
+        elif kind == "present" and not event.get("partial"):
             files.finish_resync()
             if foreign := files.foreign_files():
                 url = self._origins.node.node_order.first.redacted

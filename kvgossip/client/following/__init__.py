@@ -11,6 +11,7 @@ snapshot file (``cache_file``) lets a process start while no node is reachable.
 Reading order:
 
 * ``subscription``: the watch protocol, and the policy for reconnecting.
+* ``node_health``: when a watch leaves an unhealthy node, and for which one.
 * ``change_tracker``: turns watch events into deduplicated changes.
 * ``async_watch_loop``: the reconnect loop, from which ``watch_loop`` is generated.
 * ``live_mapping``: the local mapping and its snapshot file.

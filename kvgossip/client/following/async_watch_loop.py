@@ -5,15 +5,13 @@ A ``Subscription`` converts each event to a list of items, which is empty for a 
 
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.subscription import (
-    CLUSTER_ID_HEADER,
     Connected,
     Interrupted,
     ReconnectPolicy,
-    StreamSource,
     Subscription,
 )
 from kvgossip.client.http.async_pool import AsyncConnectionPool
@@ -35,9 +33,10 @@ async def read_forever(
             if response.stream is None:
                 raise response.error()
             reconnect_policy.on_connected()
-            subscription.source = StreamSource(
-                pool.node_order.first.redacted, response.headers[CLUSTER_ID_HEADER]
-            )
+            subscription.handle_response(pool.node_order.first, response)
+            if await _leave_if_unhealthy(pool, subscription, response.stream):
+                yield Interrupted(None)
+                continue
             yield Connected(response.stream)
             async for line in response.stream:
                 event_count = subscription.event_count
@@ -47,6 +46,8 @@ async def read_forever(
                 # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
+                if await _leave_if_unhealthy(pool, subscription, response.stream):
+                    break
         except RequestError as error:
             failure = error
         yield Interrupted(failure)
@@ -63,3 +64,18 @@ async def watch(pool: AsyncConnectionPool, subscription: Subscription[T]) -> Asy
             if step.error is not None and not reconnect_policy.has_connected:
                 raise step.error
             await asyncio.sleep(reconnect_policy.next_delay_s(subscription, step.error))
+
+
+async def _leave_if_unhealthy(pool: AsyncConnectionPool, subscription: Subscription[T], stream: Any) -> bool:
+    """Close the stream, and return True, if its node is unhealthy and another one is better."""
+    if not subscription.is_health_check_due:
+        return False
+    is_leaving = True  # a search that is canceled must not leak the stream either
+    try:
+        is_leaving = await pool.run_attempts(
+            subscription.leave_unhealthy_node(pool.node_order, pool.timeout_s)
+        )
+    finally:
+        if is_leaving:
+            stream.close()
+    return is_leaving

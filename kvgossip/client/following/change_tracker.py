@@ -2,7 +2,7 @@
 
 A node may reset a watch and resend every key, for example after the client was disconnected for a long time.
 The tracker remembers the ETag that it last reported for each key, so it reports only the keys that differ. A
-key that is not resent before ``present`` has been deleted.
+key that is not resent before ``present`` has been deleted, unless the resend is partial.
 """
 
 import logging
@@ -41,6 +41,10 @@ class ChangeTracker(Subscription[Change]):
     def has_copy(self) -> bool:
         return self._is_copied and bool(self.etags)
 
+    @property
+    def has_earlier_keys(self) -> bool:
+        return bool(self.etags)
+
     def request(self) -> Request:
         # Without a resume token, the node sends every key, just as after a reset.
         if not self.token:
@@ -69,6 +73,12 @@ class ChangeTracker(Subscription[Change]):
             self.prefix,
         )
 
+    def log_move(self, message: str) -> None:
+        _log.info("the watch of %r: %s", self.prefix, message)
+
+    def log_unhealthy_node(self, message: str) -> None:
+        _log.warning("the watch of %r: %s", self.prefix, message)
+
     def _handle_event(self, event: Event) -> list[Change]:
         kind = event["event"]
         if kind == "end" and "problem" in event:
@@ -96,7 +106,7 @@ class ChangeTracker(Subscription[Change]):
 
     def _delete_keys_not_resent(self) -> list[Change]:
         resent_keys, self._keys_since_reset = self._keys_since_reset, None
-        if resent_keys is None:
+        if resent_keys is None or self.is_partial:
             return []
         deleted_keys = [key for key in self.etags if key not in resent_keys]
         for key in deleted_keys:

@@ -8,24 +8,37 @@ a client's copy of the keys. So if another cluster has none of the watched keys,
 *withheld*, and the resend stays unfinished until that cluster gets a key. Meanwhile, each heartbeat ends the
 stream, so that the other URLs are tried. An empty cluster at the very URL that the keys came from is
 followed, because it has replaced the old one, as when an in-memory node restarts.
+
+A node with ``--serve-incomplete`` resends only the keys that it has copied. Such a resend is *partial*: its
+keys are applied, but the others are kept. The watch then keeps no token, so that the next stream resends all
+keys again, and it opens that stream as soon as the node is complete.
 """
 
 import json
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from kvgossip.client.errors import AccessDeniedError, RejectedError, RequestError, UnexpectedResponseError
+from kvgossip.client.following.node_health import (
+    CLUSTER_ID_HEADER,
+    DATA_INCOMPLETE,
+    HEALTH_HEADER,
+    NODE_BEHIND,
+    NodeHealth,
+    Search,
+    ask_readiness,
+    read_problems,
+)
 from kvgossip.client.http.failover import NodeOrder
-from kvgossip.client.http.request import Request
+from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
 T = TypeVar("T")
 Event = dict[str, Any]
 
-CLUSTER_ID_HEADER = "Kv-Cluster-Id"
-_NODE_BEHIND = "this node lacks writes that you have seen"
-"""The reason of a reset, as all releases word it."""
+_HEALTH_EVENTS = ("present", "mark", "reset")
 
 
 class StreamSource(NamedTuple):
@@ -45,11 +58,19 @@ class Subscription(ABC, Generic[T]):
         self.event_count = 0
         """How many events have arrived, not counting ``end``."""
         self.has_ended = False
-        """Whether the node has closed the current stream with an ``end`` event."""
+        """Whether the current stream was ended on purpose, by an ``end`` event or by this client."""
         self.source = StreamSource()
         """The node that serves the current stream."""
         self.copy_source = StreamSource()
         """The node with which the client last caught up."""
+        self.health = NodeHealth()
+        self.is_partial = False
+        """Whether the latest resend came from an incomplete node, so that it must not delete any key."""
+        self._legacy_url: NodeUrl | None = None
+        """The stream's node if it runs release 0.6.0, which sends its cluster ID but not its health."""
+        self._is_readiness_due = False
+        self._may_resend_delete = False
+        """Whether a resend is in progress whose end deletes the keys that it has left out."""
         self._is_position_foreign = False
         """Whether a node has rejected the token as another cluster's, or lacked its writes, since then."""
         self._is_resend_empty = False
@@ -61,19 +82,68 @@ class Subscription(ABC, Generic[T]):
         """Whether the client keeps keys that it would lose if the current resend ended without any."""
         return False
 
+    @property
+    def has_earlier_keys(self) -> bool:
+        """Whether the caller may know of keys that a resend would have to confirm or delete."""
+        return False
+
+    @property
+    def needs_full_resend(self) -> bool:
+        """Whether the node of a partial resend has become complete."""
+        return self.is_partial and DATA_INCOMPLETE not in self.health.problems
+
+    @property
+    def is_health_check_due(self) -> bool:
+        """Whether the reader should run ``leave_unhealthy_node`` now."""
+        return self._is_readiness_due or self.health.is_search_due
+
     def request(self) -> Request:
         """Return the request for the next stream."""
         self.has_ended = self._is_withholding = False
         self._is_resend_empty = not self.token
+        if not self.token:
+            self._begin_resend()
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
         # ``fail_fast`` selects short timeouts, so that the watch soon leaves a silent node.
         return Request("GET", target, is_streamed=True, fail_fast=True)
+
+    def handle_response(self, url: NodeUrl, response: HttpResponse) -> None:
+        """Note the node that has accepted the watch."""
+        self.source = StreamSource(url.redacted, response.headers[CLUSTER_ID_HEADER])
+        self._is_readiness_due = bool(self.source.cluster_id) and not response.headers.get(HEALTH_HEADER)
+        self._legacy_url = url if self._is_readiness_due else None
+        self._update_health(read_problems(response))
+
+    def leave_unhealthy_node(self, node_order: NodeOrder, timeout_s: float) -> Search:
+        """End the stream, and return True, if another node is better. The next request then goes there."""
+        if self._is_readiness_due and self._legacy_url is not None:
+            self._is_readiness_due = False
+            self._update_health((yield from ask_readiness(node_order, self._legacy_url, timeout_s)))
+        if not self.health.is_search_due:
+            return False
+        url, cluster_id = self.source
+        self.has_ended = yield from self.health.prefer_better_node(
+            node_order, timeout_s, url=url, cluster_id=cluster_id, target=self.target, token=self.token
+        )
+        if self.has_ended:
+            self.log_move(f"{self.health.describe(url)}; moving to {node_order.first.redacted}")
+        elif warning := self.health.take_warning(url):
+            self.log_unhealthy_node(warning)
+        return self.has_ended
 
     def handle_line(self, line: bytes | Event) -> list[T]:
         """Return the items of a line. Raises ``RequestError`` if it reports an error or is not an event."""
         try:
             event = line if isinstance(line, dict) else json.loads(line)
-            kind, events = event["event"], self._screen(event)
+            kind = event["event"]
+            if kind == "reset":
+                self._begin_resend()
+            if self._legacy_url is not None:
+                self._is_readiness_due = kind == "mark"
+                self._update_health(self.health.problems)
+            elif kind in _HEALTH_EVENTS:
+                self._update_health([str(problem) for problem in event.get("health", ())])
+            events = self._screen(event)
             items = [item for screened in events for item in self._handle_event(screened)]
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             raise UnexpectedResponseError(
@@ -82,9 +152,11 @@ class Subscription(ABC, Generic[T]):
         if not events:
             self.has_ended = kind == "mark"
             return []
-        if not self._is_withholding:  # otherwise the next stream must resend all keys
+        if self.is_partial:
+            self.token = ""
+        elif not self._is_withholding:  # otherwise the next stream must resend all keys
             self.token = str(event.get("token", "" if kind == "reset" else self.token))
-        self.has_ended = kind == "end"
+        self.has_ended = kind == "end" or (kind == "mark" and self.needs_full_resend)
         if not self.has_ended:
             self.event_count += 1
         elif event.get("reason") == "forbidden":
@@ -106,12 +178,25 @@ class Subscription(ABC, Generic[T]):
     def log_other_cluster(self) -> None:
         """Called once when the client starts to keep its copy instead of following an empty cluster."""
 
+    def log_move(self, message: str) -> None:
+        """Called when the watch leaves an unhealthy node."""
+
+    def log_unhealthy_node(self, message: str) -> None:
+        """Called once when the watch stays with an unhealthy node, because no other is better."""
+
+    def _begin_resend(self) -> None:
+        self._may_resend_delete, self.is_partial = self.has_earlier_keys, False
+
+    def _update_health(self, problems: Sequence[str]) -> None:
+        self.health.update(problems)
+        self.is_partial |= self._may_resend_delete and DATA_INCOMPLETE in problems
+
     def _screen(self, event: Event) -> list[Event]:
         """Return the events to handle for one that has arrived: none if it is withheld."""
         kind = event["event"]
         if kind == "reset":
             self._is_resend_empty = True
-            self._is_position_foreign |= event.get("reason") == _NODE_BEHIND
+            self._is_position_foreign |= event.get("reason") == NODE_BEHIND
         elif kind in ("put", "conflict"):
             self._is_resend_empty = False
             if self._is_withholding:
@@ -120,8 +205,9 @@ class Subscription(ABC, Generic[T]):
         elif kind == "present":
             self._is_withholding = self._is_resend_empty and self.has_copy and self._is_other_cluster()
             if not self._is_withholding:
-                self.copy_source = self.source
-                self._is_position_foreign = self._has_logged_withholding = False
+                self._may_resend_delete = self._has_logged_withholding = False
+                if not self.is_partial:
+                    self.copy_source, self._is_position_foreign = self.source, False
             elif not self._has_logged_withholding:
                 self._has_logged_withholding = True
                 self.log_other_cluster()
@@ -195,7 +281,8 @@ class ReconnectPolicy:
 
         if connected_node is not None:
             # Move on from a node whose stream failed, was ended by the node, or delivered no event.
-            if error is not None or subscription.has_ended or not received_events:
+            has_ended = subscription.has_ended and not subscription.needs_full_resend
+            if error is not None or has_ended or not received_events:
                 self._node_order.rotate_past(connected_node)
         elif error is not None:
             self._handle_failure_to_connect(subscription, error)

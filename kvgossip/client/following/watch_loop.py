@@ -7,15 +7,13 @@ A ``Subscription`` converts each event to a list of items, which is empty for a 
 
 import time
 from collections.abc import Generator
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.following.subscription import (
-    CLUSTER_ID_HEADER,
     Connected,
     Interrupted,
     ReconnectPolicy,
-    StreamSource,
     Subscription,
 )
 from kvgossip.client.http.pool import ConnectionPool
@@ -37,9 +35,10 @@ def read_forever(
             if response.stream is None:
                 raise response.error()
             reconnect_policy.on_connected()
-            subscription.source = StreamSource(
-                pool.node_order.first.redacted, response.headers[CLUSTER_ID_HEADER]
-            )
+            subscription.handle_response(pool.node_order.first, response)
+            if _leave_if_unhealthy(pool, subscription, response.stream):
+                yield Interrupted(None)
+                continue
             yield Connected(response.stream)
             for line in response.stream:
                 event_count = subscription.event_count
@@ -49,6 +48,8 @@ def read_forever(
                 # The count is unchanged if the line was ignored, for example because it was truncated.
                 if subscription.event_count != event_count:
                     yield items
+                if _leave_if_unhealthy(pool, subscription, response.stream):
+                    break
         except RequestError as error:
             failure = error
         yield Interrupted(failure)
@@ -64,3 +65,16 @@ def watch(pool: ConnectionPool, subscription: Subscription[T]) -> Generator[T, N
             if step.error is not None and not reconnect_policy.has_connected:
                 raise step.error
             time.sleep(reconnect_policy.next_delay_s(subscription, step.error))
+
+
+def _leave_if_unhealthy(pool: ConnectionPool, subscription: Subscription[T], stream: Any) -> bool:
+    """Close the stream, and return True, if its node is unhealthy and another one is better."""
+    if not subscription.is_health_check_due:
+        return False
+    is_leaving = True  # a search that is canceled must not leak the stream either
+    try:
+        is_leaving = pool.run_attempts(subscription.leave_unhealthy_node(pool.node_order, pool.timeout_s))
+    finally:
+        if is_leaving:
+            stream.close()
+    return is_leaving

@@ -2,17 +2,21 @@
 
 import asyncio
 import os
+from collections.abc import Generator
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection_errors import check_response_origin
-from kvgossip.client.http.failover import Attempt, AttemptResult, Attempts, NodeOrder, send_with_failover
+from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, send_with_failover
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.session import Session
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
+
+T = TypeVar("T")
 
 CONCURRENT_REQUESTS_MAX = 64
 """Further requests wait for a slot, so that a program can safely start thousands at once."""
@@ -40,12 +44,12 @@ class AsyncConnectionPool:
 
     async def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
-        return await self._run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
+        return await self.run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
     async def send_in_session(self, session: Session, request: Request) -> HttpResponse:
         """Send a request with failover and session guarantees. Raises ``RequestError`` if no node
         responds."""
-        return await self._run_attempts(session.send(self.node_order, request, self.timeout_s))
+        return await self.run_attempts(session.send(self.node_order, request, self.timeout_s))
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
@@ -55,8 +59,8 @@ class AsyncConnectionPool:
             for connection in connections:
                 connection.close()
 
-    async def _run_attempts(self, attempts: Attempts) -> HttpResponse:
-        """Perform the attempts that a failover generator yields, and return the final response.
+    async def run_attempts(self, attempts: Generator[Attempt, AttemptResult, T]) -> T:
+        """Perform the attempts that a failover generator yields, and return its result.
 
         Raises ``RequestError``.
         """
@@ -65,8 +69,8 @@ class AsyncConnectionPool:
             try:
                 attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None starts the generator
             except StopIteration as stop:
-                response: HttpResponse = stop.value
-                return response
+                result: T = stop.value
+                return result
             try:
                 outcome = await self._send_attempt(attempt)
             except RequestError as error:

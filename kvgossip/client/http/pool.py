@@ -5,16 +5,17 @@ The pool has no lock, so a signal handler may use a client that it has interrupt
 """
 
 import os
+from collections.abc import Generator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.connection_errors import check_response_origin
 from kvgossip.client.http.failover import (
+    Attempt,
     AttemptResult,
-    Attempts,
     NodeOrder,
     first_attempt,
     send_with_failover,
@@ -25,6 +26,8 @@ from kvgossip.client.nodes.node_url import NodeUrl
 
 if TYPE_CHECKING:  # CLI commands use no session, and start faster without this import
     from kvgossip.client.http.session import Session
+
+T = TypeVar("T")
 
 IDLE_CONNECTIONS_MAX = 64
 """The maximum number of idle connections per node."""
@@ -43,7 +46,7 @@ class ConnectionPool:
 
     def send(self, request: Request) -> HttpResponse:
         """Send a request with failover. Raises ``RequestError`` if no node responds."""
-        return self._run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
+        return self.run_attempts(send_with_failover(self.node_order, request, self.timeout_s))
 
     def send_in_session(self, session: "Session", request: Request) -> HttpResponse:
         """Send a request with failover and session guarantees.
@@ -55,7 +58,7 @@ class ConnectionPool:
         """
         node_order, timeout_s = self.node_order, self.timeout_s
         if request.method not in ("GET", "PUT"):
-            return self._run_attempts(session.send(node_order, request, timeout_s))
+            return self.run_attempts(session.send(node_order, request, timeout_s))
         # The snapshot fixes the session tokens of this request. Its first item is the Kv-Session header.
         snapshot, urls = session.snapshot(), node_order.order()
         session_request, can_fail_over = request.with_session(snapshot[0]), len(urls) > 1
@@ -71,7 +74,7 @@ class ConnectionPool:
         attempts = session.send(node_order, request, timeout_s, (snapshot, urls))
         # The generator first yields the attempt that was just made. Skip it, and supply its outcome.
         next(attempts)
-        return self._run_attempts(attempts, outcome)
+        return self.run_attempts(attempts, outcome)
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
@@ -82,8 +85,10 @@ class ConnectionPool:
                 while True:
                     idle.pop().close()
 
-    def _run_attempts(self, attempts: Attempts, outcome: AttemptResult | None = None) -> HttpResponse:
-        """Perform the attempts that a failover generator yields, and return the final response.
+    def run_attempts(
+        self, attempts: Generator[Attempt, AttemptResult, T], outcome: AttemptResult | None = None
+    ) -> T:
+        """Perform the attempts that a failover generator yields, and return its result.
 
         If the generator has already yielded an attempt, ``outcome`` is the result of that attempt.
         """
@@ -91,8 +96,8 @@ class ConnectionPool:
             try:
                 attempt = attempts.send(outcome)  # type: ignore[arg-type]  # None starts the generator
             except StopIteration as stop:
-                response: HttpResponse = stop.value
-                return response
+                result: T = stop.value
+                return result
             outcome = self._send_attempt(*attempt)
 
     def _send_attempt(self, url: NodeUrl, request: Request, connect_timeout_s: float) -> AttemptResult:

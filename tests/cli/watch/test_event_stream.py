@@ -56,6 +56,8 @@ class ScriptedServer(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.responses: SimpleQueue[bytes] = SimpleQueue()
+        self.readiness = "ok\n"
+        """The body of ``/readyz``, which is not part of the script."""
         self.targets: list[str] = []
         self.credentials: list[str | None] = []
         self.got_request = Event()
@@ -65,6 +67,9 @@ class _Handler(BaseHTTPRequestHandler):
     server: ScriptedServer
 
     def do_GET(self) -> None:
+        if self.path == "/readyz":
+            self.wfile.write(response(200, self.server.readiness, "text/plain"))
+            return
         self.server.targets.append(self.path)
         self.server.credentials.append(self.headers["Authorization"])
         self.server.got_request.set()

@@ -1,0 +1,163 @@
+"""Decides when a watch leaves an unhealthy node, and for which one. It does no I/O.
+
+A node names the problems for which its followers should leave (``model/health.py``) in the header
+``Kv-Health``, and then in the field ``health`` of its heartbeats, which it repeats every few seconds. On each
+report the client probes its other URLs with a long poll. It keeps its stream until it finds a node that
+
+* reports no problem, so that it never alternates between unhealthy nodes,
+* belongs to the same cluster, and
+* does not lack writes that the watch has seen, so that no value goes back in time.
+
+Release 0.6.0 reports nothing in a watch, so the client asks its ``/readyz`` instead: before it moves there,
+when a stream begins, and at each heartbeat.
+"""
+
+import json
+import time
+from collections.abc import Generator, Sequence
+from math import inf
+from urllib.parse import quote
+
+from kvgossip.client.errors import RequestError
+from kvgossip.client.http.failover import Attempt, AttemptResult, NodeOrder, probe_node
+from kvgossip.client.http.request import HttpResponse, Request
+from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
+
+CLUSTER_ID_HEADER = "Kv-Cluster-Id"
+HEALTH_HEADER = "Kv-Health"
+DATA_INCOMPLETE = "data-incomplete"
+NODE_BEHIND = "this node lacks writes that you have seen"
+"""The reason of a reset, as all releases word it."""
+
+SEARCH_INTERVAL_S = 1.0
+"""The least time between two searches for a better node."""
+SETTLE_S = 3.0
+"""The same after a move, in case the better node fails to serve the stream and the watch comes back."""
+PROBE_WAIT_S = 0.1
+"""Long enough for a node that lacks the watch's writes to start anti-entropy."""
+GRACE_S = 10.0
+"""How long the problems of an ordinary restart or pause may last without a warning."""
+QUIET_S = 60.0
+"""Problems that return within this time belong to the same incident, and cause no further warning."""
+_TRANSIENT = frozenset({"not-serving", "starting", "stopping", "paused", "catching-up"})
+
+Search = Generator[Attempt, AttemptResult, bool]
+
+
+class NodeHealth:
+    """What a watch's nodes have reported, and when to search and to warn because of it."""
+
+    def __init__(self) -> None:
+        self.problems: tuple[str, ...] = ()
+        self._since_s = inf
+        self._last_unhealthy_s = -inf
+        self._has_warned = False
+        self._search_due_s = 0.0
+
+    def update(self, problems: Sequence[str]) -> None:
+        now_s = time.monotonic()
+        if problems:
+            if not self.problems:
+                self._since_s = now_s
+                self._has_warned &= now_s < self._last_unhealthy_s + QUIET_S
+            self._last_unhealthy_s = now_s
+        self.problems = tuple(problems)
+
+    def is_serious(self, grace_s: float) -> bool:
+        """Whether there is a problem. Those of a restart or a pause count only after ``grace_s``."""
+        if not self.problems:
+            return False
+        return not _TRANSIENT.issuperset(self.problems) or time.monotonic() >= self._since_s + grace_s
+
+    def take_warning(self, url: str) -> str | None:
+        """Return the warning that the client stays with ``url``, once for each incident."""
+        if self._has_warned or not self.is_serious(GRACE_S):
+            return None
+        self._has_warned = True
+        return f"{self.describe(url)}, so its data may be stale, and no better node is available"
+
+    def describe(self, url: str) -> str:
+        return f"{url} is unhealthy ({', '.join(self.problems)})"
+
+    @property
+    def is_search_due(self) -> bool:
+        return bool(self.problems) and time.monotonic() >= self._search_due_s
+
+    def prefer_better_node(
+        self, node_order: NodeOrder, timeout_s: float, *, url: str, cluster_id: str, target: str, token: str
+    ) -> Search:
+        """Put a better node than ``url`` first for the watch of ``target``. Return False if there is none."""
+        started_s = time.monotonic()
+        probe = _probe_request(target, token)
+        for other in node_order.order():
+            if other.redacted != url and (
+                yield from _is_better(node_order, other, timeout_s, probe, cluster_id)
+            ):
+                node_order.prefer(other)
+                self._search_due_s = time.monotonic() + SETTLE_S
+                return True
+        # The stream is not read during a search, so silent nodes may take up only a third of the time.
+        now_s = time.monotonic()
+        self._search_due_s = now_s + max(SEARCH_INTERVAL_S, 2 * (now_s - started_s))
+        return False
+
+
+def read_problems(response: HttpResponse) -> list[str]:
+    """Return the problems in the header of a watch's response."""
+    names = map(str.strip, response.headers.get(HEALTH_HEADER, "").split(","))
+    return [name for name in names if name not in ("", "ok")]
+
+
+def ask_readiness(
+    node_order: NodeOrder, url: NodeUrl, timeout_s: float
+) -> Generator[Attempt, AttemptResult, list[str]]:
+    """Return the problems that ``/readyz`` of release 0.6.0 reveals, or none if the node does not respond."""
+    response = yield from probe_node(node_order, url, Request("GET", "/readyz"), timeout_s)
+    if isinstance(response, RequestError):
+        return []
+    text = response.body.decode(errors="replace")
+    is_stalled = response.problem == "disk-stalled"
+    conditions = {
+        "not-serving": response.problem == "not-ready",
+        "disk-stalled": is_stalled,
+        # The prefix also marks a mere doubt. Only a 200 response lists the problem by name.
+        DATA_INCOMPLETE: (INCOMPLETE_DATA_PREFIX if is_stalled else DATA_INCOMPLETE) in text,
+        "read-only": f"\n{READ_ONLY_PREFIX}" in text,
+    }
+    return [problem for problem, applies in conditions.items() if applies]
+
+
+def _probe_request(target: str, token: str = "") -> Request:
+    """Return a short long poll, without values or existing keys, for the watch of ``target``."""
+    parameters = target.partition("?")[2].split("&")
+    target += "".join(f"&{flag}" for flag in ("keys", "only-new") if flag not in parameters)
+    return Request(
+        "GET", f"{target}&wait={PROBE_WAIT_S}&token={quote(token)}" if token else f"{target}&wait=0"
+    )
+
+
+def _is_better(
+    node_order: NodeOrder, url: NodeUrl, timeout_s: float, probe: Request, cluster_id: str
+) -> Search:
+    response = yield from probe_node(node_order, url, probe, timeout_s)
+    if isinstance(response, RequestError) or response.status != 200 or read_problems(response):
+        return False
+    if cluster_id and response.headers.get(CLUSTER_ID_HEADER, "") not in ("", cluster_id):
+        return False
+    try:
+        page = json.loads(response.body)
+        resets = [event["reason"] for event in page["events"] if event["event"] == "reset"]
+        # An empty page that does not catch up means that the node lacks writes that the token covers.
+        if NODE_BEHIND in resets or not (page["events"] or page["present"]):
+            return False
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return False
+    if response.headers.get(HEALTH_HEADER, "") and not resets:
+        return True
+    # After a reset, the keys that the node lacks are deleted, so even a doubt about its data rules it out.
+    ready = yield from probe_node(node_order, url, Request("GET", "/readyz"), timeout_s)
+    if isinstance(ready, RequestError) or ready.status != 200:
+        return False
+    warnings = ready.body.decode(errors="replace").splitlines()
+    return not any(warning.startswith((INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX)) for warning in warnings)
