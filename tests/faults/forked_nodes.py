@@ -4,6 +4,7 @@ A forked node is a process of its own, which tests signal, trace and measure lik
 command has a prefix, such as ``strace`` or ``ip netns exec``, is started with that command as usual.
 """
 
+import ctypes
 import multiprocessing
 import os
 import signal
@@ -30,6 +31,8 @@ _PRELOADED = (
 class ForkedNode(NodeProcess):
     constants: dict[str, object] = field(default_factory=dict)
     """Replacements for module constants, by dotted name, for timeouts that have no setting."""
+    namespace: str = ""
+    """The network namespace to enter. Unlike ``ip netns exec``, that leaves ``/etc`` and ``/sys`` alone."""
 
     @classmethod
     def like(cls, node: NodeProcess) -> "ForkedNode":
@@ -52,7 +55,8 @@ class _Fork:
         context.set_forkserver_preload([__name__, *_PRELOADED])
         self._command = node.command
         self._process = context.Process(
-            target=_run, args=(node.command, node.log, _environment(node.tuning), node.constants)
+            target=_run,
+            args=(node.command, node.log, _environment(node.tuning), node.constants, node.namespace),
         )
         self._process.start()
         assert self._process.pid is not None
@@ -80,9 +84,16 @@ class _Fork:
 
 
 def _run(
-    command: list[str], log: Path, environment: Mapping[str, str], constants: Mapping[str, object]
+    command: list[str],
+    log: Path,
+    environment: Mapping[str, str],
+    constants: Mapping[str, object],
+    namespace: str,
 ) -> None:
     os.setsid()
+    if namespace:
+        with Path("/run/netns", namespace).open() as handle:
+            assert ctypes.CDLL(None).setns(handle.fileno(), 0) == 0, f"cannot enter {namespace}"
     with log.open("ab") as output:
         os.dup2(output.fileno(), 1)
         os.dup2(output.fileno(), 2)
