@@ -15,7 +15,6 @@ receive buffer is still in that client's kernel. The buffer is therefore enlarge
 
 import asyncio
 from collections.abc import Callable
-from contextvars import ContextVar
 from math import inf
 from time import monotonic
 
@@ -29,9 +28,6 @@ ACCEPT_S_MAX = 60.0
 """How long after a pause a new connection may still date from it."""
 _KERNEL_TICK_S = 0.01
 """The coarsest resolution of the kernel's TCP timestamps."""
-
-REQUEST_ORIGIN: ContextVar["Origin | None"] = ContextVar("request_origin", default=None)
-"""Set in the task of an HTTP request, so that every ``Caller`` that its handler creates has the origin."""
 
 
 class Origin:

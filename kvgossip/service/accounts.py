@@ -6,6 +6,7 @@ from typing import NamedTuple
 from kvgossip.config import ACCOUNTS_SINCE
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.ledger import Edit, EditError, NotFoundError
 from kvgossip.service import operations
@@ -21,7 +22,9 @@ class Unconfirmed(NamedTuple):
     reason: str
 
 
-async def edit_account(node: Node, edit: Edit, permit: Permit, wait_s: float) -> list[Unconfirmed]:
+async def edit_account(
+    node: Node, edit: Edit, permit: Permit, wait_s: float, origin: Origin | None = None
+) -> list[Unconfirmed]:
     """Store the change, and wait up to ``wait_s`` for the members. Raises ``KvGossipError``.
 
     A revocation also waits for the account's earlier ones, so it can be repeated until it is confirmed.
@@ -40,7 +43,8 @@ async def edit_account(node: Node, edit: Edit, permit: Permit, wait_s: float) ->
         permit.check()
         permit.exempt_from_revocation()
         author = permit.account_name
-        written = change and await operations.write(Caller(node), accounts.write_for(change, author))
+        caller = Caller(node, origin=origin)
+        written = change and await operations.write(caller, accounts.write_for(change, author))
     dots = {written.dot} if written else set()
     if edit.is_revocation:
         dots.update(accounts.revocations.get(edit.name, ()))

@@ -11,7 +11,7 @@ from kvgossip.model.tokens.session_token import DotSpans, Session, encode_sessio
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.read_path.view import RowSource
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.runtime.abandoned_writes import REQUEST_ORIGIN
+from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import UNRESTRICTED, Permit
@@ -53,10 +53,11 @@ class Caller:
         permit: Permit = UNRESTRICTED,
         session: SessionToken | None = None,
         is_disconnected: Callable[[], bool] = lambda: False,
+        origin: Origin | None = None,
     ) -> None:
         self.node = node
         self.permit = permit
-        self.origin = REQUEST_ORIGIN.get()
+        self.origin = origin
         """The connection whose close, after a pause, cancels the writes that are submitted now."""
         self.allows_partial = False
         """True if the caller accepts results from an incomplete node."""

@@ -126,7 +126,9 @@ async def _respond(
     except LocalError as error:
         raise ProblemError(Problem.BAD_TARGET, str(error)) from None
     permit = request.permit
-    unconfirmed = await edit_account(node, edit._replace(name=name), permit, wait_s)
+    unconfirmed = await edit_account(
+        node, edit._replace(name=name), permit, wait_s, request.connection.origin
+    )
     account = node.accounts.ledger.accounts.get(name)
     document: dict[str, Json] = {
         "account": None if account is None else {**account.summary(), "is_replicated": True},

@@ -43,7 +43,7 @@ async def put(caller: Caller, request: Request, _: Key, query: Query) -> Buffere
     if (marker.link.prefix, marker.link.source) != (prefix, source):
         raise ProblemError(Problem.BAD_PARAMETER, "the link must have the prefix and the source of the query")
     write = mirror_markers.plan_put(caller, marker)
-    await operations.write(Caller(caller.node), write)
+    await operations.write(Caller(caller.node, origin=caller.origin), write)
     return BufferedResponse(204, {})
 
 
@@ -53,7 +53,9 @@ async def delete(caller: Caller, request: Request, _: Key, query: Query) -> Buff
         check_complete(caller)
         detail = "this node has no marker with this prefix and source; GET /v1/mirrors lists the markers"
         raise ProblemError(Problem.NOT_FOUND, detail)
-    await operations.write(Caller(caller.node), mirror_markers.plan_delete(prefix, source))
+    await operations.write(
+        Caller(caller.node, origin=caller.origin), mirror_markers.plan_delete(prefix, source)
+    )
     return BufferedResponse(204, {})
 
 

@@ -34,7 +34,6 @@ from kvgossip.api.http.problem import Problem, ProblemError, drop_tracebacks, pr
 from kvgossip.api.http.request import Request
 from kvgossip.api.http_server.interfaces import Listener, encode_rejection, respond
 from kvgossip.api.http_server.request_reader import RequestReader
-from kvgossip.runtime.abandoned_writes import REQUEST_ORIGIN
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
 from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX, HEAD_TIMEOUT_S, LINGER_S
 from kvgossip.runtime.transport import tcp
@@ -363,7 +362,6 @@ class Connection(asyncio.Protocol):
             self._task = self._loop.create_task(coroutine)
 
     async def _route_and_respond(self, request: Request) -> None:
-        REQUEST_ORIGIN.set(self.origin)
         try:
             response = await respond(self._listener, request)
             if self._listener.is_shutting_down:
