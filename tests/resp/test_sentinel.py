@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import AccountMode
 from kvgossip.resp.commands import sentinel
 from kvgossip.runtime.settings import Settings, SettingsError
@@ -122,7 +123,8 @@ def test_a_stopping_node_closes_the_connection_instead_of_failing_a_command(port
     [
         ("accounts", "mode", AccountMode.SUSPENDED),
         ("replica", "is_incomplete", True),
-        ("replica", "read_only_because", "the disk has failed"),
+        ("replica", "disk_problem", HealthProblem.DISK_FAILED),
+        ("replica", "catch_up_cause", HealthProblem.CATCHING_UP),
     ],
 )
 def test_a_node_that_cannot_serve_declines(port, monkeypatch, part, name, value):
@@ -142,7 +144,7 @@ def test_a_full_disk_declines_unless_all_are_full(port, monkeypatch, peer_troubl
         for troubles in (("disk-full",), peer_troubles)
     ]
     with monkeypatch.context() as patch:
-        patch.setattr(type(port.node.replica), "read_only_because", property(lambda _: "the disk is full"))
+        patch.setattr(type(port.node.replica), "disk_problem", property(lambda _: HealthProblem.DISK_FULL))
         patch.setattr(type(port.node.replica), "members", lambda *_: members)
         assert bool(port.connect()("sentinel masters")) == bool(peer_troubles)
 

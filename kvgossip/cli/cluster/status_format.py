@@ -357,7 +357,7 @@ def link_state(member: Member) -> str:
     if not member["is_linked"]:
         return f"none: {member['link_trouble'] or 'not needed'}"
     details = (
-        member["link_trouble"] == BLOCKED_BY_FAULT_RULES and "blocked by fault rules",
+        member.get("link_trouble") == BLOCKED_BY_FAULT_RULES and "blocked by fault rules",
         member.get("link_compression") == "deflate" and "compressed",
         member.get("link_congestion_control"),
         member.get("link_bbr_refused") and "BBR refused",

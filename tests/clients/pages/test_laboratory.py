@@ -201,7 +201,7 @@ def test_the_lab_tolerates_a_dead_node_and_resets_for_a_second_round(tab: Tab) -
             tab.until(f"{LABELS}.filter((label) => label.endsWith('mv cat, dog')).length === {alive_count}")
             tab.shows("The partition cost 1 write")
         tab.shows("3 of 4 nodes that responded")
-        assert tab.run("document.querySelector('#state').textContent") == "Degraded"
+        tab.until("document.querySelector('#state').textContent === 'Degraded'")
         for node in nodes:
             node.kill()
         tab.shows("The cluster is unreachable")

@@ -156,15 +156,15 @@ def test_a_write_reaches_the_peer_whose_sibling_was_committed_with_it(
 
 
 @pytest.mark.parametrize(("is_reachable", "unreplicated_count"), [(True, 0), (False, 1)])
-def test_leaving_node_waits_for_one_peer_to_acknowledge_its_log(
+def test_leaving_node_waits_for_its_peers_to_acknowledge_its_log(
     is_reachable: bool, unreplicated_count: int
 ) -> None:
-    n1, n2, _ = idle_cluster()
+    n1, n2, n3 = idle_cluster()
     n1.write(kv("a"), b"1")
     ticket = n1.replica.leave(n1.now)
     n1.pump()
     assert ticket not in n1.results
-    run([n1, n2] if is_reachable else [n1], 20 if is_reachable else LEAVE_TIMEOUT_MS)
+    run([n1, n2, n3] if is_reachable else [n1], 20 if is_reachable else LEAVE_TIMEOUT_MS)
     assert n1.results[ticket] == LeaveResult(notified_count=2, unreplicated_count=unreplicated_count)
     assert n2.bodies(kv("a")) == [b"1"] * is_reachable
 
