@@ -163,7 +163,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "return Stamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))",
         "return Stamp(max(last + 1, wall_ms << LOGICAL_BITS))",
         "WritesSupersede",
-        first_seed=4,
+        first_seed=9,
     ),
     # The transfer of a large entry ends after its first chunk, so the entry never arrives.
     Mutant(
