@@ -119,3 +119,26 @@ def test_a_node_that_is_catching_up_is_preferred_to_one_that_may_lack_data(
     monkeypatch.setattr(Node, "why_incomplete", reason)
     done = run_in_process("export", "--to", tmp_path / "keys", "--url", url(behind, server))
     assert (done.returncode, "app/a" in (tmp_path / "keys").read_text()) == (ExitCode.OK, True)
+
+
+def test_an_export_warns_unless_it_reads_from_a_ready_node(
+    behind: RunningServer, server: RunningServer
+) -> None:
+    assert "is catching up" in run_in_process("export", "--url", url(behind)).stderr
+    assert "is catching up" not in run_in_process("export", "--url", url(behind, server)).stderr
+
+
+def test_run_once_prefers_a_ready_node_and_otherwise_warns(
+    behind: RunningServer, server: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def show(executable: str, words: list[str], environment: dict[bytes, bytes]) -> None:
+        print(environment[b"a"].decode())
+        raise SystemExit(0)
+
+    monkeypatch.setattr("kvgossip.cli.watch.run._exec", show)
+    server.put("/v1/kv/app/a", b"2")
+    done = run_in_process("run", "--once", "--prefix", "app/", "--url", url(behind, server), "--", "true")
+    assert (done.stdout, done.stderr) == ("2\n", "")
+    done = run_in_process("run", "--once", "--prefix", "app/", "--url", url(behind), "--", "true")
+    assert done.stdout == "1\n"
+    assert "is catching up" in done.stderr

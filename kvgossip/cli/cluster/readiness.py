@@ -1,6 +1,8 @@
 """Reads ``/readyz`` for commands, which use a node that is catching up like a ready one."""
 
+from kvgossip.cli.remote.client import Client
 from kvgossip.cli.remote.reply import Reply
+from kvgossip.cli.terminal.output import print_note
 from kvgossip.client.http.failover import is_catching_up
 
 
@@ -13,3 +15,12 @@ def read_warnings(reply: Reply) -> list[str]:
     if is_catching_up(reply):
         return list(reply.json().get("warnings", ()))
     return reply.check(200).body.decode(errors="replace").splitlines()[1:]
+
+
+def prefer_ready_node(client: Client) -> None:
+    """Fail over to a ready node, or warn if the client stays with one that is catching up.
+
+    Raises ``CommandError`` if no node responds.
+    """
+    if is_catching_up(client.request("GET", "/readyz")):
+        print_note(f"warning: {client.url} is catching up, so it may lack recent writes and deletes")

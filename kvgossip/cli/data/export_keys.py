@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from itertools import product
 
-from kvgossip.cli.cluster.readiness import read_warnings
+from kvgossip.cli.cluster.readiness import prefer_ready_node, read_warnings
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_url
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.remote.client import Client
@@ -72,6 +72,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         probe = Client(arguments.url).request("GET", "/v1/kv?keys&limit=1")
         is_partial = arguments.allow_partial and probe.problem == "incomplete"
         warning_before = _check_complete(arguments.url, allows_partial=arguments.allow_partial)
+        prefer_ready_node(Client(arguments.url))
         for kind, prefix in product(CLIENT_KINDS, stored_prefixes(arguments.url, arguments.prefix)):
             if arguments.kind in (None, kind.name.lower()):
                 keys = read_range(arguments.url, kind, prefix, allow_partial=is_partial)

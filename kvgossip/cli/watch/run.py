@@ -53,6 +53,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.cli.cluster.readiness import prefer_ready_node
     from kvgossip.cli.remote.client import Client, raw
     from kvgossip.cli.watch.consumer import run_consumer
     from kvgossip.cli.watch.runner import EnvironmentBuilder, ProgramRunner
@@ -70,6 +71,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     builder = EnvironmentBuilder(upcase=arguments.upcase, allowed=arguments.allow_env)
     if arguments.once:
         client = Client(arguments.url)
+        prefer_ready_node(client)
         items = {
             prefix: client.iterate(listings.items("kv", raw(prefix), values=FLAG)) for prefix in prefixes
         }
