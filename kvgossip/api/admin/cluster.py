@@ -42,9 +42,10 @@ DRAIN_S_MAX = 86_400
 
 
 async def members(node: Node, request: Request) -> BufferedResponse:
-    return json_response(
-        statuses_json(node.replica.members(node.now()), node.round_trips_s(), link_states(node))
-    )
+    """List the members. Only this node's entry has ``warnings``, because they are not gossiped."""
+    warnings = assess(node).unannounced
+    statuses = node.replica.members(node.now())
+    return json_response(statuses_json(statuses, node.round_trips_s(), link_states(node), warnings))
 
 
 async def check(node: Node, request: Request) -> BufferedResponse:

@@ -3,12 +3,13 @@
 ``standing`` is the released name of the SWIM claim about a member: a state with an incarnation number.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from kvgossip.api.http.response import Json
 from kvgossip.errors import connect_failure_reason
 from kvgossip.model.aggregate import METRICS
-from kvgossip.model.health import BLOCKED_BY_FAULT_RULES
+from kvgossip.model.health import BLOCKED_BY_FAULT_RULES, Finding
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
@@ -64,11 +65,19 @@ def status_json(
 
 
 def statuses_json(
-    statuses: list[MemberStatus], round_trips_s: dict[Address, float], links: dict[Address, LinkState]
+    statuses: list[MemberStatus],
+    round_trips_s: dict[Address, float],
+    links: dict[Address, LinkState],
+    own_warnings: Sequence[Finding] = (),
 ) -> Json:
     def describe(status: MemberStatus) -> Json:
         peer = status.member.peer
-        return status_json(status, round_trips_s.get(peer), links.get(peer, NO_LINK))
+        described = status_json(status, round_trips_s.get(peer), links.get(peer, NO_LINK))
+        if status.is_self and own_warnings:
+            described["warnings"] = [
+                {"problem": each.problem, "detail": each.detail} for each in own_warnings
+            ]
+        return described
 
     return {"members": [describe(status) for status in statuses]}
 

@@ -517,7 +517,11 @@ SCHEMAS: Mapping[str, Json] = {
             "api": _STRING,
             "software": _STRING,
             "wire_version": _described(_INTEGER, "Increases with the features that the node supports"),
-        }
+        },
+        warnings=_described(
+            {"type": "array", "items": _object({"problem": _STRING, "detail": _STRING})},
+            "The queried node's own health problems that are not gossiped, if it has any",
+        ),
     ),
     "Copies": _object(
         {

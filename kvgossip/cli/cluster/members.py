@@ -43,8 +43,8 @@ def add_command(commands: Commands) -> None:
         help="list the cluster's nodes, as this node sees them",
         description="LAST SEEN is the time since the last message from a node. API is its address for"
         " clients; `loopback only` means that it accepts clients only from its own host. HEALTH is ok, or the"
-        " problems that keep a live node from serving, or `earlier instance` for a node that was replaced by"
-        " a new one with the same name.",
+        " known health problems of a live node, or `earlier instance` for a node that was replaced by a new"
+        " one with the same name.",
         epilog="example: kvgossip members --watch",
     )
     parser.add_argument(

@@ -309,14 +309,12 @@ def health(member: Member) -> str:
         return "earlier instance"
     if member["state"] not in ("alive", "suspect"):
         return "–"
-    problems = member["troubles"]
-    return f"{CANNOT_SERVE}{', '.join(problems)}" if problems else "ok"
+    problems = [*member["troubles"], *(warning["problem"] for warning in member.get("warnings", ()))]
+    return f"{CANNOT_SERVE if member['troubles'] else ''}{', '.join(problems)}" or "ok"
 
 
 def short_health(member: Member) -> str:
-    """Like ``health``, without the "cannot serve" prefix, and with the warnings of a convergence check."""
-    if warnings := [warning["problem"] for warning in member.get("warnings", ())]:
-        return ", ".join([*member["troubles"], *warnings])
+    """Like ``health``, without the "cannot serve" prefix."""
     return health(member).removeprefix(CANNOT_SERVE)
 
 

@@ -102,7 +102,7 @@ class Planner:
             print_note(
                 "warning: no node is in touch with its cluster, so the files are compared at every URL that"
                 " responds. A change made at any other node may still win; add that node to --url, or run"
-                " the command again after the partition"
+                " the command again after the partition has healed or the node has caught up"
             )
         other_plans = []
         for node in cut_offs:

@@ -51,6 +51,10 @@ def test_commands_name_the_rules_and_blame_nothing_else(blocking: RunningServer,
     assert not [word for word in ("firewall", "forget", "restart") if word in text]
 
 
+def test_members_shows_the_warnings_of_the_queried_node(blocking: RunningServer) -> None:
+    assert "fault-rules, isolated" in output(blocking, "members")[1]
+
+
 def test_fault_rules_and_isolation_only_warn(blocking: RunningServer) -> None:
     code, text = output(blocking, "status")
     assert (code, "reaches no other member" in text) == (ExitCode.OK, True)
