@@ -71,7 +71,7 @@ test-long: setup ## whole clusters, older releases and other slow tests
 	ALL_EXAMPLES=1 $(PYTEST) -n 3 --dist worksteal -m '(long or hypothesis) and not extended' $(addprefix --ignore ,$(CORE) tests/sim)
 
 test-sim: setup ## the slow tests of the core and the simulator, and the seeds that once found a bug
-	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m '(long or hypothesis or seeds) and not extended' tests/sim $(CORE)
+	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m '(long or hypothesis) and not extended' tests/sim $(CORE)
 
 test-mutants: setup ## replay every mutant, and require that its checker catches it
 	$(BIN)/kvgossip sim mutants --replay -j $(JOBS)

@@ -5,7 +5,7 @@ import pytest
 from kvgossip.sim.case import Case
 from kvgossip.sim.run import run_case, run_seed
 
-pytestmark = pytest.mark.seeds
+pytestmark = [pytest.mark.long, pytest.mark.seeds]
 
 
 @pytest.mark.parametrize("seed", [206, 208])

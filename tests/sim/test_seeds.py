@@ -63,7 +63,7 @@ If a seed no longer injects its fault, take another one from the output of ``kvg
 LONG = [sorted(set(WITNESSES.values()).difference(QUICK))[first::6] for first in range(6)]
 """The other witnesses, in groups that can run in parallel."""
 REST = [seed for seed in SEEDS if seed not in (*QUICK, *WITNESSES.values())]
-"""Those that run with the seeds that once found a bug."""
+"""Those that only `make seeds` runs."""
 
 
 def check_seed(seed: int) -> Report:

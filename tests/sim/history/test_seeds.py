@@ -24,6 +24,7 @@ def test_all_invariants_hold_with_history(seeds):
     assert sum(report.lost_count for report in reports) > 0
 
 
+@pytest.mark.long
 @pytest.mark.seeds
 def test_record_of_a_counter_that_is_collected_last_is_trimmed_to_the_limit():
     assert run_case(Case(3100, has_history=True)).violation is None
