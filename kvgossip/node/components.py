@@ -277,6 +277,7 @@ class Components:
             self.group_commit,
             scheduler=self.exchanges.scheduler,
             is_collecting=lambda: self.tombstone_collector.is_collecting,
+            is_limited=self.repair_limits.is_limited,
             outbox=self.outbox,
             now=now,
         )

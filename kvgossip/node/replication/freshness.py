@@ -62,6 +62,7 @@ class Freshness:
         *,
         scheduler: ExchangeScheduler,
         is_collecting: Callable[[], bool],
+        is_limited: Callable[[Address], bool],
         outbox: Outbox,
         now: Now,
     ) -> None:
@@ -70,6 +71,7 @@ class Freshness:
         self._group_commit = group_commit
         self._scheduler = scheduler
         self._is_collecting = is_collecting
+        self._is_limited = is_limited
         self._outbox = outbox
         self._fresh_ms: int | None = None
         """The monotonic time of the latest proof, moved back by the suspends since then."""
@@ -211,6 +213,7 @@ class Freshness:
         return min(due_ms, max(delayed_ms + READ_DELAY_MS, self._read_waits_since_ms))
 
     def _run_round(self, now_ms: int) -> None:
+        is_needed = self._read_waits_since_ms is not None or self._is_collecting()
         self._last_round_ms, self._read_waits_since_ms = now_ms, None
         self._round_count += 1
         if self._is_collecting() and self._scheduler.current is None:
@@ -220,6 +223,8 @@ class Freshness:
                     self._scheduler.request_at(peer.address, now_ms)
         number = _NUMBER_BASE + self._round_count % _NUMBER_BASE
         for address in self._choose_peers():
+            if self._is_limited(address) and not is_needed:
+                continue  # the repair that delays the exchanges already uses the link's whole bandwidth limit
             probe = self._probes.setdefault(address, _Probe(number, now_ms))
             if not probe.is_answered:  # a repeated request keeps its time, since either may get the response
                 self._outbox.send(address, HandoverAsk(probe.number))
