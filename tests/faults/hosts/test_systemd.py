@@ -74,6 +74,9 @@ def test_documented_commands_form_a_cluster(machines: list[SystemdHost]) -> None
     wait_converged(machines)
     first = machines[0]
     flags = f"--ca-file {CHECKOUT}/tls/ca.pem --token-file {CHECKOUT}/token"
+    until(  # empty nodes have equal roots even while they are still asking their seeds for data
+        lambda: first.run(f"kvgossip status --url https://n1:7700 {flags}").returncode == 0, "n1 is ready"
+    )
     first.check_output(f"kvgossip set color blue --url https://n1:7700 {flags}")
     until(
         lambda: first.run(f"kvgossip get color --url https://n3:7700 {flags}").stdout.strip() == "blue",
