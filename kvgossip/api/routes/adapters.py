@@ -85,10 +85,11 @@ class DataAdapter:
                 _reject_watch_parameters(route, request, path_suffix, raw_query)
         session = find_session(service.sessions, request.headers) if SESSION_HEADER in route.headers else None
         token = None if session is None else session.token
-        connection = request.connection
-        caller = Caller(service.node, permit, token, lambda: connection.is_lost, connection.origin)
+        caller = Caller(service.node, permit, token, is_disconnected=lambda: request.connection.is_lost)
         if is_read:
             caller.recorder = request.recorder
+        else:
+            caller.origin = request.connection.origin
         if session is not None:
             request.session = SessionReply(caller, session.in_header, session.in_cookie)
         try:
