@@ -27,6 +27,9 @@ from kvgossip.cli.flags.setting import PREFIX
 
 TUNING_PREFIX = f"{PREFIX}TUNING_"
 STOP_TIMEOUT_S = 10.0
+"""How long ``LocalCluster.stop`` waits before it kills the remaining nodes."""
+HANG_TIMEOUT_S = 180.0
+"""Ends the wait for a node that hangs. It is far longer than a graceful stop takes, even on a busy host."""
 LOG_LINES_SHOWN = 3
 PORTS = range(20_000, 32_000)
 PORT_POOL_COUNT = 16
@@ -133,7 +136,7 @@ class NodeProcess:
         """Stop the node gracefully with SIGTERM, and return its exit code."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(STOP_TIMEOUT_S)
+        return self.process.wait(HANG_TIMEOUT_S)
 
 
 class LocalCluster:
