@@ -9,11 +9,14 @@ import pytest
 from kvgossip import AsyncClient, Client, Conflict, InvalidArgument, Node, RejectedError, RevertedKey
 from kvgossip.client import listings
 from kvgossip.client.history import calls
+from kvgossip.client.http.async_connection import AsyncConnection
+from kvgossip.client.http.connection import Connection
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import HistoryRecorder
 from kvgossip.service.history import revert, versions
 from tests.client.conftest import BlockingAdapter
 from tests.client.timestamps import moment
+from tests.waiting import DEADLINE_S
 
 LARGE = bytes(range(256)) * 40
 
@@ -207,11 +210,22 @@ def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
 
 @pytest.mark.long
 def test_a_revert_may_synchronize_for_longer_than_the_timeout(connect, server, monkeypatch):
+    timeout_s = 0.1
+
     async def synchronize(_):
-        await asyncio.sleep(1.2)
+        await asyncio.sleep(5 * timeout_s)  # a busy host can only make this longer
         return ["n2"]
+
+    def without_timeout(open_connection):
+        return lambda self, _, **options: open_connection(self, DEADLINE_S, **options)
+
+    assert calls.REVERT_WAIT_S > revert.SYNC_TIMEOUT_S
+    # Neither connecting nor the extended wait can expire, so only a revert that gets no extension times out.
+    monkeypatch.setattr(calls, "REVERT_WAIT_S", DEADLINE_S)
+    for connection in (Connection, AsyncConnection):
+        monkeypatch.setattr(connection, "_connect", without_timeout(connection._connect))
 
     url = f"http://127.0.0.1:{server.port}"
     connect(url).history.enable("slow/", keep="1d")
     monkeypatch.setattr(revert, "synchronize", synchronize)
-    assert connect(url, timeout=1).history.revert_prefix("slow/", moment()).unsynchronized == ("n2",)
+    assert connect(url, timeout=timeout_s).history.revert_prefix("slow/", moment()).unsynchronized == ("n2",)
