@@ -10,6 +10,7 @@ from bench.harness.interpreter import is_optimized, unoptimized_build_message
 COMMANDS = {
     "batch": "bench.serving.batch",
     "catch-up": "bench.replication.catch_up",
+    "delays": "bench.serving.delays",
     "endpoints": "bench.serving.endpoints",
     "redis-stalls": "bench.serving.redis_stalls",
     "exchange": "bench.replication.exchange",
