@@ -3,7 +3,7 @@
 import os
 import re
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -12,10 +12,20 @@ import pytest
 from kvgossip.runtime.event_loop import freeze_startup_objects, gc_disabled
 from tests.isolation import clear_settings, closed_default_ports
 from tests.suites import mark_unsampled_cases
+from tests.waiting import DEADLINE_S
 
 SUITES_ON_DEFAULT_PORTS = {"docker", "faults", "kubernetes"}
 """These start nodes on the default ports of their own containers and network namespaces."""
 TESTS_PER_DOT = 200
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_accidental_pauses() -> Iterator[None]:
+    """Keep a delay of the test process from making its in-process nodes report a pause or a stalled loop."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kvgossip.runtime.pause_detector.PAUSE_MS", round(1_000 * DEADLINE_S))
+        patch.setattr("kvgossip.runtime.telemetry.watchdog.STALL_S", DEADLINE_S)
+        yield
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

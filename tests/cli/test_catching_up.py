@@ -17,6 +17,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.node import Node
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.in_process import run_in_process
+from tests.waiting import DEADLINE_S
 
 
 def url(*servers: RunningServer) -> str:
@@ -25,6 +26,8 @@ def url(*servers: RunningServer) -> str:
 
 @pytest.fixture
 def behind(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
+    # A node that responds slowly must not be skipped.
+    monkeypatch.setattr("kvgossip.client.http.failover.FAILOVER_TIMEOUT_S", DEADLINE_S)
     with serving(memory_node("behind")) as server:
         cause = property(
             lambda replica: HealthProblem.CATCHING_UP if replica is server.node.replica else None

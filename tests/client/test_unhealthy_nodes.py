@@ -19,6 +19,7 @@ from kvgossip.cli.watch.pending_changes import ChangeTracker
 from kvgossip.cli.watch.sync_loop import WatchSync
 from kvgossip.client.following import node_health
 from kvgossip.client.following.node_health import NODE_BEHIND, NodeHealth, ask_readiness
+from kvgossip.client.http import failover
 from kvgossip.client.http.failover import NodeOrder
 from kvgossip.client.http.request import Headers, HttpResponse
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -51,6 +52,7 @@ def findings(monkeypatch):
     for name, value in {"CACHE_S": 0, "POLL_INTERVAL_S": 0.01, "REPEAT_INTERVAL_S": 0.02}.items():
         monkeypatch.setattr(watch_health, name, value)
     monkeypatch.setattr(node_health, "SEARCH_INTERVAL_S", 0)
+    monkeypatch.setattr(failover, "FAILOVER_TIMEOUT_S", DEADLINE_S)  # a slow node must not be skipped
     return Findings()
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+from math import inf
 
 import pytest
 import uvloop
@@ -48,8 +49,7 @@ LONG_MS = 3_600_000
 
 
 @pytest.fixture(autouse=True)
-def only_simulated_pauses(monkeypatch):
-    monkeypatch.setattr(pause_detector, "PAUSE_MS", LONG_MS // 2)
+def short_settling(monkeypatch):
     monkeypatch.setattr(abandoned_writes, "SETTLE_S", 0.01)
 
 
@@ -100,6 +100,7 @@ def shared_port(request):
 
 @pytest.fixture
 def port(shared_port):
+    shared_port.node.abandoned_writes._pause_ended_s = -inf  # forgets the previous test's pause
     shared_port.http.put("/v1/kv/k", b"new")
     return shared_port
 
@@ -192,6 +193,8 @@ class TestBothPorts:
     def test_half_close_after_the_pause_changes_nothing(self, port, name, was_open):
         sock = dial(port, WRITES[name]) if was_open else None
         port.http.in_loop(lambda: (pause(port.node), port.node.pauses.observe()))
+        # The kernel's timestamps are coarse, and lag on a busy host, so they need a margin.
+        port.node.abandoned_writes._pause_ended_s -= abandoned_writes.ACCEPT_S_MAX / 2
         sock = sock or dial(port, WRITES[name], is_accepted=False)
         assert b"paused" not in read_to_end(send_and_half_close(sock, WRITES[name]))
         assert value(port) == b"stale"

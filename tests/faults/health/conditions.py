@@ -24,6 +24,7 @@ from tests.faults.calls import call, get, has_key, members, status
 from tests.faults.disks.test_full_disk import fill, set_data_dir, small_disk
 from tests.faults.health.cluster import (
     BULK_PREFIX,
+    PAUSE_CONSTANT,
     REDIS_PORT,
     Cluster,
     events,
@@ -93,6 +94,7 @@ def _wait_until_peers_know(cluster: Cluster, problem: str) -> None:
 def freeze_and_thaw(cluster: Cluster) -> Steps:
     """Two clients also give up on a write during the freeze, and write a newer value at another node."""
     subject = cluster.subject
+    del subject.constants[PAUSE_CONSTANT]
     _limit_repair(cluster)
     yield
     no_retry = Retry(NoBackoff(), 0)
