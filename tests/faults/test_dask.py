@@ -76,7 +76,7 @@ def test_killed_worker_does_not_change_the_results(cluster: DaskCluster) -> None
 def test_the_command_runs_its_seeds_on_the_cluster(
     cluster: DaskCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    options = ["--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
+    options = ["--first", "17", "--seeds", "2", "--windows", "none", "--clients", "0", "--writes", "5"]
     assert main(["sim", "check", *options, "--scheduler", cluster.address]) == 0
     remote = capsys.readouterr().out.splitlines()[:2]
     assert main(["sim", "check", *options]) == 0

@@ -8,9 +8,9 @@ pytestmark = pytest.mark.long
 
 
 def test_a_seed_is_reported_with_the_faults_that_took_effect(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "check", "--first", "3", "--seeds", "1", "--writes", "20"]) == 0
+    assert main(["sim", "check", "--first", "20", "--seeds", "1", "--writes", "20"]) == 0
     out = capsys.readouterr().out
-    assert out.startswith("seed 3 ok ")
+    assert out.startswith("seed 20 ok ")
     assert "injected, in how many seeds: " in out
     assert " simulated hours, " in out
     assert "1 of 1 seeds passed every check" in out
@@ -30,7 +30,7 @@ def test_violation_is_reported_with_its_replay_command(
 
 def test_a_trace_shows_every_event(capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--windows", "none", "--clients", "0", "--writes", "10", "--trace"]
-    assert main(["sim", "check", "--first", "3", "--seeds", "1", *options]) == 0
+    assert main(["sim", "check", "--first", "20", "--seeds", "1", *options]) == 0
     out = capsys.readouterr().out
     assert " n0 start 1\n" in out
     assert " send RumorPush to " in out

@@ -12,7 +12,8 @@ from kvgossip.sim.run import run_seed
 
 pytestmark = pytest.mark.long
 
-SEED = 2
+SEED = 20
+"""A short run with partitions."""
 SEED_WITH_JOINS = 17
 BYTES_MAX = 2 << 20
 LOADS = r"https?:|\b(src|href)\s*=|@import|url\(|fetch\(|import\(|XMLHttpRequest|WebSocket"
@@ -88,13 +89,16 @@ def test_recording_ends_healed_and_converged(recording: Recording) -> None:
 
 
 def test_blocked_links_coincide_with_partition_faults(recording: Recording) -> None:
-    """In this seed, partitions are the only fault that blocks links."""
+    """In this seed, links are blocked by partitions, and by two faults that isolate their node."""
     blocked_times = [time for time, links in recording.cuts if links]
     partitions = [(begin, end) for kind, begin, end in recording.faults if kind == "partition"]
+    isolations = [(begin, end) for kind, begin, end in recording.faults if kind in ("clone", "clock-far")]
     sample_interval = 500
-    assert all(
-        any(begin <= time <= end + sample_interval for begin, end in partitions) for time in blocked_times
-    )
+    for time in blocked_times:
+        assert any(begin <= time <= end + sample_interval for begin, end in partitions + isolations)
+    assert partitions
+    for begin, _ in partitions:
+        assert any(begin <= time <= begin + sample_interval for time in blocked_times)
 
 
 @pytest.mark.extended

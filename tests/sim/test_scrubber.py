@@ -34,5 +34,5 @@ def test_scrubber_runs_and_finds_nothing_in_a_correct_run(monkeypatch: pytest.Mo
         scrubbers.append(scrubber)
 
     monkeypatch.setattr(Scrubber, "__init__", tracking_init)
-    assert run_seed(3).violation is None
+    assert run_seed(20).violation is None
     assert sum(scrubber.completed_count for scrubber in scrubbers) > 0

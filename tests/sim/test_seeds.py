@@ -120,5 +120,5 @@ def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
 
 @pytest.mark.long
 def test_different_seeds_give_different_traces() -> None:
-    small = [run_case(Case(seed, windows=(), clients=(0,), writes_each=10)) for seed in (1, 2)]
+    small = [run_case(Case(seed, windows=(), clients=(0,), writes_each=10)) for seed in (9, 20)]
     assert small[0].trace != small[1].trace

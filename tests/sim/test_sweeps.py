@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -15,9 +16,18 @@ from kvgossip.sim.world.fault import Fault
 
 pytestmark = pytest.mark.long
 
+SMALL = Case(17, windows=(), clients=(0,), writes_each=5)
+run_once = cache(run_case)
+
+
+@pytest.fixture(autouse=True)
+def shared_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulate each case only once. Runs are deterministic, and these tests concern their totals."""
+    monkeypatch.setattr("kvgossip.sim.run.run_case", run_once)
+
 
 def test_failing_seed_is_counted_and_listed() -> None:
-    report = run_case(Case(3, windows=(), clients=(0,), writes_each=5, nodes=3))
+    report = run_once(SMALL, None)
     totals = Totals()
     totals.add(replace(report, injected={Fault.LOSS: 7}))
     totals.add(
@@ -32,7 +42,7 @@ def test_failing_seed_is_counted_and_listed() -> None:
 
 
 def test_reads_and_zones_are_reported_unless_the_results_are_too_old_to_have_them() -> None:
-    report = run_case(Case(3, windows=(), clients=(0,), writes_each=5, nodes=3))
+    report = run_once(SMALL, None)
     new, old = Totals(), Totals()
     new.add(replace(report, zone_count=2, core_settled_s=9.0, core_reads_s=1.5))
     old.add(replace(report, core_reads_s=None, reads_s=None))

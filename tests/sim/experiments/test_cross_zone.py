@@ -59,7 +59,7 @@ def test_under_faults_a_writer_may_retry_but_gossip_stays_in_its_zone() -> None:
 
 @pytest.mark.long
 def test_a_run_with_zones_reports_the_crossings_of_its_steady_writes() -> None:
-    result = run_case(Case(1, windows=(), clients=(0,), writes_each=5, nodes=3, zones=2))
+    result = run_case(Case(18, windows=(), clients=(0,), writes_each=5, nodes=3, zones=2))
     assert result.violation is None
     assert result.crossings is not None
     assert result.crossings >= 1
