@@ -1,6 +1,8 @@
 """docker/observability: the Prometheus files are valid, and each alert uses real metrics and can fire."""
 
+import json
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -107,12 +109,18 @@ def test_every_alert_has_a_case_in_which_it_fires() -> None:
     assert fired == {str(rule["alert"]) for rule in rules()}
 
 
-def test_promtool_accepts_the_files_and_the_alerts_fire_when_they_should() -> None:
+def test_promtool_accepts_the_files_and_the_alerts_fire_when_they_should(tmp_path: Path) -> None:
+    """Cases that last for hours are evaluated hourly, because each evaluation runs all rules."""
+    document = mapping(load(CASES))
+    (alerts,) = (CASES.parent / name for name in cast(list[str], document["rule_files"]))
+    hourly = [case for case in items(document["tests"]) if is_checked_on_the_hour(case)]
+    others = [case for case in items(document["tests"]) if case not in hourly]
     for arguments in (
         ("check", "config", "--syntax-only", str(DIRECTORY / "prometheus.yml")),
         ("check", "config", str(DIRECTORY / "prometheus.open.yml")),
         ("check", "rules", str(DIRECTORY / "alerts.yml")),
-        ("test", "rules", str(CASES)),
+        ("test", "rules", write_cases(tmp_path / "hourly.yml", alerts, hourly, evaluation_interval="1h")),
+        ("test", "rules", write_cases(tmp_path / "others.yml", alerts, others)),
     ):
         response = promtool(*arguments)
         assert response.returncode == 0, response.stdout + response.stderr
@@ -123,10 +131,21 @@ def test_promtool_notices_an_alert_that_fires_at_the_wrong_time(tmp_path: Path) 
     wrong = text.replace("expr: kvgossip_ready == 0", "expr: kvgossip_ready == 1")
     assert wrong != text
     (tmp_path / "alerts.yml").write_text(wrong)
-    (tmp_path / CASES.name).write_text(
-        CASES.read_text().replace("../../docker/observability/alerts.yml", "alerts.yml")
-    )
-    assert promtool("test", "rules", str(tmp_path / CASES.name)).returncode != 0
+    cases = [case for case in items(at(load(CASES), "tests")) if case["name"] == "a node does not get ready"]
+    response = promtool("test", "rules", write_cases(tmp_path / "cases.yml", tmp_path / "alerts.yml", cases))
+    assert response.returncode != 0
+    assert "KvgossipNotReady" in response.stdout + response.stderr
+
+
+def is_checked_on_the_hour(case: dict[str, Yaml]) -> bool:
+    return all(re.fullmatch(r"\d+h", str(check["eval_time"])) for check in items(case["promql_expr_test"]))
+
+
+def write_cases(path: Path, alerts: Path, cases: list[dict[str, Yaml]], **settings: str) -> str:
+    """Write a variant of ``CASES`` that has only ``cases``, and return its path."""
+    document = {**mapping(load(CASES)), **settings, "rule_files": [str(alerts)], "tests": cases}
+    path.write_text(json.dumps(document))
+    return str(path)
 
 
 def promtool(*arguments: str) -> subprocess.CompletedProcess[str]:
