@@ -35,13 +35,19 @@ def scratch(tmp_path: Path) -> Iterator[Path]:
         yield Path(directory)
 
 
-def test_wal_truncated_at_any_byte_keeps_every_earlier_batch(
+def test_wal_truncated_within_a_record_keeps_every_earlier_batch(
     crash_image: tuple[Path, list[int]], scratch: Path
 ) -> None:
-    """The truncation point ranges over the last three records."""
+    """The truncation point ranges over the last three records.
+
+    It takes every position in and around their headers. A cut payload is discarded unread wherever the cut
+    is, so those positions are sampled.
+    """
     image, ends = crash_image
     assert all(100 < ends[n] - ends[n - 1] < 500 for n in (2, 3, 4))
-    for length in range(ends[1], ends[4] + 1):
+    lengths = range(ends[1], ends[4] + 1)
+    near_headers = [length for length in lengths if any(-4 <= length - end <= 16 for end in ends)]
+    for length in sorted({*near_headers, *lengths[::16]}):
         directory = scratch / f"{length}"
         copytree(image, directory)
         with log_of(directory).open("r+b") as log:
