@@ -71,6 +71,8 @@ class Watchdog:
         self._stopped.set()
         if self._timer is not None:
             self._timer.cancel()
+        if self._thread.is_alive():
+            self._thread.join()  # it only ever waits for ``_stopped``
 
     def _heartbeat(self) -> None:
         now_s, cpu_s = monotonic(), process_time()

@@ -1,5 +1,7 @@
 """Tests the event loop watchdog and its lag histogram."""
 
+import threading
+
 import pytest
 
 from kvgossip.node.interface.effects import Event
@@ -37,6 +39,17 @@ def test_each_stall_is_counted_and_logged_once_with_its_stack(
     assert [event.name for event in events] == ["loop-stalled", "loop-resumed"] * 2
     assert "hold_the_loop_until_noticed" in str(events[0].fields["stack"])
     assert lag.sum > 0.3
+
+
+def test_the_thread_has_ended_when_stop_returns() -> None:
+    async def main() -> None:
+        before = set(threading.enumerate())
+        watchdog = Watchdog(lambda _: None, Histogram(DURATION_BOUNDS_S))
+        watchdog.start()
+        watchdog.stop()
+        assert set(threading.enumerate()) <= before
+
+    run(main())
 
 
 def test_histogram_upper_bounds_are_inclusive() -> None:
