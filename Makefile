@@ -16,6 +16,8 @@ PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 BRIEF := --brief -o console_output_style=classic
 # Three workers keep two cores busy, since many tests wait for a node.
 QUICK := -n 3 --dist worksteal $(BRIEF)
+# Pytest compiles the tests when it first collects them. Doing that once spares every worker from doing it.
+COMPILE_TESTS := -m pytest --collect-only >/dev/null 2>&1 || true
 CORE := tests/model tests/wire tests/protocol tests/node
 JOBS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Each day has its own thousand seeds.
@@ -43,6 +45,7 @@ $(VENV)/.ready: $(VENV)/.installed
 	@echo "Installing the development tools into $(VENV) ..."
 	@$(PIP_INSTALL) --upgrade 'pip>=25.1'
 	@PYTHONWARNINGS=ignore $(PIP_INSTALL) --group dev
+	@$(BIN)/python $(COMPILE_TESTS)
 	@touch $@
 
 setup: $(VENV)/.ready ## install kvgossip and the development tools into .venv
@@ -58,6 +61,7 @@ test-oldest: ## `make test` on OLDEST_PYTHON, with the lowest declared version o
 	build/oldest/bin/python scripts/lowest_versions.py >build/oldest/requirements.txt
 	build/oldest/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement build/oldest/requirements.txt
 	PYTHONWARNINGS=ignore build/oldest/bin/pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps --editable .
+	build/oldest/bin/python $(COMPILE_TESTS)
 	build/oldest/bin/python -m pytest $(PYTEST_FLAGS) $(QUICK)
 
 test-newest: ## `make test` on NEWEST_PYTHON, with the newest version of each dependency
