@@ -41,7 +41,12 @@ def test_unknown_suite_is_rejected_before_anything_runs(tmp_path: Path, name: st
     assert f"unknown suite '{name}': choose from gate test " in result.stderr
 
 
-def test_a_failing_suite_ends_the_run(tmp_path: Path) -> None:
+def test_a_failing_suite_fails_the_run_but_the_others_still_run(tmp_path: Path) -> None:
+    result, calls = run_ci(tmp_path, "core", "package", failing="test-core")
+    assert (result.returncode, calls) == (3, ["test-core --durations=25", "test-package --durations=25"])
+
+
+def test_a_failing_gate_ends_the_run(tmp_path: Path) -> None:
     result, calls = run_ci(tmp_path, "gate", "core", failing="gate")
     assert (result.returncode, calls) == (3, ["gate --durations=25"])
     assert "gate: FAILED in " in result.stdout
@@ -60,7 +65,7 @@ def test_the_simulations_run_beside_the_later_suites_and_decide_the_result(
 
 
 @pytest.mark.linux
-def test_a_failing_suite_stops_the_simulations(tmp_path: Path) -> None:
+def test_a_failing_gate_stops_the_simulations(tmp_path: Path) -> None:
     os.mkfifo(started := tmp_path / "started")
     os.mkfifo(alive := tmp_path / "alive")
     reader = os.open(alive, os.O_RDONLY | os.O_NONBLOCK)
