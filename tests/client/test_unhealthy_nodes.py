@@ -102,6 +102,19 @@ def test_a_follower_warns_once_and_moves_when_another_node_recovers(connect, pai
     assert caplog.text.count("is unhealthy") == 1
 
 
+def test_an_unhealthy_node_does_not_confirm_that_a_copy_is_current(connect, server, findings):
+    with connect(url_of(server)).follow("none/") as flags:
+        mapping = getattr(flags, "inner", flags)
+        tracker = mapping._tracker
+        findings[server] = STALLED
+        until(lambda: tracker.health.problems)
+        confirmed_at_s, count = mapping._confirmed_at_s, tracker.event_count
+        until(lambda: tracker.event_count > count + 2)
+        assert mapping._confirmed_at_s == confirmed_at_s
+        findings[server] = None
+        until(lambda: mapping._confirmed_at_s > confirmed_at_s)
+
+
 def test_a_command_reads_nothing_from_a_node_that_is_catching_up(pair, findings, capsys):
     first, second = pair
     findings[first] = Finding(HealthProblem.CATCHING_UP, "")

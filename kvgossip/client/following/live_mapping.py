@@ -96,8 +96,8 @@ class LiveMapping(Mapping[str, Any]):
     def age(self) -> float:
         """Seconds since a node last confirmed that this copy is current.
 
-        Heartbeats keep it below about 15 while a node is reachable, and is infinite until the initial keys
-        have arrived.
+        Heartbeats keep it below about 15 while a healthy node is reachable. It is infinite until the initial
+        keys have arrived.
         """
         self._current_values()
         return max(time.monotonic() - self._confirmed_at_s, 0.0)
@@ -122,14 +122,16 @@ class LiveMapping(Mapping[str, Any]):
     # -- watch events
 
     def _apply(self, changes: list[Change]) -> None:
-        """Apply the changes of one event. Even an event without any confirms that the copy is current."""
+        """Apply the changes of one event. Any event from a healthy node confirms that the copy is current."""
         self._last_error = None
         for key, entry in changes:
             self._apply_change(key.removeprefix(self._tracker.prefix), entry)
         self._has_unsaved |= bool(changes) or self._tracker.copy_source != self._saved_source
         if self._tracker.has_initial_keys:
-            self._confirmed_at_s = time.monotonic()
-            if self._confirmed_at_s - self._saved_at_s >= SAVE_INTERVAL_S:
+            now_s = time.monotonic()
+            if not self._tracker.health.problems or self._confirmed_at_s == -inf:
+                self._confirmed_at_s = now_s
+            if now_s - self._saved_at_s >= SAVE_INTERVAL_S:
                 self._save()
 
     def _on_interrupted(self, reconnect_policy: ReconnectPolicy, error: RequestError | None) -> float:
