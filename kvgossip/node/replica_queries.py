@@ -359,6 +359,10 @@ class ReplicaQueries:
         """Return the status of tombstone GC: its backlog, and the members that block it."""
         return self._components.gc_coordinator.status()
 
+    def absent_ms(self, replica: ReplicaId, now: Now) -> int:
+        """Return how long ago an absent member went down or left. The time survives a restart."""
+        return max(now.wall_ms - self._peers.absent_members.gone_since_ms[replica], 0)
+
     @property
     def last_backup_ms(self) -> int | None:
         """The wall time of this node's last successful backup, or None."""

@@ -49,6 +49,7 @@ class ManualReplica:
         announces_arrivals: bool = False,
         wait_for_seeds_ms: int = 0,
         zone: str = "",
+        tags: tuple[tuple[str, str], ...] = (),
         ms: int = 0,
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
@@ -72,6 +73,7 @@ class ManualReplica:
                 tuple(Address(f"{s}:1") for s in seeds),
                 tuning or Tuning(),
                 zone=zone,
+                tags=tags,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
             ),

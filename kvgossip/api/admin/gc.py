@@ -4,7 +4,7 @@ from kvgossip.api.admin.member_json import blocked_peers
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.model.ids import format_id
-from kvgossip.node.gc.coordinator import has_disk_problem
+from kvgossip.node.gc.coordinator import has_disk_problem, is_ephemeral
 from kvgossip.node.interface.status import state_of
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.runtime.node import Node
@@ -18,6 +18,7 @@ def gc_status_json(node: Node) -> dict[str, Json]:
     status = node.replica.gc_status()
     now = node.now()
     wall_ms = node.replica.wall_ms(now)
+    blockage = status.blockage
     blockers: list[Json] = [_blocker_json(node, peer) for peer in status.blocked_by]
     return {
         # These two fields are constant. Clients still read them, because a 0.2.0 node may delay GC.
@@ -30,6 +31,9 @@ def gc_status_json(node: Node) -> dict[str, Json]:
         # True if this node may still hold values whose tombstones the other nodes have collected.
         "is_behind": status.is_behind,
         "held_up_by": blockers,
+        # These two also cover the members that blocked GC before the current ones.
+        "held_up_ms_ago": None if blockage is None else now.monotonic_ms - blockage.since_ms,
+        "ephemeral_failures": 0 if blockage is None else blockage.ephemeral_failure_count,
     }
 
 
@@ -39,5 +43,9 @@ def _blocker_json(node: Node, peer: TrackedMember) -> Json:
         "replica": format_id(peer.member.replica),
         "state": state_of(peer),
         "reason": "disk" if has_disk_problem(peer) and peer.is_live else "not-reached",
+        "is_ephemeral": is_ephemeral(peer),
+        "down_ms_ago": (
+            None if peer.claim.is_present else node.replica.absent_ms(peer.member.replica, node.now())
+        ),
         **({"has_fault_rule": True} if peer.member.peer in blocked_peers(node) else {}),
     }

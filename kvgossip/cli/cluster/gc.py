@@ -13,7 +13,8 @@ GcStatusJson: TypeAlias = dict[str, Any]
 """The response of ``/v1/cluster/retirement``.
 
 ``waiting`` is the number of tombstones, and ``held_up_by`` lists the members that block their removal.
-``oldest_ms_ahead`` is nonzero if even the oldest tombstone has a timestamp in the future.
+``oldest_ms_ahead`` is nonzero if even the oldest tombstone has a timestamp in the future. Older releases
+omit ``held_up_ms_ago`` and ``ephemeral_failures``, and each member's ``is_ephemeral`` and ``down_ms_ago``.
 """
 PATH = "/v1/cluster/retirement"
 
@@ -70,6 +71,16 @@ def describe_gc_status(gc_status: GcStatusJson) -> Iterator[str]:
 def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
     from shlex import quote
 
+    failure_count = gc_status.get("ephemeral_failures", 0)
+    is_succession = failure_count > 1
+    if (held_up_ms := gc_status.get("held_up_ms_ago")) and (gc_status["held_up_by"] or is_succession):
+        yield f"blocked for at least {format_duration(held_up_ms)}"
+    if is_succession:
+        yield (
+            f"ephemeral nodes went down {failure_count:,} times in that period, and nothing is collected"
+            " while any node is down; stop them with SIGTERM or `kvgossip leave` instead of killing them, or"
+            " start no new ones until the tombstones are gone"
+        )
     yield from disk_blocker_advice(gc_status)
     for member in gc_status["held_up_by"]:
         name = member["name"]
@@ -78,10 +89,13 @@ def blocker_advice(gc_status: GcStatusJson) -> Iterator[str]:
         if member.get("has_fault_rule"):
             yield f"waiting for {name}, which this node's fault rules block"
         elif member["state"] == "down":
-            yield (
-                f"waiting for {name}, which is down; only if it will never return, run `kvgossip forget"
-                f" {quote(name)}`"
-            )
+            down_ms = member.get("down_ms_ago")
+            down = "is down" if down_ms is None else f"has been down for {format_duration(down_ms)}"
+            if member.get("is_ephemeral"):
+                remedy = "it is ephemeral, and will be forgotten automatically if most members are up"
+            else:
+                remedy = f"only if it will never return, run `kvgossip forget {quote(name)}`"
+            yield f"waiting for {name}, which {down}; {remedy}"
         elif member["state"] == "alive":
             yield (
                 f"waiting for {name}, which is alive but does not respond to this node; check the network"

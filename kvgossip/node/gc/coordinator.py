@@ -31,7 +31,8 @@ from kvgossip.model.gc.deadline import (
 )
 from kvgossip.model.gc.horizon import HORIZON_NUMBER_MAX, INITIAL_HORIZON, GcHorizon
 from kvgossip.model.health import Reaction, causes
-from kvgossip.model.ids import Address
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import EPHEMERAL_TAG, MemberState
 from kvgossip.node.gc.expiry_sweeper import expiry_grace_ms
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
@@ -56,6 +57,22 @@ NEW_DOT_INTERVALS_MAX = 32
 
 
 @dataclass(frozen=True, slots=True)
+class GcBlockage:
+    """A period in which tombstones wait for members. Only a new horizon or an empty backlog ends it.
+
+    It outlasts the individual members. If ephemeral nodes keep being killed, each is soon forgotten, but GC
+    stays blocked for as long as the next one is down by then. Polls observe it, so both figures are minimums.
+    """
+
+    since_ms: int
+    """The monotonic time of the first poll that found GC blocked."""
+    ephemeral_failure_count: int = 0
+    """How often an ephemeral member has gone down, including those that were down at the start."""
+    ephemeral_down: frozenset[ReplicaId] = frozenset()
+    """The ephemeral members that were down at the latest poll."""
+
+
+@dataclass(frozen=True, slots=True)
 class GcStatus:
     """The backlog of tombstone GC, and the members that block it."""
 
@@ -69,6 +86,11 @@ class GcStatus:
     """True if this node knows of a later horizon, but still lacks some of its writes."""
     blocked_by: tuple[TrackedMember, ...]
     """The members that are down, do not respond to this node, or cannot write to their disk."""
+    blockage: GcBlockage | None
+
+
+def is_ephemeral(peer: TrackedMember) -> bool:
+    return EPHEMERAL_TAG in peer.member.tags
 
 
 def has_disk_problem(peer: TrackedMember) -> bool:
@@ -121,6 +143,7 @@ class GcCoordinator:
         self._stalled_since_ms = now_ms
         self._horizon_number = horizon_state.latest.number
         """The number of the latest known horizon at the previous poll."""
+        self._blockage: GcBlockage | None = None
         self._peers_ahead: list[Address] = []
         """Peers that announced a GC horizon which includes writes that this node is missing."""
         self._now = Now(now_ms, 0)
@@ -156,6 +179,7 @@ class GcCoordinator:
         self._next_poll_ms = now.monotonic_ms + self._interval_ms // POLLS_PER_INTERVAL
         self._advance_hlc_past_tombstones(now)
         self._track_progress(now.monotonic_ms)
+        self._track_blockage(now.monotonic_ms)
         if now.monotonic_ms >= self._next_round_ms and self._should_start_round():
             self._next_round_ms = now.monotonic_ms + self._round_interval_ms
             others = sorted(peer.member.peer for peer in self._table.expected_members())
@@ -194,7 +218,8 @@ class GcCoordinator:
             oldest_ms=self._oldest_tombstone_ms(),
             gc_horizon=self._horizon_state.effective.number,
             is_behind=self._horizon_state.is_behind,
-            blocked_by=tuple(peer for peer in self._table.expected_members() if self._blocks_gc(peer)),
+            blocked_by=self._blockers(),
+            blockage=self._blockage if self._store.tombstone_count else None,
         )
 
     def check_invariants(self) -> None:
@@ -225,13 +250,33 @@ class GcCoordinator:
         if has_advanced:
             self._horizon_number = self._horizon_state.latest.number
             self.agreement.leader.handle_new_horizon()
+            self._blockage = None
         is_stalled = not has_advanced and self._is_round_needed_and_possible()
         if not is_stalled:
             self._stalled_since_ms = now_ms
 
+    def _track_blockage(self, now_ms: int) -> None:
+        if not self._store.tombstone_count:
+            self._blockage = None
+            return
+        blockers = self._blockers()
+        if self._blockage is None and not blockers:
+            return
+        previous = self._blockage or GcBlockage(now_ms)
+        down = frozenset(
+            peer.member.replica
+            for peer in blockers
+            if is_ephemeral(peer) and peer.claim.state is MemberState.DOWN
+        )
+        failure_count = previous.ephemeral_failure_count + len(down - previous.ephemeral_down)
+        self._blockage = GcBlockage(previous.since_ms, failure_count, down)
+
     def _is_round_needed_and_possible(self) -> bool:
         is_needed = self._needs_new_horizon(self._now.wall_ms)
         return is_needed and all(peer.is_live for peer in self._table.expected_members())
+
+    def _blockers(self) -> tuple[TrackedMember, ...]:
+        return tuple(peer for peer in self._table.expected_members() if self._blocks_gc(peer))
 
     def _blocks_gc(self, peer: TrackedMember) -> bool:
         address = peer.member.peer

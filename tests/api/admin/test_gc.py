@@ -59,3 +59,22 @@ def test_cli_explains_tombstone_with_future_timestamp() -> None:
         {**EMPTY_BACKLOG, "waiting": 1, "oldest_ms_ago": 0, "oldest_ms_ahead": 7_200_000}
     )
     assert "the first can be removed in 2 hours, because it was deleted while a clock was ahead" in ahead
+
+
+def test_cli_says_since_when_gc_is_blocked_and_names_a_succession_of_ephemeral_nodes() -> None:
+    blockers = [
+        {**member("n2", "not-reached"), "is_ephemeral": False, "down_ms_ago": 600_000},
+        {**member("e9", "not-reached"), "is_ephemeral": True, "down_ms_ago": 12_000},
+    ]
+    status = {**EMPTY_BACKLOG, "waiting": 3, "oldest_ms_ago": 7_300_000, "held_up_ms_ago": 7_200_000}
+    assert list(describe_gc_status({**status, "held_up_by": blockers, "ephemeral_failures": 360}))[1:] == [
+        "blocked for at least 2 hours",
+        "ephemeral nodes went down 360 times in that period, and nothing is collected while any node is down;"
+        " stop them with SIGTERM or `kvgossip leave` instead of killing them, or start no new ones until the"
+        " tombstones are gone",
+        "waiting for n2, which has been down for 10 minutes; only if it will never return, run `kvgossip"
+        " forget n2`",
+        "waiting for e9, which has been down for 12 seconds; it is ephemeral, and will be forgotten"
+        " automatically if most members are up",
+    ]
+    assert len(list(describe_gc_status(status))) == 1, "the member has returned, and a round is due"
