@@ -20,6 +20,8 @@ class NodeFaults:
     def __init__(self, cluster: Cluster, is_stopped: Callable[[], bool]) -> None:
         self._cluster = cluster
         self._is_stopped = is_stopped
+        self._set_back: list[SimNode] = []
+        """One entry for each running fault that has set a node's clock back by ten years."""
         self.injectors: dict[Fault, Callable[[Random, int], Action | None]] = {
             Fault.CRASH: partial(self._crash, Fault.CRASH),
             Fault.POWER_LOSS: partial(self._crash, Fault.POWER_LOSS),
@@ -115,9 +117,13 @@ class NodeFaults:
     def _may_be_ahead(self, node: SimNode) -> bool:
         """Return False if half of the clocks would be far ahead, which no majority could correct."""
         others = [other for other in self._cluster.nodes if other is not node]
-        ahead_count = sum(other.clock.wall_offset_ms > MINUTE_MS for other in others)
+        ahead_count = sum(self._highest_offset_ms(other) > MINUTE_MS for other in others)
         ahead_with_node = ahead_count + 1
         return 2 * ahead_with_node < len(self._cluster.nodes)
+
+    def _highest_offset_ms(self, node: SimNode) -> int:
+        """Return the clock's offset once the faults that set it back end. They can mask a forward shift."""
+        return node.clock.wall_offset_ms + TEN_YEARS_MS * self._set_back.count(node)
 
     def _set_clock_far(self, rng: Random, duration_us: int) -> Action:
         """Shift a wall clock by ten years, usually forward, until the fault ends.
@@ -134,11 +140,15 @@ class NodeFaults:
         is_ahead = rng.random() < 0.75 and self._may_be_ahead(node)
         error_ms = TEN_YEARS_MS if is_ahead else -TEN_YEARS_MS
         node.clock.wall_offset_ms += error_ms
+        if not is_ahead:
+            self._set_back.append(node)
         self._cluster.check_clocks()
         self._cluster.injected[Fault.CLOCK_FAR] += 1
 
         def restore_clock() -> None:
             node.clock.wall_offset_ms -= error_ms
+            if not is_ahead:
+                self._set_back.remove(node)
             self._cluster.check_clocks()
             heal()
 
