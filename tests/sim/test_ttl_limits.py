@@ -2,6 +2,8 @@
 
 Each exception has two histories that call for different results, but leave a node with identical rows. No
 merge can tell them apart, so only storing more could remove the exception.
+
+The last tests show the same for a write from a fast clock, which outlives a TTL that is set afterward.
 """
 
 from functools import reduce
@@ -10,15 +12,18 @@ import pytest
 
 from kvgossip.model.crdt.expiry import NO_TTL
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Kind, ReplicaId, make_key
-from kvgossip.node.write_path.operations import Increment, Write
-from kvgossip.sim.ttl.cluster import Cluster
-from kvgossip.sim.ttl.node import Node, merge, read, write
-from kvgossip.sim.ttl.search import check
+from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element_key, make_key
+from kvgossip.node.write_path.operations import Increment, Touch, Write
+from kvgossip.sim.ttl.cluster import Cluster, Scenario
+from kvgossip.sim.ttl.node import Node, Rows, merge, read, write
+from kvgossip.sim.ttl.rules import EXPIRY_IS_ON_TIME
+from kvgossip.sim.ttl.search import check, find_violations
 from tests.sim.test_ttl_rules import run_counter
 
 KEY = make_key(Kind.KV, b"n")
 EXPIRES_MS = 1_000
+DAY_MS = 86_400_000
+FIRST_WRITES = {"counter": "INCR", "set": "SADD z", "map": "HINCRBY x"}
 
 
 def healed_total(cluster: Cluster) -> int:
@@ -71,3 +76,37 @@ def test_ttl_of_a_recreated_counter_extends_the_old_value_only_until_a_sweep() -
 
     # Node b cannot tell this from a history in which nobody needs the expired value again.
     assert recreated.members[1] == run_counter("SET EX short", (400, 0), renewed).members[1]
+
+
+def run_after_first_write(data_type: str, history: str, *, ahead_ms: int) -> Cluster:
+    scenario = Scenario(
+        data_type, FIRST_WRITES[data_type], is_partitioned=True, skews_ms=(0, 0), start_ahead_ms=ahead_ms
+    )
+    return reduce(Cluster.after, history.split("; "), Cluster.start(scenario))
+
+
+@pytest.mark.parametrize("data_type", FIRST_WRITES)
+def test_write_from_a_fast_clock_outlives_a_ttl_that_observed_it(data_type: str) -> None:
+    history = "b: EXPIRE short; wait"
+    assert healed_total(run_after_first_write(data_type, history, ahead_ms=0)) == 0
+    cluster = run_after_first_write(data_type, history, ahead_ms=DAY_MS)
+    assert EXPIRY_IS_ON_TIME in {violation.invariant for violation in find_violations(cluster)}
+
+
+@pytest.mark.parametrize("data_type", FIRST_WRITES)
+@pytest.mark.parametrize("history", ["b: DEL", "b: EXPIRE short; wait; b: DEL"])
+def test_delete_removes_a_write_from_a_fast_clock(data_type: str, history: str) -> None:
+    assert healed_total(run_after_first_write(data_type, history, ahead_ms=DAY_MS)) == 0
+
+
+def test_ttl_of_a_set_does_not_record_which_members_it_observed() -> None:
+    """A member that is dated after the expiry must go if the TTL observed it, and otherwise stay."""
+    key = make_collection_key(Kind.SET, b"s")
+    member = Value(b"1")
+    early = write(Node(ReplicaId(1)), Write(make_element_key(key, b"x"), member), 100)
+    late = write(Node(ReplicaId(2)), Write(make_element_key(key, b"y"), member), DAY_MS).rows
+
+    def set_ttl(node: Node) -> Rows:
+        return write(node, Touch(key, EXPIRES_MS), 200).rows
+
+    assert set_ttl(early._replace(rows=merge(early.rows, late))) == merge(set_ttl(early), late)

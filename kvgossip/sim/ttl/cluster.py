@@ -33,6 +33,8 @@ class Scenario(NamedTuple):
     """If False, all nodes converge after every step."""
     skews_ms: tuple[int, ...]
     """How far the wall clock of each node is ahead."""
+    start_ahead_ms: int = 0
+    """How far the clock of node a is wrong while it runs ``start``. It is corrected before the history."""
 
     def steps(self) -> list[str]:
         names = NODE_NAMES[: len(self.skews_ms)]
@@ -67,7 +69,7 @@ class Cluster(NamedTuple):
         members = tuple(Member(Node(ReplicaId(index + 1))) for index in range(len(scenario.skews_ms)))
         cluster = cls(scenario, members, now_ms)
         if scenario.start is not None:
-            cluster = cluster._run_command(0, scenario.start)
+            cluster = cluster._run_command(0, scenario.start, clock_error_ms=scenario.start_ahead_ms)
         return cluster._sync(*range(len(members)))
 
     def after(self, step: str) -> "Cluster":
@@ -90,17 +92,20 @@ class Cluster(NamedTuple):
     def _wall_ms(self, index: int) -> int:
         return self.now_ms + self.scenario.skews_ms[index]
 
-    def _run_command(self, index: int, command: str) -> "Cluster":
+    def _run_command(self, index: int, command: str, *, clock_error_ms: int = 0) -> "Cluster":
         cluster = self
         for request in DATA_TYPES[self.scenario.data_type].commands[command]:
-            cluster = cluster._run_request(index, request)
+            cluster = cluster._run_request(index, request, clock_error_ms)
         return cluster
 
-    def _run_request(self, index: int, request: Request) -> "Cluster":
+    def _run_request(self, index: int, request: Request, clock_error_ms: int) -> "Cluster":
+        """Only the write path sees ``clock_error_ms``. The event, and thus the rules, get the right time."""
         member, wall_ms = self.members[index], self._wall_ms(index)
         event_id = 1 << len(self.events)
         expires_ms = NO_TTL if request.ttl_ms == NO_TTL else wall_ms + request.ttl_ms
-        node = write(member.node, _change_for(request, event_id, expires_ms), wall_ms)
+        node = write(member.node, _change_for(request, event_id, expires_ms), wall_ms + clock_error_ms)
+        if clock_error_ms:
+            node = node._replace(hlc=member.node.hlc)  # a node resets its HLC when its clock is corrected
         found_key = read(member.node.rows, wall_ms).total != 0
         sets_ttl = _sets_ttl(request, node.rows, wall_ms, found_key=found_key)
         if request.action is Action.TOUCH and not sets_ttl and node == member.node:
