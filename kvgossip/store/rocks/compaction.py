@@ -39,7 +39,7 @@ LEVEL_0_TABLES_MAX = 1
 BASE_BYTES_MAX = 16 << 20
 """The target size of the base level, all of which a compaction from level 0 may read."""
 STEPS_MAX = 32
-"""The limit on consecutive steps, because a failing step would otherwise be retried forever."""
+"""The limit on consecutive steps, because concurrent writes may keep adding files."""
 _FILE_BYTES = "rocksdb.live-sst-files-size"
 _NORMAL_OPTIONS = {
     "disable_auto_compactions": "false",
@@ -106,7 +106,7 @@ class Compactor:
                 check()
                 with suppress(Exception):  # ``check`` reports the RocksDB error
                     self._families[family].flush()
-                skipped = self._empty_level_0(family)
+                skipped = self._run_steps(family, CompactionPlanner.next_from_level_0, check)
             if skipped is not None:
                 skipped_sizes.append(skipped.size)
             skipped_sizes += self._push_to_bottom(family, check)
@@ -137,11 +137,8 @@ class Compactor:
             if (column_family.property_int_value("rocksdb.num-files-at-level0") or 0) <= LEVEL_0_TABLES_MAX:
                 continue
             with self.lock:
-                self._empty_level_0(family)
-                for _ in range(STEPS_MAX):
-                    step = self._planner(family).next_from_base(BASE_BYTES_MAX)
-                    if step is None or not self._try_step(family, step):
-                        break
+                self._run_steps(family, CompactionPlanner.next_from_level_0)
+                self._run_steps(family, lambda planner: planner.next_from_base(BASE_BYTES_MAX))
 
     def _push_to_bottom(self, family: Family, check: Callable[[], None]) -> list[int]:
         """Compact the intermediate levels in key order. Return the sizes of the steps that did not fit."""
@@ -157,14 +154,26 @@ class Compactor:
                     skipped_sizes.append(step.size)
             start = step.key + b"\0"  # the next possible key
 
-    def _empty_level_0(self, family: Family) -> CompactionStep | None:
-        """Compact level 0. If a step does not fit in the free space, stop and return that step."""
+    def _run_steps(
+        self,
+        family: Family,
+        choose: Callable[["CompactionPlanner"], CompactionStep | None],
+        check: Callable[[], None] = lambda: None,
+    ) -> CompactionStep | None:
+        """Run the steps that ``choose`` returns. If one does not fit in the free space, return that step.
+
+        A step that is chosen twice in a row has failed. It is not repeated, because RocksDB sleeps for a
+        second after each failure.
+        """
+        previous = None
         for _ in range(STEPS_MAX):
-            step = self._planner(family).next_from_level_0()
-            if step is None:
+            check()
+            step = choose(self._planner(family))
+            if step is None or step == previous:
                 break
             if not self._try_step(family, step):
                 return step
+            previous = step
         return None
 
     def _try_step(self, family: Family, step: CompactionStep) -> bool:

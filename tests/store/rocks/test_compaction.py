@@ -188,3 +188,20 @@ def test_base_level_is_kept_small() -> None:
     assert step is not None
     assert step.key == b"d"
     assert planner_of((6, "a", "z", 90), base_level=6).next_from_base(0) is None
+
+
+@pytest.mark.parametrize("is_manual", [True, False])
+def test_a_failed_step_is_not_repeated(is_manual: bool, tmp_path: Path) -> None:
+    attempts: list[bytes] = []
+    failing = SimpleNamespace(
+        flush=lambda: None,
+        compact_range=lambda first, *_: attempts.append(first),
+        property_int_value=lambda _: 2,
+    )
+    compactor = compaction.Compactor(tmp_path, dict.fromkeys(Family, failing), is_low_space=True)
+    compactor._planner = lambda _: CompactionPlanner([SstFile(0, b"a", b"z", 1)], base_level=6)
+    if is_manual:
+        compactor.run(lambda: None)
+    else:
+        compactor.compact_upper_levels()
+    assert len(attempts) == len(Family)
