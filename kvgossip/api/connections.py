@@ -53,6 +53,7 @@ class Connections:
         node.accounts.on_required(self.abort)  # all open connections are anonymous
 
     def __call__(self) -> Connection:
+        self.node.activities.check_descriptors()  # this connection may have taken the last one
         return Connection(self)
 
     @property

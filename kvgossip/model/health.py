@@ -42,6 +42,8 @@ class HealthProblem(StrEnum):
     REPLICATION_STALLED = "replication-stalled"
     FAULT_RULES = "fault-rules"
     """The node drops the frames of some peers, as an operator has requested (``/v1/faults``)."""
+    ACTIVITY_FAILING = "activity-failing"
+    """Background work, such as logging or accepting connections, fails and is being retried."""
     LOOP_STALLED = "loop-stalled"
     CLOCK_WRONG = "clock-wrong"
 
@@ -99,6 +101,7 @@ REACTIONS: Mapping[str, Reaction] = {
     HealthProblem.FAULT_RULES: Reaction.WARNS,
     HealthProblem.ISOLATED: Reaction.WARNS,
     HealthProblem.REPLICATION_STALLED: Reaction.FAILS_STATUS,
+    HealthProblem.ACTIVITY_FAILING: Reaction.WARNS,
     HealthProblem.LOOP_STALLED: Reaction.GOSSIPED,
     HealthProblem.CLOCK_WRONG: Reaction.GOSSIPED,
 }
@@ -122,6 +125,7 @@ DESCRIPTIONS: Mapping[str, str] = {
     " DELETE /v1/faults removes",
     HealthProblem.ISOLATED: "reaches no other member, so it may lack their latest writes",
     HealthProblem.REPLICATION_STALLED: "makes no progress in replicating from a reachable peer",
+    HealthProblem.ACTIVITY_FAILING: "keeps retrying background work that fails",
     HealthProblem.LOOP_STALLED: "has recently been too busy to respond in time",
     HealthProblem.CLOCK_WRONG: "has a wrong clock",
 }

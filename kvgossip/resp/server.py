@@ -92,6 +92,7 @@ class RedisConnections:
         node.accounts.on_required(self._abort_connections)  # all open connections are anonymous
 
     def __call__(self) -> RedisConnection:
+        self.server.service.node.activities.check_descriptors()  # this connection may have taken the last one
         return RedisConnection(self)
 
     @property
@@ -203,7 +204,14 @@ class RedisConnections:
         )
 
     def _sweep(self) -> None:
-        self._timer, now_s = None, monotonic()
+        self._timer = None
+        try:
+            self._close_overdue(monotonic())
+        finally:
+            if self._activity:
+                self._schedule_sweep()
+
+    def _close_overdue(self, now_s: float) -> None:
         self.divert_sentinel_clients()
         for connection, activity in list(self._activity.items()):
             if not connection.is_lingering:
@@ -213,8 +221,6 @@ class RedisConnections:
         overdue = self.memory.find_overdue()
         if overdue is not None and not overdue.is_busy:
             self._close_for_memory(overdue, "this one kept the others waiting; send large commands promptly")
-        if self._activity:
-            self._schedule_sweep()
 
     def _check_timeouts(self, connection: RedisConnection, activity: _Activity, now_s: float) -> None:
         client = connection.client

@@ -10,7 +10,7 @@ In reading order: ``node`` is the public ``Node``, which starts, connects and st
 configured by ``settings``, and ``startup`` opens its ports and its store. ``engine`` drives the replica.
 Writes reach it through ``client_writes`` and ``write_batcher``, and commits go to ``disk``. ``peering``
 connects the engine to the ``transport``, with the help of ``addresses``. ``graceful_leave`` is the shutdown.
-``health`` computes the verdict that all front ends read.
+``health`` computes the verdict that all front ends read, and ``activities`` supervises the background tasks.
 
 The other modules are independent services of the node, such as ``read_cache``, ``pubsub``, ``backup``, and
 the streams of ``watch_feed`` and ``member_feed``, which share a ``stream_budget``.

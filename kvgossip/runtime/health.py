@@ -41,6 +41,9 @@ def _find_service_problems(node: Node) -> Iterator[Finding]:
     yield from (_finding(problem) for problem in _ANNOUNCED if problem in replica.troubles)
     if node.accounts.mode is AccountMode.SUSPENDED:
         yield _finding(HealthProblem.ACCOUNTS_SUSPENDED, node.accounts.problem)
+    if activities := node.failing_activities():
+        detail = f"{DESCRIPTIONS[HealthProblem.ACTIVITY_FAILING]}: {', '.join(activities)}"
+        yield Finding(HealthProblem.ACTIVITY_FAILING, detail)
     if correction_ms := replica.clock_correction_ms:
         detail = f"has a wrong clock, and corrects it by {correction_ms:+} ms to match its peers"
         yield Finding(HealthProblem.CLOCK_WRONG, detail)

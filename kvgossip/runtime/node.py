@@ -9,6 +9,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from random import SystemRandom
 
 from kvgossip.model.cluster_identity import ClusterSecret
@@ -20,6 +21,7 @@ from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.accounts import NodeAccounts
+from kvgossip.runtime.activities import Activities, Activity
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import SeedResolver, SeedStatus
@@ -126,6 +128,7 @@ class Node(ClientWrites):
         """The origins allowed by CORS. With ``--allow-faults``, they include all members' APIs."""
         self._owns_log = log is None
         self._log = log or Log(node=settings.node, cluster=settings.cluster)
+        self.activities = Activities(self._log.write)
         self.accounts = NodeAccounts(settings, self._log_fields)
         self.accounts.on_required(self._require_accounts)
         self.guard = self.accounts.authenticator if self.accounts.is_required else None
@@ -142,13 +145,12 @@ class Node(ClientWrites):
         self.read_cache = ReadCache(sizes.read_cache_bytes)
         self.pauses = PauseDetector()
         self.abandoned_writes = AbandonedWrites(self.pauses)
-        self._watchdog = Watchdog(self._log.write, self.measures.loop_lag, on_heartbeat=self.pauses.observe)
+        self._watchdog = Watchdog(self._log.write, self.measures.loop_lag, on_heartbeat=self._on_heartbeat)
         self.resource_meter = ResourceMeter(settings.data_dir, lambda: self._watchdog.stall_count)
         self._resolver = DnsResolver()
         self._seeds = SeedResolver(settings.seeds, self._resolver, self._log.write)
         self._seeds.requires_all_seeds = bool(settings.wait_for_seeds)
         self._join_tracker = JoinTracker(self._seeds, self.member_feed)
-        self._tasks: list[asyncio.Task[None]] = []
         self._drain_task: asyncio.Task[None] | None = None
         self.stops_when_asked = asked_to_stop is not None
         """False if ``ask_to_stop`` has no effect, as in an embedded node."""
@@ -273,6 +275,13 @@ class Node(ClientWrites):
             "certificate": any(tls.has_reload_failed for tls in self._reloadable_tls()),
         }
 
+    def failing_activities(self) -> list[Activity]:
+        # These two log their failures themselves.
+        others = {Activity.LOG: self._log.is_failing, Activity.COMPACTION: self.compactor.is_failing}
+        return sorted(
+            {*self.activities.failing, *(name for name, is_failing in others.items() if is_failing)}
+        )
+
     def seeds(self) -> list[SeedStatus]:
         return self._join_tracker.statuses()
 
@@ -325,15 +334,20 @@ class Node(ClientWrites):
         self._log_security_warnings()
         self.pauses.start()
         self._watchdog.start()
-        self._tasks.append(asyncio.create_task(self._sample_replication_lag()))
+        self.activities.start(Activity.LAG, self._sample_replication_lag)
         await self._network.transport.start(sock)
         seed_interval_s = self.settings.tuning.seed_interval_ms / 1_000
-        publishing = publish_seeds(
-            self._seeds, self._network.transport, engine, self.replica, interval_s=seed_interval_s
+        publish = partial(
+            publish_seeds,
+            self._seeds,
+            self._network.transport,
+            engine,
+            self.replica,
+            interval_s=seed_interval_s,
         )
-        self._tasks.append(asyncio.create_task(publishing))
+        self.activities.start(Activity.SEEDS, publish)
         if self._trace is not None:
-            self._tasks.append(asyncio.create_task(self._trace.flush_periodically()))
+            self.activities.start(Activity.TRACE, self._trace.flush_periodically)
         await engine.start()
         self._start_maintenance(engine)
         if self.laboratory is not None:
@@ -354,7 +368,7 @@ class Node(ClientWrites):
         with ExitStack() as cleanup:
             sock = peer_socket or listen_for_peers(self.settings)
             cleanup.callback(sock.close)
-            self._trace = open_trace(self.settings)
+            self._trace = open_trace(self.settings, self.activities)
             if self._trace is not None:
                 cleanup.callback(self._trace.close)
             self._store, self.secret = await asyncio.to_thread(
@@ -432,13 +446,15 @@ class Node(ClientWrites):
         return engine
 
     def _start_maintenance(self, engine: Engine) -> None:
-        self._tasks.append(asyncio.create_task(self._report_resource_usage(engine)))
-        self._tasks.append(asyncio.create_task(self.compactor.run()))
-        self._tasks.append(asyncio.create_task(self.accounts.run()))
+        start = self.activities.start
+        start(Activity.RESOURCES, partial(self._report_resource_usage, engine))
+        start(Activity.COMPACTION, self.compactor.run)
+        start(Activity.ACCOUNTS, self.accounts.run)
         if self.settings.accounts is not None:
-            self._tasks.append(asyncio.create_task(self.accounts.authenticator.reload_on_change()))
+            start(Activity.ACCOUNTS_FILE, self.accounts.authenticator.reload_on_change)
         for tls in self._reloadable_tls():
-            self._tasks.append(asyncio.create_task(tls.reload_on_change()))
+            activity = Activity.CLIENT_CERTIFICATE if tls is self.client_tls else Activity.PEER_CERTIFICATE
+            start(activity, tls.reload_on_change)
 
     async def drain(self) -> None:
         """Stop accepting writes, finish pending ones, hand off data and announce the leave.
@@ -478,9 +494,7 @@ class Node(ClientWrites):
         """Drain the node if necessary, and close everything. Returns within ten seconds."""
         engine = self._require_engine()
         await self.drain()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, self._network.advertiser.stop(), return_exceptions=True)
+        await asyncio.gather(self.activities.stop(), self._network.advertiser.stop(), return_exceptions=True)
         self._watchdog.stop()
         self.pauses.stop()
         self.pubsub.close()
@@ -498,6 +512,11 @@ class Node(ClientWrites):
             self._log.close()
 
     # -- background work and logging
+
+    def _on_heartbeat(self) -> None:
+        self.pauses.observe()
+        if self.activities.check_descriptors():
+            self.activities.report_success(Activity.ACCEPTING)
 
     def _require_accounts(self) -> None:
         self.guard = self.accounts.authenticator
@@ -518,6 +537,10 @@ class Node(ClientWrites):
         while True:
             engine.disk_changed.clear()
             await self.resource_meter.measure_disk()
+            if (reason := self.resource_meter.disk_error) is None:
+                self.activities.report_success(Activity.DISK_SPACE)
+            else:
+                self.activities.report_failure(Activity.DISK_SPACE, reason)
             engine.handle_vitals(self.resource_meter.read())
             with suppress(TimeoutError):
                 await asyncio.wait_for(

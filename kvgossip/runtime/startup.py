@@ -15,6 +15,7 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.replica import Replica
+from kvgossip.runtime.activities import Activities
 from kvgossip.runtime.addresses.endpoint import LOOPBACK_ONLY, Endpoint
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
@@ -117,11 +118,11 @@ def warn_if_moved(settings: Settings, replica: Replica, log: Log) -> None:
         log.write(Event("directory-moved", {"reason": reason}))
 
 
-def open_trace(settings: Settings) -> VisibilityTrace | None:
+def open_trace(settings: Settings, activities: Activities) -> VisibilityTrace | None:
     """Open the ``--trace`` file, or return None if none is configured. Raises ``SettingsError``."""
     path = settings.trace
     try:
-        return VisibilityTrace(path) if path is not None else None
+        return VisibilityTrace(path, activities) if path is not None else None
     except OSError as error:
         raise SettingsError(f"trace {path} cannot be written: {error.strerror}") from None
 

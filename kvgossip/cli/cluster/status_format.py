@@ -34,6 +34,7 @@ CANNOT_SERVE = "cannot serve: "
 
 HEALTH_PROBLEM_TEXTS: dict[str, str] = {
     HealthProblem.ACCOUNTS_SUSPENDED: "its accounts are suspended",
+    HealthProblem.ACTIVITY_FAILING: "background work is failing",
     HealthProblem.CATCHING_UP: "it is catching up",
     HealthProblem.CLOCK_WRONG: "its clock is wrong",
     HealthProblem.FAULT_RULES: "it has fault rules",

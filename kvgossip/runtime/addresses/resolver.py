@@ -75,6 +75,8 @@ class DnsResolver:
                 result = _resolve(host)
             except (OSError, UnicodeError) as error:
                 result = LookupFailedError(f"{host}: {dns_failure_reason(error)}")
+            except Exception as error:  # an unfinished lookup would block all later ones of this host
+                result = LookupFailedError(f"{host}: {error!r}")
             with suppress(RuntimeError):  # the loop is closed, so no caller is waiting
                 loop.call_soon_threadsafe(self._finish_lookup, host, lookup, result)
 

@@ -23,6 +23,8 @@ from kvgossip.store.rocks.store import RocksStore
 POLL_INTERVAL_S = 2.0
 RETRY_S = 60.0
 RETRY_S_MAX = 24 * 3_600.0
+FAILURES_TOLERATED = 2
+"""More consecutive failures than this are a health problem."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class Compactor:
         self._requested = asyncio.Event()
         self._started_count = 0
         self._completed_count = 0
+        self._last_completed_number = 0
         self._freed_bytes = 0
         self._retry_s = RETRY_S
         self._retry_at_s = 0.0
@@ -56,6 +59,10 @@ class Compactor:
     def garbage_bytes(self) -> int:
         """An estimate of the bytes that a compaction would free."""
         return 0 if self._store is None else self._store.garbage_bytes
+
+    @property
+    def is_failing(self) -> bool:
+        return self._started_count - self.is_running - self._last_completed_number > FAILURES_TOLERATED
 
     def counters(self) -> dict[str, int]:
         return {"compactions": self._completed_count, "compaction_freed_bytes": self._freed_bytes}
@@ -97,6 +104,7 @@ class Compactor:
         duration_s = time.monotonic() - started_s
         self.last = CompactionResult(self._started_count, duration_s, freed_bytes, disk_bytes)
         self._completed_count += 1
+        self._last_completed_number = self._started_count
         self._freed_bytes += freed_bytes
         self._retry_s = RETRY_S
         duration_ms = round(duration_s * 1_000)

@@ -70,7 +70,7 @@ class InvitationServer:
         ):
             return None
         body = await request.read()
-        with suppress(OSError, ValueError):
+        try:
             issued = await asyncio.to_thread(self._store.find, id_)
             proof = bytes.fromhex(request.headers.get(PROOF_HEADER, ""))
             if issued is not None and mac_is_valid(issued.key, request_mac_input(id_, body), proof):
@@ -86,6 +86,14 @@ class InvitationServer:
                     content_type="application/json",
                     headers={PROOF_HEADER: mac(issued.key, response_mac_input(proof, response_body)).hex()},
                 )
+        except OSError as error:
+            reason = f"this node cannot access its invitations: {error}"
+            self._report(
+                "invitation-refused",
+                {"id": id_, "from": normalize_ip(request.remote or ""), "reason": reason},
+            )
+        except ValueError:
+            pass  # a malformed request
         return None
 
     async def _reply(

@@ -3,24 +3,31 @@
 A background thread writes the lines, so that a blocked stderr cannot stall the node. The queue is bounded.
 Each event name is rate-limited to a burst of ``BURST`` lines and then one per second, so that a hostile peer
 cannot fill the disk. The next line of that event reports the suppressed count as ``left_out``.
+
+A line that cannot be written, as on a full disk, is retried while later lines wait in the queue. Only lines
+that overflow the queue are lost. Once the queue is empty again, ``log-resumed`` counts them by event name.
 """
 
 import json
 import logging
 import sys
+import threading
+from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum
 from queue import Full, Queue
-from threading import Thread
 from time import monotonic
 from typing import TextIO
 
 from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.telemetry.line_writer import LineWriter
 
 QUEUED_LINES_MAX = 1_000
 BURST = 200
 CLOSE_TIMEOUT_S = 1.0
+RETRY_S = 0.5
 
 
 class Level(Enum):
@@ -31,6 +38,7 @@ class Level(Enum):
 
 _EVENTS_BY_LEVEL = {
     Level.ERROR: (
+        "activity-failed",
         "certificate-ended",
         "cluster-not-joined",
         "commit-failed",
@@ -64,6 +72,7 @@ _EVENTS_BY_LEVEL = {
         "frame-refused",
         "guesses-slowed",
         "invitation-refused",
+        "log-resumed",
         "loopback-advertised",
         "member-down",
         "member-outdated",
@@ -93,6 +102,7 @@ _EVENTS_BY_LEVEL = {
         "account-edited",
         "accounts-changed",
         "accounts-waiting",
+        "activity-resumed",
         "backup-taken",
         "catch-up-ended",
         "catching-up",
@@ -158,14 +168,22 @@ class Log:
 
     def __init__(self, *, node: str, cluster: str | None, stream: TextIO | None = None) -> None:
         """``cluster`` may be None until ``name_cluster`` is called."""
-        self._stream = stream or sys.stderr
-        self._is_text = self._stream.isatty()
+        stream = stream or sys.stderr
+        self._writer = LineWriter(stream)
+        self._is_text = stream.isatty()
+        self.is_failing = False
+        """True while lines cannot be written."""
+        self._unreported_error = ""
+        self._lost: Counter[str] = Counter()
+        """The lost lines by event name, until ``log-resumed`` reports them."""
+        self._lost_lock = threading.Lock()
+        self._is_closing = threading.Event()
         self._context = {"node": node}
         if cluster is not None:
             self.name_cluster(cluster)
         self._rate_limits: dict[str, _RateLimit] = {}
-        self._lines: Queue[tuple[Level, str] | None] = Queue(QUEUED_LINES_MAX)
-        self._thread = Thread(target=self._run, name="log", daemon=True)
+        self._lines: Queue[tuple[str, Level, str] | None] = Queue(QUEUED_LINES_MAX)
+        self._thread = threading.Thread(target=self._run, name="log", daemon=True)
         self._thread.start()
 
     def name_cluster(self, cluster: str) -> None:
@@ -179,23 +197,16 @@ class Log:
             {**event.fields, "left_out": suppressed} if suppressed else event.fields
         )
         level = level or self._level(event.name, event.fields)
-        now = datetime.now(UTC)
-        line = (
-            self._format_text(now, level, event.name, fields)
-            if self._is_text
-            else self._format_json(now, level, event, fields)
-        )
         try:
-            self._lines.put_nowait((level, line))
+            self._lines.put_nowait((event.name, level, self._format(level, event, fields)))
         except Full:
-            self._rate_limits[event.name].suppressed += suppressed + 1
+            self._count_lost(Counter({event.name: suppressed + 1}))
 
     def close(self) -> None:
         """Flush the queued lines, waiting at most ``CLOSE_TIMEOUT_S``."""
-        try:
+        self._is_closing.set()
+        with suppress(Full):  # the thread then ends when it has emptied the queue
             self._lines.put_nowait(None)
-        except Full:
-            return  # the stream is blocked
         self._thread.join(CLOSE_TIMEOUT_S)
 
     def _admit(self, name: str) -> int | None:
@@ -210,6 +221,12 @@ class Log:
         limit.tokens -= 1
         suppressed, limit.suppressed = limit.suppressed, 0
         return suppressed
+
+    def _format(self, level: Level, event: Event, fields: dict[str, str | int]) -> str:
+        now = datetime.now(UTC)
+        if self._is_text:
+            return self._format_text(now, level, event.name, fields)
+        return self._format_json(now, level, event, fields)
 
     def _format_json(self, now: datetime, level: Level, event: Event, fields: dict[str, str | int]) -> str:
         ts = now.isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -231,15 +248,57 @@ class Log:
 
     def _emit(self, level: Level, line: str) -> None:
         """Deliver one line. Called on the log's thread, so it may block."""
-        self._stream.write(line + "\n")
-        self._stream.flush()
+        self._writer.write(line)
 
     def _run(self) -> None:
         while (queued := self._lines.get()) is not None:
+            name, level, line = queued
+            if not self._deliver(level, line):
+                self._count_lost(Counter([name]))
+                if self._is_closing.is_set():
+                    return
+            elif self._lines.empty():
+                self._report_outage()
+            if self._is_closing.is_set() and self._lines.empty():
+                break
+        self._report_outage()
+
+    def _deliver(self, level: Level, line: str) -> bool:
+        """Emit a line, retrying I/O errors until the log closes. Return False if the line is lost."""
+        while True:
+            is_last_attempt = self._is_closing.is_set()
             try:
-                self._emit(*queued)
-            except (OSError, ValueError):  # stderr is closed
-                return
+                self._emit(level, line)
+            except Exception as error:
+                self.is_failing, self._unreported_error = True, str(error) or repr(error)
+                # Any other error, such as that of an application's log handler, may be due to this line.
+                if is_last_attempt or not isinstance(error, OSError):
+                    return False
+                self._is_closing.wait(RETRY_S)
+            else:
+                self.is_failing = False
+                return True
+
+    def _count_lost(self, lines: Counter[str]) -> None:
+        with self._lost_lock:
+            self._lost.update(lines)
+
+    def _report_outage(self) -> None:
+        if not self._lost and not self._unreported_error:
+            return
+        with self._lost_lock:
+            lost, self._lost = self._lost, Counter()
+        fields: dict[str, str | int] = {
+            "reason": self._unreported_error or "the log was not read fast enough",
+            "lost_lines": lost.total(),
+            "lost_events": ", ".join(f"{name}: {count}" for name, count in sorted(lost.items())),
+        }
+        event = Event("log-resumed", fields)
+        level = level_of(event.name)
+        if self._deliver(level, self._format(level, event, fields)):
+            self._unreported_error = ""
+        else:
+            self._count_lost(lost)
 
 
 class LogHandler(logging.Handler):

@@ -11,10 +11,14 @@ from time import monotonic_ns
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.interface.effects import Arrived, Event, MemberEvent, Notify, Replicated, Visible
 from kvgossip.node.interface.results import Rejected, Result, WriteOutcomes, Written
+from kvgossip.runtime.activities import Activities, Activity
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 
 _FLUSH_S = 1.0
+_FLUSH_BYTES = 1 << 16
+TRACE_BUFFER_BYTES_MAX = 1 << 20
+"""While the trace cannot be written, lines are dropped once this much is waiting."""
 
 
 class ReplicaReporter:
@@ -88,19 +92,41 @@ class VisibilityTrace:
     of several nodes there can be compared. The file is buffered and append-only.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, activities: Activities) -> None:
         """Raises ``OSError``."""
-        self._file = path.open("a", buffering=1 << 16, encoding="ascii")
+        self._file = path.open("ab", buffering=0)
+        self._activities = activities
+        self._unwritten = bytearray()
+        self._lost_count = 0
+        self._is_failing = False
 
     def record_visible(self, dots: Iterable[Dot]) -> None:
         suffix = f" {monotonic_ns()}\n"
-        self._file.write("".join([str(dot) + suffix for dot in dots]))
+        lines = [str(dot) + suffix for dot in dots]
+        if len(self._unwritten) >= TRACE_BUFFER_BYTES_MAX:
+            self._lost_count += len(lines)
+            return
+        self._unwritten += "".join(lines).encode("ascii")
+        if len(self._unwritten) >= _FLUSH_BYTES and not self._is_failing:
+            self._flush()
 
     async def flush_periodically(self) -> None:
         while True:
             await asyncio.sleep(_FLUSH_S)
-            with suppress(OSError):
-                self._file.flush()
+            self._flush()
 
     def close(self) -> None:
-        self._file.close()
+        self._flush()
+        with suppress(OSError):  # the node must stop all the same
+            self._file.close()
+
+    def _flush(self) -> None:
+        try:
+            while self._unwritten:
+                del self._unwritten[: self._file.write(self._unwritten)]
+        except OSError as error:
+            self._is_failing = True
+            self._activities.report_failure(Activity.TRACE, str(error))
+        else:
+            self._activities.report_success(Activity.TRACE, lost_lines=self._lost_count)
+            self._is_failing, self._lost_count = False, 0

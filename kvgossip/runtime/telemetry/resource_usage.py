@@ -31,6 +31,9 @@ class ResourceMeter:
         self.is_stopping = False
         self.disk_free_bytes: int | None = None
         """The latest result of ``measure_disk``. None without a data directory, or if it failed."""
+        self.disk_error: str | None = None
+        """Why the latest measurement failed, or None."""
+        self._memory_bytes = 0
         self._disk_measurement: asyncio.Future[None] | None = None
         self._data_dir = data_dir
         self._count_stalls = count_stalls
@@ -50,9 +53,9 @@ class ResourceMeter:
 
     def _measure_disk(self, data_dir: Path) -> None:
         try:
-            self.disk_free_bytes = free_bytes(data_dir)
-        except OSError:
-            self.disk_free_bytes = None
+            self.disk_free_bytes, self.disk_error = free_bytes(data_dir), None
+        except OSError as error:
+            self.disk_free_bytes, self.disk_error = None, str(error)
 
     def read(self) -> Vitals:
         """Take a sample. A stall is reported for ``STALL_REPORTED_S``, even after the loop recovers."""
@@ -62,9 +65,9 @@ class ResourceMeter:
         if stalls > self._stalls_seen:
             self._stalls_seen, self._stalled_s = stalls, now_s
         has_stalled = now_s - self._stalled_s < STALL_REPORTED_S
-        memory_bytes, disk_free_bytes = 0, self.disk_free_bytes
-        with suppress(OSError):  # only Linux reports it
-            memory_bytes = resident_bytes()
+        disk_free_bytes = self.disk_free_bytes
+        with suppress(OSError):  # only Linux reports it; without a free descriptor, the last value stands
+            self._memory_bytes = resident_bytes()
         # Below this much free space, the node accepts deletes but no new values.
         is_full = disk_free_bytes is not None and disk_free_bytes < VALUES_BYTES_MIN
         conditions = (
@@ -74,7 +77,7 @@ class ResourceMeter:
         )
         return Vitals(
             cpu_permille=max(round(cpu_fraction * 1_000), 0),
-            memory_bytes=memory_bytes,
+            memory_bytes=self._memory_bytes,
             disk_free_bytes=disk_free_bytes or 0,
             health_problems=tuple(problem for problem, applies in conditions if applies),
         )

@@ -106,7 +106,12 @@ class Watchdog:
 
     def _stack(self) -> str:
         frame = sys._current_frames().get(self._loop_thread_id)
-        return "".join(traceback.format_stack(frame, STACK_LINES_MAX)) if frame is not None else "unknown"
+        if frame is None:
+            return "unknown"
+        try:
+            return "".join(traceback.format_stack(frame, STACK_LINES_MAX))
+        except Exception as error:  # it reads source files, and may import modules
+            return f"unknown: {error!r}"
 
 
 class LoopLag:

@@ -57,6 +57,7 @@ class Authenticator:
         self._report = report
         self._sleep = sleep
         self._resolve = resolve
+        self._is_reload_due = False
         self._watched = WatchedFiles([] if path is None else [path])
         self.file: Accounts = {} if path is None else read_accounts(path)
         self.on_reload: Callable[[Sequence[str]], None] = lambda names: None
@@ -144,18 +145,16 @@ class Authenticator:
         return fields
 
     async def reload_on_change(self) -> None:
-        """Runs until canceled."""
+        """Runs until canceled. If it raises, the next call repeats the interrupted reload."""
         is_debouncing = False
         while True:
             await self._sleep(DEBOUNCE_S if is_debouncing else POLL_INTERVAL_S)
-            if self._watched.have_changed():
-                is_debouncing = True
-            elif is_debouncing or isinstance(self._reload_error, AccountsUnreadableError):
-                is_debouncing = False
-                try:
-                    await self._reload()
-                except Exception:  # keep polling after a bug, or permissions could not be revoked
-                    _log.exception("the accounts could not be reloaded")
+            is_debouncing = self._watched.have_changed()
+            if is_debouncing:
+                self._is_reload_due = True
+            elif self._is_reload_due:
+                await self._reload()
+                self._is_reload_due = isinstance(self._reload_error, AccountsUnreadableError)
 
     async def _reload(self) -> None:
         assert self._path is not None

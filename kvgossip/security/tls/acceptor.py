@@ -14,6 +14,7 @@ Source: RFC 8446, section 5.1 (record types).
 
 import asyncio
 import errno
+import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -24,9 +25,21 @@ TLS_FIRST_BYTE = b"\x16"
 REJECTION_LINGER_S = 1.0
 """How long input from a rejected client is read and discarded after the error response."""
 ACCEPT_BACKOFF_S = 1.0
-"""How long accepting pauses when the process runs out of file descriptors or memory."""
+"""How long accepting pauses after an error, such as a lack of file descriptors or memory."""
 _ACCEPT_BATCH_MAX = 128
-_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_CONNECTION_ERRORS = (
+    errno.ECONNABORTED,
+    errno.ECONNRESET,
+    errno.EHOSTDOWN,
+    errno.EHOSTUNREACH,
+    errno.ENETDOWN,
+    errno.ENETUNREACH,
+    errno.ENOPROTOOPT,
+    errno.EOPNOTSUPP,
+    errno.EPROTO,
+)
+"""The errors that concern only the connection being accepted (accept(2))."""
+_log = logging.getLogger(__name__)
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 
@@ -63,6 +76,7 @@ class TlsAcceptor:
         self._handshake_lock = asyncio.Lock()
         """Held for one loop iteration before each handshake starts."""
         self._backoff_timer: asyncio.TimerHandle | None = None
+        self._is_failing = False
         self.failed_count = 0
         """The number of connections whose setup failed or was canceled."""
         listen_socket.setblocking(False)
@@ -97,12 +111,22 @@ class TlsAcceptor:
         for _ in range(_ACCEPT_BATCH_MAX):
             try:
                 sock, _ = self._listen_socket.accept()
+            except BlockingIOError:
+                self._is_failing = False
+                return
             except OSError as error:
-                if error.errno in _EXHAUSTED:
-                    self._loop.remove_reader(self._listen_socket)
-                    self._backoff_timer = self._loop.call_later(ACCEPT_BACKOFF_S, self._resume_accepting)
+                if error.errno not in _CONNECTION_ERRORS:
+                    self._pause_accepting(error)
                 return
             self.admit(sock)
+
+    def _pause_accepting(self, error: OSError) -> None:
+        self._loop.remove_reader(self._listen_socket)
+        self._backoff_timer = self._loop.call_later(ACCEPT_BACKOFF_S, self._resume_accepting)
+        if not self._is_failing:
+            self._is_failing = True
+            port = self._listen_socket.getsockname()[1]
+            _log.error("port %s cannot accept connections, so clients wait while it retries: %s", port, error)
 
     def _resume_accepting(self) -> None:
         self._backoff_timer = None

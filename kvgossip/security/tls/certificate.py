@@ -37,6 +37,10 @@ class CertificateError(LocalError):
     """A certificate or key cannot be used. The message gives the file, the cause and the fix."""
 
 
+class CertificateUnreadableError(CertificateError):
+    """A file exists but cannot be read, which may pass without any change to the file."""
+
+
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
     """The paths of a certificate's files, and the setting names to cite in error messages."""
@@ -175,11 +179,11 @@ def _read(setting: str, path: Path) -> bytes:
         with path.open("rb") as file:
             text = file.read(FILE_BYTES_MAX + 1)
     except PermissionError as error:
-        raise CertificateError(
+        raise CertificateUnreadableError(
             f"{setting} {path} cannot be read: {error.strerror}; let the user that runs this node read it"
         ) from None
     except OSError as error:
-        raise CertificateError(f"{setting} {path} cannot be read: {error.strerror}") from None
+        raise _error_type(error)(f"{setting} {path} cannot be read: {error.strerror}") from None
     if len(text) > FILE_BYTES_MAX:
         raise CertificateError(
             f"{setting} {path} has more than {FILE_BYTES_MAX:,} bytes: is it a certificate?"
@@ -214,9 +218,14 @@ def _load_pair(context: ssl.SSLContext, files: CertificateFiles) -> None:
                 f"{setting} {key_path} is not the private key of {files.cert_setting} {files.cert}: use a"
                 " matching certificate and key"
             ) from None
-        raise CertificateError(
+        raise _error_type(error)(
             f"{files.cert_setting} {files.cert} cannot be used with its key: {_describe_ssl_error(error)}"
         ) from None
+
+
+def _error_type(cause: Exception) -> type[CertificateError]:
+    may_pass = isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError | FileNotFoundError)
+    return CertificateUnreadableError if may_pass else CertificateError
 
 
 def _openssl_path(setting: str, path: Path) -> AbstractContextManager[Path | str]:

@@ -1,7 +1,7 @@
 """The TLS configuration of a port, with certificate reloading.
 
 Each connection uses the certificate that is current when it opens. If changed files are invalid, the last
-good certificate stays active and the error is logged.
+good certificate stays active and the error is logged. Files that could not be read are tried again.
 """
 
 import asyncio
@@ -10,7 +10,12 @@ import time
 
 from kvgossip.security.auth.authenticator import ReportEvent
 from kvgossip.security.files import WatchedFiles
-from kvgossip.security.tls.certificate import Certificate, CertificateError, CertificateFiles
+from kvgossip.security.tls.certificate import (
+    Certificate,
+    CertificateError,
+    CertificateFiles,
+    CertificateUnreadableError,
+)
 
 POLL_INTERVAL_S = 2.0
 WARN_DAYS = 14
@@ -59,6 +64,9 @@ class ReloadableTls(PortTls):
         super().__init__(Certificate.load(files), is_required=is_required)
         self.accepts_any_certificate = files.ca is None
         self._last_warning = ""
+        self._is_reload_due = False
+        """True from a change of the files until they have been read."""
+        self._read_error = ""
         self.has_reload_failed = False
         """True while the current version of the files is unusable."""
 
@@ -79,7 +87,8 @@ class ReloadableTls(PortTls):
         while True:
             self.check_expiry(time.time())
             await asyncio.sleep(POLL_INTERVAL_S)
-            if self._watched.have_changed():
+            self._is_reload_due |= self._watched.have_changed()
+            if self._is_reload_due:
                 await asyncio.to_thread(self.reload)
 
     def reload(self) -> None:
@@ -88,8 +97,12 @@ class ReloadableTls(PortTls):
             certificate = Certificate.load(self._files)
         except CertificateError as error:
             self.has_reload_failed = True
-            self._log("certificate-refused", f"{error}; the last valid certificate stays in effect")
+            self._is_reload_due = isinstance(error, CertificateUnreadableError)
+            if str(error) != self._read_error:
+                self._log("certificate-refused", f"{error}; the last valid certificate stays in effect")
+            self._read_error = str(error) if self._is_reload_due else ""
             return
+        self._is_reload_due, self._read_error = False, ""
         self._certificate = certificate
         self.has_reload_failed = False
         self._last_warning = ""

@@ -1,9 +1,11 @@
 """Tests the log's formats, rate limit, levels and non-blocking output."""
 
 import ast
+import errno
 import io
 import json
 import logging
+import os
 import threading
 from pathlib import Path
 
@@ -14,7 +16,7 @@ from kvgossip.model.member import MemberState
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.telemetry.log import _LEVELS, BURST, QUEUED_LINES_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 
 class Terminal(io.StringIO):
@@ -152,3 +154,44 @@ def test_every_event_has_an_explicit_level() -> None:
 def test_documentation_lists_all_warnings_and_errors(level: Level, title: str) -> None:
     listed = {row[0].strip("`") for row in rows(section(read("docs/operations/monitoring.md"), title))}
     assert listed == {name for name, event_level in _LEVELS.items() if event_level is level}
+
+
+@pytest.mark.parametrize("is_truncated", [False, True])
+def test_a_partly_written_line_is_not_lost(
+    is_truncated: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, write, calls = tmp_path / "log", os.write, []
+    with path.open("a") as stream:
+
+        def write_to_full_disk(descriptor: int, data: bytes) -> int:
+            if descriptor != stream.fileno():
+                return write(descriptor, data)
+            calls.append(data)
+            if len(calls) == 2:
+                if is_truncated:
+                    os.truncate(path, 0)
+                raise OSError(errno.ENOSPC, "No space left on device")
+            return write(descriptor, data[:10] if len(calls) == 1 else data)
+
+        monkeypatch.setattr(os, "write", write_to_full_disk)
+        monkeypatch.setattr("kvgossip.runtime.telemetry.log.RETRY_S", 0.001)
+        log = Log(node="n1", cluster="c", stream=stream)
+        log.write(Event("prefix-deleted", {}))
+        until(lambda: "log-resumed" in path.read_text())
+        log.close()
+    events = [json.loads(line)["event"] for line in path.read_text().strip().splitlines()]
+    assert events == ["prefix-deleted", "log-resumed"]
+
+
+def test_lines_that_overflow_the_queue_are_counted_by_event(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvgossip.runtime.telemetry.log.QUEUED_LINES_MAX", 5)
+    stream = BlockedStream()
+    log = Log(node="n1", cluster="c", stream=stream)
+    for _ in range(20):
+        log.write(Event("prefix-deleted", {}))
+    stream.unblocked.set()
+    until(lambda: "log-resumed" in stream.getvalue())
+    log.close()
+    *kept, report = lines_of(stream)
+    assert report["lost_lines"] == 20 - len(kept) > 0
+    assert report["lost_events"] == f"prefix-deleted: {20 - len(kept)}"
