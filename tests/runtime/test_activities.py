@@ -167,8 +167,9 @@ async def reloading_a_certificate(trial: Trial) -> None:
     renewed = write_certificate(trial.directory / "new.pem")
     trial.fail_once(Path, "open", lambda opened, *_: opened == path)
     renewed.replace(path)
-    assert trial.reason in (await trial.logged("certificate-refused"))["reason"]
-    await trial.logged("certificate-renewed")
+    refused = await trial.logged("certificate-refused")
+    assert trial.reason in refused["reason"]
+    await trial.logged("certificate-renewed", port=refused["port"])  # both ports read this file
     assert not node.refused_files()["certificate"]
 
 
@@ -178,7 +179,7 @@ async def starting_a_certificate_reload(trial: Trial) -> None:
     trial.fail_once(node.client_tls, "reload")
     write_certificate(trial.directory / "new.pem").replace(path)
     await trial.had_outage("reloading-client-certificate")
-    await trial.logged("certificate-renewed")
+    await trial.logged("certificate-renewed", port="clients")
 
 
 async def _add_account(trial: Trial, inject: Callable[[Path], None]) -> None:
