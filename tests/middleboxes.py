@@ -4,7 +4,7 @@ import asyncio
 import socket
 import ssl
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from threading import Thread
 from typing import Self
@@ -59,6 +59,24 @@ class Tap:
                 self.seen += data
                 writer.write(data)
         writer.close()
+
+
+class Balancer(Tap):
+    """A TCP load balancer, which calls ``pick`` for the target of each connection. None closes it."""
+
+    def __init__(self, pick: Callable[[], str | None]) -> None:
+        super().__init__("127.0.0.1:0")
+        self.pick = pick
+        self.connection_count = 0
+
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.connection_count += 1
+        target = self.pick()
+        if target is None:
+            writer.close()
+            return
+        self._target = Endpoint.parse(target)
+        await self._forward(b"", reader, writer)
 
 
 class Decrypter(Tap):

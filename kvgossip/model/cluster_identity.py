@@ -129,6 +129,10 @@ class ClusterIdentity:
         raw = time.to_bytes(_TIME_BYTES, "big") + random_part.to_bytes(ID_BYTES - _TIME_BYTES, "big")
         return ClusterIdentity(raw, digest_seed)
 
+    @property
+    def created_ms(self) -> int:
+        return int.from_bytes(self.id[:_TIME_BYTES], "big")
+
     def renamed(self, name: str) -> "ClusterIdentity":
         """Derive the identity for a new cluster name. Every node derives the same one.
 

@@ -16,7 +16,7 @@ The first commit persists the node's new generation. Until it is durable (``Admi
 ignores its peers.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 
@@ -416,9 +416,15 @@ class Replica(ReplicaQueries):
         """
         self._bootstrap.handle_rejected(now.monotonic_ms)
 
-    def handle_seeds(self, seeds: Sequence[Address], now: Now) -> None:
-        """Replace the seeds after their names have been resolved again."""
-        self._peers.set_seeds(seeds)
+    def handle_seeds(
+        self, seeds: Sequence[Address], now: Now, names: Mapping[Address, Address] | None = None
+    ) -> None:
+        """Replace the seeds after their names have been resolved again.
+
+        ``names`` maps addresses to the configured seeds that they came from. It also has the addresses that
+        are left out of ``seeds`` because they lead to this node.
+        """
+        self._peers.set_seeds(seeds, names or {}, now.wall_ms)
         self._components.writer_id_check.set_seeds(seeds)
 
     def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:

@@ -19,7 +19,7 @@ An exception in one input or effect is logged and counted, and does not affect t
 import asyncio
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import ParamSpec
 
@@ -301,8 +301,8 @@ class Engine:
     def handle_send_failed(self, to: Address) -> None:
         self._feed(self._replica.handle_send_failed, to, read_now())
 
-    def handle_seeds(self, seeds: Sequence[Address]) -> None:
-        self._feed(self._replica.handle_seeds, seeds, read_now())
+    def handle_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Address]) -> None:
+        self._feed(self._replica.handle_seeds, seeds, read_now(), names)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
         """Report the seeds that may still respond. An empty node waits to learn whether they have data."""

@@ -131,6 +131,7 @@ class ClusterCheck:
         ``local_start`` identifies this run of the process, so that a merge proposed to an earlier run at this
         address is ignored.
         """
+        self.seed_discovery.record_sender(sender)
         verdict = self._decide(sender, hello, local_start)
         if verdict is Verdict.REJECT:
             self.foreign_nodes.record(sender, hello.cluster, now_ms)
@@ -239,7 +240,10 @@ class ClusterCheck:
         """Return True if this node and the given peer must merge even if both have settled."""
         is_member = replica in self._table.peers  # the two shared a cluster before their IDs diverged
         is_join_target = self.seed_discovery.is_among(address, self._join_targets)
-        return is_member or is_join_target or process == self._merging_process
+        if is_member or is_join_target or process == self._merging_process:
+            return True
+        created_ms = self.local_cluster.as_contender().identity.created_ms
+        return self.seed_discovery.is_behind_shared_seed(address, cluster_created_ms=created_ms)
 
     def _is_eligible_seed(self, sender: Address, hello: Hello, *, is_settled: bool) -> bool:
         """Return True if ``sender`` is a seed with which this node may merge.

@@ -26,6 +26,8 @@ from kvgossip.wire.messages import ReplicaInfo
 
 META_ACCOUNTS = "accounts"
 """The ``AccountMode`` as one byte, once the cluster replicates its accounts."""
+META_ADDRESS = "address"
+"""The peer address that this node last advertised."""
 BUFFERED_MESSAGES_MAX = 32
 """How many messages are buffered per address until the handshake completes.
 
@@ -59,6 +61,8 @@ class LocalMember:
         stored_mode = group_commit.find_meta(META_ACCOUNTS)
         self.account_mode = AccountMode.UNKNOWN if stored_mode is None else AccountMode(stored_mode[0])
         self.accounts_digest = 0
+        stored_address = group_commit.find_meta(META_ADDRESS)
+        self.former_address = Address(stored_address.decode(errors="replace")) if stored_address else None
 
     def set_account_mode(self, mode: AccountMode) -> None:
         """Change the mode. It is staged at once, so no row that arrives later is durable before it."""
@@ -69,6 +73,7 @@ class LocalMember:
     def stage(self) -> None:
         if self.account_mode.is_replicated:
             self._group_commit.stage_meta(META_ACCOUNTS, bytes([self.account_mode]))
+        self._group_commit.stage_meta(META_ADDRESS, self._profile.peer.encode())
         for name, data in self.identity.records().items():
             self._group_commit.stage_meta(name, data)
 
@@ -78,6 +83,7 @@ class LocalMember:
 
     def set_addresses(self, peer: Address, api: str) -> None:
         self._profile = replace(self._profile, peer=peer, api=api)
+        self.stage()
 
     def record(self) -> Member:
         return Member(

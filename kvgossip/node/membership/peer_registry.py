@@ -6,7 +6,7 @@ the change and stages it for the next commit, so that a restarted node still kno
 A frame counts as a sign of life only for the replica that sent a Hello from its address.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from shlex import quote
@@ -66,6 +66,7 @@ class PeerRegistry:
         self.membership = Membership(
             local_member.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
+        self.membership.former_address = local_member.former_address
         self.absent_members = AbsentMembers(self.membership, rows, tuning)
         table, is_new = self.membership.table, local_member.identity.is_new
         discovery = SeedDiscovery(store, group_commit, table)
@@ -80,9 +81,9 @@ class PeerRegistry:
 
     # -- finding and joining a cluster
 
-    def set_seeds(self, seeds: Sequence[Address]) -> None:
+    def set_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Address], wall_ms: int) -> None:
         """Replace the seeds after their names have been resolved again."""
-        self.cluster_check.seed_discovery.seeds = tuple(seeds)
+        self.cluster_check.seed_discovery.set_seeds(seeds, names, wall_ms)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
 
     def join(self, address: Address) -> None:

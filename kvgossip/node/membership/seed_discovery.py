@@ -12,9 +12,15 @@ the backup, with seeds that belong to a live cluster.
 
 A seed is *dialed* at its configured address, such as a DNS name, but the node there may *advertise* a
 different one. Members are known by their advertised addresses, so the queries translate between the two.
+
+A *shared* seed, such as a load balancer or a round-robin name, leads to different nodes at different times.
+New nodes behind one can pair off, accept writes and settle as separate clusters. So a *founder*, which is a
+node that had data before it settled, still merges with another cluster behind a seed that has also led to its
+own. It does so only for ``FORMATION_MS`` after its cluster was created, and not after a restart, so a seed
+that is later pointed at another cluster never merges two established ones.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from enum import Enum
 
 from kvgossip.model.ids import Address
@@ -26,6 +32,9 @@ from kvgossip.wire.messages import DiscoveryState
 META_DISCOVERY = "search"
 ADVERTISED_MAX = 1_024
 """How many pairs of dialed and advertised address are remembered. The oldest is evicted."""
+FORMATION_MS = 600_000
+TARGETS_PER_SEED_MAX = 256
+"""How many addresses to which one configured seed has led are remembered. The oldest is evicted."""
 
 
 class DiscoveryRecord(Enum):
@@ -42,6 +51,13 @@ class SeedDiscovery:
         self._table = table
         self.seeds: Sequence[Address] = ()
         self._advertised_by_dialed: dict[Address, Address] = {}
+        self._names: Mapping[Address, Address] = {}
+        """The configured seed behind each address in ``seeds``, where the two differ."""
+        self._targets: dict[Address, dict[Address, None]] = {}
+        """For each configured seed, the ordered set of addresses to which it has led."""
+        self._wall_ms = 0
+        """When the seeds were last set, which happens every few seconds."""
+        self._is_founder = False
         self._responded: set[Address] = set()
         """The addresses at which members have responded since startup."""
         stored = store.get_meta(META_DISCOVERY)
@@ -76,6 +92,19 @@ class SeedDiscovery:
         """True if a seed leads to the node that advertises ``address``."""
         return self.is_among(address, self.seeds)
 
+    def is_behind_shared_seed(self, address: Address, *, cluster_created_ms: int) -> bool:
+        """Return True if this node founded a cluster that is still forming, and a seed that has led to that
+        cluster now leads to the node that advertises ``address``.
+        """
+        if not self._is_founder or abs(self._wall_ms - cluster_created_ms) >= FORMATION_MS:
+            return False
+        members = {self._table.local_member.peer, *(peer.address for peer in self._table.live())} - {address}
+        return any(
+            not members.isdisjoint(self._targets.get(self._names.get(seed, seed), ()))
+            for seed in self.seeds
+            if self.is_among(address, (seed,))
+        )
+
     def is_among(self, address: Address, dialed: Sequence[Address]) -> bool:
         """Return True if dialing one of ``dialed`` reaches the node that advertises ``address``."""
         return address in dialed or any(
@@ -94,7 +123,20 @@ class SeedDiscovery:
 
     # -- inputs
 
+    def set_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Address], wall_ms: int) -> None:
+        """An address that is in ``names`` but not in ``seeds`` leads to this node."""
+        self.seeds, self._names, self._wall_ms = tuple(seeds), names, wall_ms
+        for address, name in names.items():
+            is_local = address not in seeds
+            self._record_target(name, self._table.local_member.peer if is_local else self._target_of(address))
+
+    def record_sender(self, address: Address) -> None:
+        """Record that a node advertises ``address``, which therefore no longer leads to another one."""
+        self._advertised_by_dialed.pop(address, None)
+
     def record_advertised(self, dialed: Address, advertised: Address) -> None:
+        if dialed in self.seeds:
+            self._record_target(self._names.get(dialed, dialed), advertised)
         self._advertised_by_dialed[dialed] = advertised
         if len(self._advertised_by_dialed) > ADVERTISED_MAX:
             del self._advertised_by_dialed[next(iter(self._advertised_by_dialed))]
@@ -115,6 +157,7 @@ class SeedDiscovery:
         """Commit this node to its current cluster, which has data."""
         if not self.is_settled:
             self._record = DiscoveryRecord.SETTLED
+            self._is_founder = self.has_ever_had_data
             self._responded.clear()
             self.stage()
 
@@ -124,6 +167,15 @@ class SeedDiscovery:
     def check_invariants(self) -> None:
         assert not (self.is_settled and self._responded), "a settled node still tracks seed responses"
         assert len(self._advertised_by_dialed) <= ADVERTISED_MAX
+
+    def _target_of(self, dialed: Address) -> Address:
+        return self._advertised_by_dialed.get(dialed, dialed)
+
+    def _record_target(self, name: Address, target: Address) -> None:
+        targets = self._targets.setdefault(name, {})
+        targets[target] = None
+        if len(targets) > TARGETS_PER_SEED_MAX:
+            del targets[next(iter(targets))]
 
     def _has_silent_seeds(self) -> bool:
         return bool(self.seeds_other_than(self._responded))

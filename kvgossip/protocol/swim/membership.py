@@ -50,6 +50,8 @@ class Membership:
         self._rng = rng
         self._outbox = outbox
         self._seeds: Sequence[Address] = ()
+        self.former_address: Address | None = None
+        """The address that this node advertised in its previous run."""
         self._next_reconnect_ms = self._next_seed_ms = now_ms
         self.table = MemberTable(local_member, stored_rows, tuning=tuning, disseminate=self._disseminate)
         self._replaced = ReplacedMembers(self.table, tuning)
@@ -234,7 +236,10 @@ class Membership:
         if is_seed_due or not live:
             self._next_seed_ms = now_ms + self._tuning.seed_interval_ms
         if not live:
-            for address in self._sample_others({*missing, *self._seeds}, count=RECONNECT_FANOUT):
+            candidates = {*missing, *self._seeds}
+            if self.former_address is not None and self.table.local_member.peer in missing:
+                candidates.add(self.former_address)  # this node may have swapped addresses with that member
+            for address in self._sample_others(candidates, count=RECONNECT_FANOUT):
                 self.state_sync.begin(address)
             return
         unreached_seeds = set(self._seeds) - live if is_seed_due else set()

@@ -62,6 +62,14 @@ class SeedResolver:
             addresses = [endpoint.address for endpoint in self._endpoints]
         return tuple(dict.fromkeys(addresses))
 
+    def names(self) -> dict[Address, Address]:
+        """Map each resolved address to the configured seed that it came from."""
+        return {
+            address: endpoint.address
+            for endpoint in self._endpoints
+            for address in self._addresses_of(endpoint)
+        }
+
     def pending_names(self) -> list[Address]:
         """Return the names that have no address because their first lookup has not ended yet.
 
@@ -115,10 +123,14 @@ class SeedResolver:
             if endpoint not in self._lookup_errors:
                 self._handle_event(Event("seed-unresolved", {"seed": str(endpoint), "reason": reason}))
             self._lookup_errors[endpoint] = reason
-            return False
-        if endpoint in self._lookup_errors:
-            del self._lookup_errors[endpoint]
-            self._handle_event(Event("seed-resolved", {"seed": str(endpoint)}))
+            # If every lookup outlasts its timeout, new addresses arrive only through the cache.
+            hosts = self._resolver.cached(endpoint.host)
+            if not hosts:
+                return False
+        else:
+            if endpoint in self._lookup_errors:
+                del self._lookup_errors[endpoint]
+                self._handle_event(Event("seed-resolved", {"seed": str(endpoint)}))
         previous = self._resolved.get(endpoint)
         self._resolved[endpoint] = [Endpoint(host, endpoint.port).address for host in hosts]
         return self._resolved[endpoint] != previous

@@ -23,6 +23,7 @@ from kvgossip.runtime.invitations.server import InvitationServer, InviterInfo
 from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, Advertiser
 from kvgossip.runtime.peering.join_status import JoinTracker
+from kvgossip.runtime.peering.seed_publisher import publish_seed_addresses
 from kvgossip.runtime.peering.unreachable_log import UnreachableLog
 from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.settings import Settings
@@ -87,6 +88,7 @@ class PeerNetwork:
             handle_reached_at=self.advertiser.handle_reached_at,
             handle_address_conflict=self.advertiser.handle_address_conflict,
             handle_advertised=engine.handle_advertised,
+            handle_no_longer_self=lambda: publish_seed_addresses(join_tracker.seeds, self.transport, engine),
         )
         hello = PeerHello(secret.cluster, advertised.peer, instance=urandom(INSTANCE_BYTES), nonce=b"")
         self.transport = Transport(hello, config, handlers)

@@ -16,6 +16,11 @@ from kvgossip.runtime.transport.transport import Transport
 PENDING_POLL_S = 0.05
 
 
+def publish_seed_addresses(seeds: SeedResolver, transport: Transport, engine: Engine) -> None:
+    """Tell the replica the seed addresses that do not currently lead to this node."""
+    engine.handle_seeds([seed for seed in seeds.addresses() if not transport.is_self(seed)], seeds.names())
+
+
 async def publish_seeds(
     seeds: SeedResolver, transport: Transport, engine: Engine, replica: Replica, *, interval_s: float
 ) -> None:
@@ -24,7 +29,7 @@ async def publish_seeds(
     def publish_addresses() -> None:
         if not replica.is_waiting_for_seeds:
             seeds.requires_all_seeds = False  # ``--wait-for-seeds`` applies only to the first wait
-        engine.handle_seeds([seed for seed in seeds.addresses() if not transport.is_self(seed)])
+        publish_seed_addresses(seeds, transport, engine)
 
     async def publish_pending_seeds() -> None:
         """Report each change to the pending seeds, until the replica stops waiting for them."""

@@ -43,7 +43,8 @@ class ConnectionLog:
         has_secret = secret.handshake_key != ClusterSecret.derive(secret.cluster).handshake_key
         self.secret_mismatch = SecretMismatchDetector(has_secret=has_secret)
 
-    def record_inbound_rejection(self, label: str, error: HandshakeError) -> None:
+    def record_rejection(self, label: str, error: HandshakeError) -> None:
+        """Log the rejection of an inbound connection or of a recheck, unless it repeats the last one."""
         if self._logged_rejections.pop(label, None) != error.reason:
             self.write("peer-refused", label, describe_rejection(error))
         self._logged_rejections[label] = error.reason

@@ -20,6 +20,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError, is_loopback_address
 from kvgossip.runtime.addresses.seeds import DialResults, SeedState
 from kvgossip.runtime.telemetry.watchdog import CpuStarvation, LoopLag
+from kvgossip.runtime.transport.address_recheck import AddressRechecker
 from kvgossip.runtime.transport.connection_log import ConnectionLog, describe_rejection
 from kvgossip.runtime.transport.frame_scheduler import FrameScheduler
 from kvgossip.runtime.transport.handlers import DroppedFrames, TransportConfig, TransportHandlers
@@ -49,6 +50,8 @@ RETRY_S = 1.0
 REJECTED_RETRY_S = 5.0
 """The interval after a rejected handshake. It is longer because only an operator can fix that."""
 
+_CONNECT_ERRORS = (ClientError, OSError, TimeoutError, EndpointError, ValueError)
+
 
 class Connector:
     def __init__(
@@ -61,8 +64,6 @@ class Connector:
         log: ConnectionLog,
         on_link_closed: Callable[[], None],
     ) -> None:
-        self.address = hello.address
-        """The address that this node currently advertises."""
         self.dial_results = DialResults()
         self.link_counters = LinkCounters()
         self._handlers = handlers
@@ -76,8 +77,14 @@ class Connector:
         self.dial_scheduler = DialScheduler(
             self._opener, self.dial_results, start_dial=lambda peer: self._spawn(self._dial(peer))
         )
+        self.rechecker = AddressRechecker(peers, dial=self._recheck, expire=self._forget_redirect)
         self._frame_scheduler = FrameScheduler()
         self._tasks: set[asyncio.Task[None]] = set()
+
+    @property
+    def address(self) -> Address:
+        """The address that this node currently advertises."""
+        return self._peers.advertised
 
     async def close(self) -> None:
         links = self._peers.open_links()
@@ -96,8 +103,9 @@ class Connector:
 
     def change_address(self, address: Address) -> None:
         """Advertise a new address. Links are reopened once peers have had time to learn it."""
-        self.address = address
+        former, self._peers.advertised = self.address, address
         self._peers.local_addresses.add(address)
+        self.rechecker.watch(former)
         self._opener.change_address(address)
         self._loop.call_later(RECONNECT_DELAY_S, self._close_outdated_links)
 
@@ -128,7 +136,7 @@ class Connector:
             self._handle_self_connection(peer)
         except HandshakeError as error:
             self._handle_dial_rejected(peer, error, started_s)
-        except (ClientError, OSError, TimeoutError, EndpointError, ValueError) as error:
+        except _CONNECT_ERRORS as error:
             self._handle_connect_error(peer, error, started_s)
         finally:
             peer.dials_in_flight -= 1
@@ -148,6 +156,7 @@ class Connector:
         self._handlers.handle_rejected(peer.address)
 
     def _handle_connect_error(self, peer: PeerState, error: Exception, started_s: float) -> None:
+        self._log.secret_mismatch.forget(peer.address)  # the node that had another secret is gone
         # A starting node keeps waiting for a seed that may be slow, but not for one that refuses connections.
         peer.is_worth_waiting_for = isinstance(error, TimeoutError)
         # Suggest that the peer listens only on loopback, unless it is local or was reached before.
@@ -164,7 +173,11 @@ class Connector:
             self._add_alias(peer.address, reached)
 
     def _handle_self_connection(self, peer: PeerState) -> None:
-        """Record that the address leads to this node, so that it is not dialed again."""
+        """Record that the address leads to this node, so that only rechecks dial it."""
+        if peer.link is not None or self._peers.was_removed(peer):
+            return  # during this dial, another connection has shown where the address leads
+        self._log.secret_mismatch.forget(peer.address)
+        self.rechecker.watch(peer.address)
         self._peers.local_addresses.add(peer.address)
         self._drop_queue(peer)
         self._peers.pop(peer.address, None)
@@ -192,6 +205,43 @@ class Connector:
         if count := peer.queue.clear():
             self._dropped.record(count, *self._peers.addresses_of(peer))
 
+    # -- rechecks of redirected addresses
+
+    async def _recheck(self, address: Address) -> bool:
+        """Dial ``address``, and make it an alias of the peer found there. Return True if a node responded.
+
+        An alias is kept if the dial reaches this node, as every load balancer in front of it sometimes will.
+        """
+        self.dial_scheduler.dial_count += 1
+        try:
+            link = await self._opener.dial(address)
+        except SelfConnectionError:
+            return True
+        except DuplicateLinkError as error:
+            reached = self._peers.get(error.peer) if error.peer is not None else None
+        except HandshakeError as error:
+            self._log.record_rejection(address, error)
+            return False
+        except _CONNECT_ERRORS:
+            return False
+        else:
+            self._spawn(self._run(link))
+            reached = self._peers[link.peer.address]
+        if reached is None or reached.link is None:  # that link has closed in the meantime
+            return True
+        if self._peers.is_redirected(address) and self._peers.resolve(address) != reached.address:
+            self._add_alias(address, reached)
+        return True
+
+    def _forget_redirect(self, address: Address) -> None:
+        """Discard the finding that ``address`` is an alias or leads to this node, if there is one."""
+        if not self._peers.is_redirected(address):
+            return
+        self._peers.aliases.pop(address, None)
+        if address in self._peers.local_addresses:
+            self._peers.local_addresses.remove(address)
+            self._handlers.handle_no_longer_self()
+
     # -- inbound connections
 
     async def accept(self, sock: AcceptedSocket, remote_ip: str, mark_open: Callable[[], None]) -> None:
@@ -216,7 +266,7 @@ class Connector:
         # It is normal for two nodes to dial each other at once, and for a node to be among its own seeds.
         is_routine = isinstance(error, DuplicateLinkError) or error.peer in self._peers.local_addresses
         if is_conflict or not is_routine:
-            self._log.record_inbound_rejection(peer_label(error.peer, remote_ip), error)
+            self._log.record_rejection(peer_label(error.peer, remote_ip), error)
         was_detected_locally = not error.is_from_peer  # as opposed to a rejection that the peer sent
         peer_claims_our_address = error.peer == self.address
         if is_conflict and was_detected_locally and peer_claims_our_address:
@@ -233,8 +283,7 @@ class Connector:
             raise HandshakeError(address_conflict_reason(remote.address), peer=remote.address)
         # The address now belongs to this peer. Forget any earlier finding that it leads to this node (a
         # private address can mean different nodes on different hosts), or that it is only an alias.
-        self._peers.local_addresses.discard(remote.address)
-        self._peers.aliases.pop(remote.address, None)
+        self._forget_redirect(remote.address)
         peer = self._peers.get_or_create(remote.address)
         if peer is None:
             sock.abort()
@@ -282,8 +331,10 @@ class Connector:
         self._handlers.handle_connected(peer.address)
 
     def _add_alias(self, alias: Address, peer: PeerState) -> None:
-        """Route frames for the dialed address ``alias`` to ``peer`` while its link is open."""
+        """Route frames for the dialed address ``alias`` to ``peer`` until its link closes or a recheck."""
         self._opener.stop_connecting(alias)
+        self._forget_redirect(alias)
+        self._log.secret_mismatch.forget(alias)
         dialed = self._peers.pop(alias, None)
         if dialed is not None:
             overflow_count = peer.queue.move_from(dialed.queue)
@@ -292,6 +343,7 @@ class Connector:
             if dialed.logged_error:
                 self._log.write("peer-reached", alias, f"a link to it is open, as {peer.address}")
         self._peers.aliases[alias] = peer.address
+        self.rechecker.watch(alias)
         self.dial_results.record(alias, SeedState.REACHED)
         self._handlers.handle_advertised(alias, peer.address)
         self._handlers.handle_connected(alias)

@@ -44,6 +44,8 @@ class TransportHandlers:
     """Called when another node advertises this node's address."""
     handle_advertised: Callable[[Address, Address], None] = lambda dialed, advertised: None
     """Called with a dialed address and the different address that the node there advertises."""
+    handle_no_longer_self: Callable[[], None] = lambda: None
+    """Called when an address that led to this node has stopped doing so."""
 
 
 class DroppedFrames:

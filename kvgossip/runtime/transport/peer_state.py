@@ -125,14 +125,20 @@ class PeerTable(dict[Address, PeerState]):
         super().__init__()
         self.aliases: dict[Address, Address] = {}
         """Maps each alias to the advertised address of its peer."""
+        self.advertised = local_address
+        """The address that this node currently advertises."""
         self.local_addresses = {local_address}
-        """This node's advertised address, and any others known to lead to it."""
+        """This node's advertised address, and any others that led to it when they were last dialed."""
         self._on_added = on_added
         self._byte_budget = ByteBudget()
         self._loop = asyncio.get_running_loop()
 
     def resolve(self, address: Address) -> Address:
         return self.aliases.get(address, address)
+
+    def is_redirected(self, address: Address) -> bool:
+        """Return True if ``address`` is an alias, or leads to this node without being advertised by it."""
+        return address != self.advertised and (address in self.aliases or address in self.local_addresses)
 
     def get_or_create(self, name: Address) -> PeerState | None:
         """Return the peer for an address or alias, or None if it is this node or the table is full."""

@@ -76,6 +76,7 @@ class Transport:
         self._dial_scheduler.is_stopped = True
         if self._tick_handle is not None:
             self._tick_handle.cancel()
+        await self._connector.rechecker.stop()
         peers = self._peers.values()
         await wait_until(lambda: not any(peer.link and peer.queue for peer in peers), FLUSH_TIMEOUT_S)
         await self._connector.close()
@@ -130,7 +131,7 @@ class Transport:
         return local | {peer.address: LinkState.from_peer(peer) for peer in self._peers.values()}
 
     def is_self(self, address: Address) -> bool:
-        """Return True if ``address`` is known to lead to this process."""
+        """Return True if ``address`` is this node's, or led to it when it was last dialed."""
         return address in self._peers.local_addresses
 
     def may_connect(self, address: Address) -> bool:

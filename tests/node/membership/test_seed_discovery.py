@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
+from kvgossip.node.membership.seed_discovery import FORMATION_MS, META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.write_path.writer_id import META_WRITER
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots, run
 from tests.node.membership.test_cluster_check import cluster_ids
@@ -209,3 +209,31 @@ def test_no_node_settles_in_the_cluster_that_a_new_node_is_leaving() -> None:
     all_nodes = [cluster_a, new, late]
     run(all_nodes, 10_000)
     assert len(cluster_ids(all_nodes)) == len(roots(all_nodes)) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("age_ms", "name", "merges"),
+    [(0, "all:1", True), (FORMATION_MS, "all:1", False), (0, "other:1", False)],
+    ids=["forming", "established", "another name"],
+)
+def test_pairs_behind_a_round_robin_name_merge_only_while_forming(
+    age_ms: int, name: str, merges: bool
+) -> None:
+    partners = {"a1": "a2", "a2": "a1", "b1": "b2", "b2": "b1"}
+    nodes = [
+        ManualReplica(own, seeds=(partner,), start=index + 1, wall_ms=WALL_MS + index)
+        for index, (own, partner) in enumerate(partners.items())
+    ]
+    for node, partner in zip(nodes, partners.values(), strict=True):
+        seed = Address(f"{partner}:1")
+        node.replica.handle_seeds([seed], node.now, {seed: Address("all:1")})
+    run(nodes, 3_000)
+    nodes[0].write(kv("a"), b"1")
+    nodes[2].write(kv("b"), b"2")
+    run(nodes, 3_000)
+    later = nodes[0].now._replace(wall_ms=nodes[0].now.wall_ms + age_ms)
+    nodes[0].replica.handle_seeds([nodes[3].address], later, {nodes[3].address: Address(name)})
+    run(nodes, 20_000)
+    assert len({node.replica.status().cluster_id for node in nodes}) == (1 if merges else 2)
+    assert nodes[1].bodies(kv("b")) == ([b"2"] if merges else [])

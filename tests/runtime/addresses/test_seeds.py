@@ -10,7 +10,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
-from kvgossip.runtime.addresses.resolver import DnsResolver
+from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 from kvgossip.runtime.addresses.seeds import DialResult, DialResults, SeedResolver, SeedState, seed_statuses
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import peer_state
@@ -96,6 +96,26 @@ def test_all_addresses_of_a_name_are_seeds_and_survive_a_dns_outage(
     assert [event.name for event in events] == [
         *("seed-unresolved", "seed-resolved", "seed-unresolved", "seed-resolved")
     ]
+
+
+def test_lookups_that_always_time_out_still_update_the_seeds(
+    set_dns: SetDnsRecords, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_dns({"nodes.example": ["10.0.0.1"]})
+    resolve = DnsResolver.resolve
+
+    async def resolve_too_late(resolver: DnsResolver, host: str) -> tuple[str, ...]:
+        await resolve(resolver, host)
+        raise LookupFailedError("the DNS servers did not respond in time")
+
+    async def scenario(seeds: SeedResolver) -> None:
+        await until_async(lambda: seeds.lookups()[0][1] == ["10.0.0.1:7701"])
+        monkeypatch.setattr(DnsResolver, "resolve", resolve_too_late)
+        await until_async(lambda: seeds.lookups()[0][2])
+        set_dns({"nodes.example": ["10.0.0.2"]})
+        await until_async(lambda: seeds.addresses() == ("10.0.0.2:7701",))
+
+    with_seeds(("nodes.example:7701",), [], scenario)
 
 
 def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:

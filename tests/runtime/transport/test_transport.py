@@ -10,7 +10,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.transport import connector, link_opener, peer_state
+from kvgossip.runtime.transport import address_recheck, connector, link_opener, peer_state
 from kvgossip.runtime.transport.rejection_messages import peer_label
 from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
 from kvgossip.runtime.transport.websocket import PeerDialer, PeerSocket
@@ -54,7 +54,9 @@ def test_frames_of_a_lane_arrive_in_order_without_duplicates() -> None:
     run_with_two(main)
 
 
-def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses() -> None:
+def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(address_recheck, "ALIAS_DELAY_S_MIN", NEVER_S)
+
     async def main() -> None:
         async with LoopbackPeer() as first, LoopbackPeer(name="localhost") as second:
             first.send(second.bound_address, b"by its seed name")
@@ -70,7 +72,9 @@ def test_peer_dialed_by_an_alias_is_reachable_under_both_addresses() -> None:
     run(main())
 
 
-def test_a_node_that_reaches_itself_never_tries_that_address_again() -> None:
+def test_frames_for_an_address_that_led_to_this_node_cause_no_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(address_recheck, "SELF_DELAY_S_MIN", NEVER_S)
+
     async def main() -> None:
         async with LoopbackPeer(name="localhost") as first:
             first.send(first.bound_address)
