@@ -96,6 +96,7 @@ def test_new_nodes_behind_a_balancer_form_one_cluster_after_accepting_writes_apa
             await start_nodes(stack, *nodes)
             group_size = 1 if first_picks == (0, 1, 2, 3) else 2
             await until_async(lambda: all(n.is_ready and alive_count(n) == group_size for n in nodes))
+            await until_async(lambda: not any(node.unreached_seeds() for node in nodes))
             for index in (0, 2):
                 await nodes[index].write(f"key{index}", "1")
             await until_async(
