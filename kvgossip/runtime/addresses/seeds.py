@@ -110,7 +110,9 @@ class SeedResolver:
                 await asyncio.sleep(self.interval_s(interval_s))
 
         named_seeds = dict.fromkeys(endpoint for endpoint in self._endpoints if not endpoint.is_numeric)
-        await asyncio.gather(*(resolve_periodically(endpoint) for endpoint in named_seeds))
+        async with asyncio.TaskGroup() as tasks:
+            for endpoint in named_seeds:
+                tasks.create_task(resolve_periodically(endpoint))
 
     async def _resolve(self, endpoint: Endpoint) -> bool:
         """Resolve one seed. Return True if its addresses changed."""

@@ -181,7 +181,14 @@ class Transport:
     # -- the periodic tick
 
     def _tick(self) -> None:
-        now_s = self._loop.time()
+        now_s, is_idle = self._loop.time(), False
+        try:
+            is_idle = self._check_peers(now_s)
+        finally:  # the event loop logs an exception, which must not end the keepalives and dials for good
+            self._schedule_tick(now_s + (aligned_delay_s(IDLE_TICK_S) if is_idle else _TICK_S))
+
+    def _check_peers(self, now_s: float) -> bool:
+        """Do the work of a tick. Return True if no peer needs attention soon."""
         # A late tick means that the local event loop stalled. That time must not count as a peer's silence.
         stall_s = now_s - self._tick_due_s
         self._dial_scheduler.record_lag(stall_s)
@@ -194,8 +201,7 @@ class Transport:
             self._check_peer(peer, now_s, stall_s)
         if self._log.secret_mismatch.is_active:
             self._log.flush_deferred(now_s, link_count=len(self.connected_peers()))
-        is_idle = all(peer.link is not None and not peer.link.keepalive.has_unacked_data for peer in peers)
-        self._schedule_tick(now_s + (aligned_delay_s(IDLE_TICK_S) if is_idle else _TICK_S))
+        return all(peer.link is not None and not peer.link.keepalive.has_unacked_data for peer in peers)
 
     def _check_peer(self, peer: PeerState, now_s: float, stall_s: float) -> None:
         if peer.link is not None:

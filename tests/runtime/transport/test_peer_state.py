@@ -40,6 +40,22 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
 
 
 @pytest.mark.long
+def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
+        lags_s: list[float] = []
+
+        def fail_once(lag_s: float) -> None:
+            lags_s.append(lag_s)
+            if len(lags_s) == 1:
+                raise OSError("injected")
+
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        monkeypatch.setattr(first.transport._dial_scheduler, "record_lag", fail_once)
+        await until_async(lambda: len(lags_s) > 1)
+
+    run_with_two(main)
+
+
 def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
