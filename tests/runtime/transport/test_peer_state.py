@@ -39,7 +39,6 @@ def test_queued_frames_time_out_without_a_dial_and_later_ones_fail_fast(
     run_with_two(main)
 
 
-@pytest.mark.long
 def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(first: LoopbackPeer, second: LoopbackPeer) -> None:
         lags_s: list[float] = []
@@ -56,6 +55,7 @@ def test_the_periodic_check_of_the_peers_outlives_an_exception(monkeypatch: pyte
     run_with_two(main)
 
 
+@pytest.mark.long
 def test_loop_lag_extends_the_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_state, "QUEUE_TIMEOUT_S", 0.1)
 
