@@ -30,6 +30,7 @@ class Activity(StrEnum):
     ACCOUNTS_FILE = "reloading-accounts"
     CLIENT_CERTIFICATE = "reloading-client-certificate"
     COMPACTION = "compacting"
+    DATA_FILES = "checking-data-files"
     DISK_SPACE = "measuring-disk-space"
     LAG = "measuring-lag"
     LOG = "logging"

@@ -57,6 +57,8 @@ def _find_disk_problems(node: Node) -> Iterator[Finding]:
         is_everywhere = replica.commit_stall is None and _are_all_disks_full(node)
         detail = f"cannot write to its disk: {replica.read_only_because}"
         yield Finding(problem, detail, _STEERING if is_everywhere else Reaction.WARNS)
+    if (lost_file := node.file_problem) is not None:
+        yield Finding(HealthProblem.DISK_FAILED, f"cannot write to its disk: {lost_file}")
     if problem is not HealthProblem.DISK_FULL and HealthProblem.DISK_FULL in replica.troubles:
         # Only the periodic measurement has seen it, and no write has failed yet.
         yield Finding(HealthProblem.DISK_FULL, DESCRIPTIONS[HealthProblem.DISK_FULL], _STEERING)

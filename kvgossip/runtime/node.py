@@ -30,6 +30,7 @@ from kvgossip.runtime.backup import BackupManager
 from kvgossip.runtime.client_writes import ClientWrites, await_reply
 from kvgossip.runtime.clock import read_now, wait_until
 from kvgossip.runtime.disk.compactor import Compactor
+from kvgossip.runtime.disk.file_monitor import monitor_files
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
@@ -169,6 +170,11 @@ class Node(ClientWrites):
     def is_ready(self) -> bool:
         """True if the node serves at least reads: it has started, and is not bootstrapping or stopping."""
         return self._engine is not None and self._engine.is_ready and not self._is_stopping
+
+    @property
+    def file_problem(self) -> str | None:
+        """Which file of the data directory was removed or replaced, or None."""
+        return self._store.file_problem if isinstance(self._store, RocksStore) else None
 
     @property
     def faults(self) -> Faults | None:
@@ -450,6 +456,9 @@ class Node(ClientWrites):
         start(Activity.RESOURCES, partial(self._report_resource_usage, engine))
         start(Activity.COMPACTION, self.compactor.run)
         start(Activity.ACCOUNTS, self.accounts.run)
+        if isinstance(self._store, RocksStore):
+            on_change = engine.disk_changed.set
+            start(Activity.DATA_FILES, partial(monitor_files, self._store, self._log.write, on_change))
         if self.settings.accounts is not None:
             start(Activity.ACCOUNTS_FILE, self.accounts.authenticator.reload_on_change)
         for tls in self._reloadable_tls():
@@ -541,6 +550,7 @@ class Node(ClientWrites):
                 self.activities.report_success(Activity.DISK_SPACE)
             else:
                 self.activities.report_failure(Activity.DISK_SPACE, reason)
+            self.resource_meter.has_lost_file = self.file_problem is not None
             engine.handle_vitals(self.resource_meter.read())
             with suppress(TimeoutError):
                 await asyncio.wait_for(

@@ -1,5 +1,5 @@
 """Disk work off the event loop.
 
 ``disk_writer`` is the thread that commits batches, ``commit_delay`` decides when the next commit may start,
-and ``compactor`` reclaims the space of obsolete values.
+``compactor`` reclaims the space of obsolete values, and ``file_monitor`` notices removed files.
 """

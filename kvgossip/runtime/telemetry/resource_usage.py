@@ -29,6 +29,7 @@ class ResourceMeter:
     def __init__(self, data_dir: Path | None, count_stalls: Callable[[], int]) -> None:
         """``count_stalls`` returns the number of event loop stalls since startup."""
         self.is_stopping = False
+        self.has_lost_file = False
         self.disk_free_bytes: int | None = None
         """The latest result of ``measure_disk``. None without a data directory, or if it failed."""
         self.disk_error: str | None = None
@@ -72,6 +73,7 @@ class ResourceMeter:
         is_full = disk_free_bytes is not None and disk_free_bytes < VALUES_BYTES_MIN
         conditions = (
             (HealthProblem.DISK_FULL, is_full),
+            (HealthProblem.DISK_FAILED, self.has_lost_file),
             (HealthProblem.LOOP_STALLED, has_stalled),
             (HealthProblem.STOPPING, self.is_stopping),
         )

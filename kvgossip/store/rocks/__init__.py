@@ -11,6 +11,7 @@ serves reads from it until the batch is published. The index by key hash, the GC
 
 In reading order: ``schema`` has the key layout, ``store`` the commit, and ``reads`` the views and scans.
 ``database`` opens a data directory, with the help of ``files`` and ``errors``, and ``wal_checks`` detects
-lost writes after a crash. ``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
+lost writes after a crash. ``live_files`` detects files that are removed while the database is open.
+``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
 ``repair`` has the offline repair and restore.
 """

@@ -44,20 +44,25 @@ from kvgossip.store.interface import TreePosition
 from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactor, is_low_on_space
 from kvgossip.store.rocks.errors import is_corruption, is_no_space, open_error
 from kvgossip.store.rocks.files import (
+    CURRENT,
+    LOG_LIST,
     LOST_LOG,
     ROCKSDICT_CONFIG,
+    SYNCED,
+    database_files,
     find_foreign,
     finish_swap,
     log_files,
     manifest_files,
     sync_directory,
     used_bytes,
+    write_current,
 )
 from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes
+from kvgossip.store.rocks.live_files import CurrentLostError, FileLostError, LiveFiles, LogLostError
 from kvgossip.store.rocks.schema import HASH_BYTES, Family
 from kvgossip.store.rocks.wal_checks import (
-    SyncMarker,
-    find_lost_tail,
+    find_lost_log,
     has_corrupt_headers,
     repair_headers,
     truncate_torn_record,
@@ -67,6 +72,8 @@ CACHE_BYTES = 32 << 20
 """The block cache of offline commands, such as a repair. A node sizes its own (``block_cache_bytes``)."""
 QUICK_SYNC_S = 0.05
 """Memtables are flushed on close only if the disk syncs within this time."""
+
+_UNUSED_KEY = b"sunused"
 
 _TOLERANT = DBRecoveryMode.tolerate_corrupted_tail_records()
 """The normal recovery mode. It ignores an incomplete last WAL record, but fails on other corruption."""
@@ -98,7 +105,8 @@ class Database:
             for family in self._families.values():
                 evict_blocks_of_deleted_files(family)
         self.handles = {family: rdict.get_column_family_handle(family.value) for family in Family}
-        self._sync_marker = SyncMarker(path)
+        self.files = None if is_read_only else LiveFiles(path, rdict, self._families.values())
+        self._synced_sequence = self.sequence
         self._without_slowdown = WriteOptions()
         self._without_slowdown.no_slowdown = True
         self.compactor = Compactor(path, self._families, is_low_space=is_low_space)
@@ -153,11 +161,40 @@ class Database:
     def sync(self) -> None:
         """Sync the WAL to disk. Releases the GIL.
 
-        The synced length is then recorded, so that recovery can tell a torn write from a lost batch.
+        The synced length is then recorded, so that recovery can tell a torn write from a lost batch. Raises
+        ``FileLostError`` if a restart would not find the WAL.
         """
-        end = self._sync_marker.measure()
         self._rdict.flush_wal(True)
-        self._sync_marker.record(end)
+        if self.files is not None:
+            sequence = self.sequence
+            try:
+                self.files.handle_synced(has_written=sequence != self._synced_sequence)
+            except OSError:  # such as a lack of descriptors, which is no sign of a loss
+                return
+            self._synced_sequence = sequence
+
+    def restore_files(self) -> None:
+        """Replace a lost ``CURRENT``, and make lost WAL files obsolete by flushing the memtables.
+
+        Nothing may be written meanwhile. Raises ``FileLostError`` if other files are lost, and another
+        exception if the disk fails. A directory that has been replaced is left untouched.
+        """
+        assert self.files is not None
+        try:
+            self.files.check_all()
+        except CurrentLostError:
+            write_current(self.path, self.files.manifest_name)
+        except LogLostError:
+            pass
+        # RocksDB starts a new WAL file only if the current one has a record.
+        batch = WriteBatch(raw_mode=True)
+        batch.delete(_UNUSED_KEY, self.handles[Family.META])
+        self.write(batch)
+        for family in self._families.values():
+            family.flush()
+        self._synced_sequence = self.sequence
+        self.sync()
+        self.files.check_all()
 
     def compact(self) -> int:
         """Run a full compaction. Releases the GIL.
@@ -212,7 +249,9 @@ class Database:
         """
         self.is_closed = True
         # The compactor's lock is held while a manual compaction step runs.
-        if not self.is_read_only and (self.compactor.lock.locked() or not self._syncs_quickly()):
+        if not self.is_read_only and (
+            not self._save_before_closing() or self.compactor.lock.locked() or not self._syncs_quickly()
+        ):
             with suppress(Exception):  # closed already
                 self._rdict.cancel_all_background(False)
         with self.compactor.lock:  # wait for a compaction step, which references the database
@@ -221,7 +260,20 @@ class Database:
         self.handles.clear()
         with suppress(Exception):  # it reports the skipped flush, but still closes
             self._rdict.close()
-        self._sync_marker.close()
+        if self.files is not None:
+            self.files.close()
+
+    def _save_before_closing(self) -> bool:
+        """Flush the memtables if their WAL is lost. Return False if nothing more should be written."""
+        assert self.files is not None
+        try:
+            try:
+                self.files.check_all()
+            except FileLostError:
+                self.restore_files()
+        except Exception:  # also from rocksdict: the disk has failed, or the database is closed
+            return False
+        return True
 
     def _check_open(self) -> None:
         if self.is_closed:
@@ -254,6 +306,8 @@ def open_database(path: Path, cache_bytes: int = CACHE_BYTES) -> Database:
     """
     check_directory(path)
     try:
+        if not has_database(path):
+            _prepare_without_current(path)
         return _open(path, cache_bytes)
     except StoreError:
         raise
@@ -287,6 +341,22 @@ def open_damaged(path: Path) -> Database:
         raise open_error(path, str(error)) from None
 
 
+def _prepare_without_current(path: Path) -> None:
+    """Restore a lost ``CURRENT``, without which RocksDB would create a database and delete the SST files."""
+    if not any(file.suffix in (".sst", ".log") for file in database_files(path)):
+        for name in (SYNCED, LOG_LIST):  # ``rm *`` leaves these hidden files of an earlier database
+            (path / name).unlink(missing_ok=True)
+        return
+    manifests = manifest_files(path)
+    if len(manifests) != 1 or not (path / ROCKSDICT_CONFIG).exists():
+        raise StoreError(
+            f"{path} holds data files, but its file {CURRENT} is missing: put the missing files back, or"
+            " start with an empty directory, which is then filled from the other nodes"
+        )
+    write_current(path, manifests[0].name)
+    check_directory(path)
+
+
 def _open(path: Path, cache_bytes: int) -> Database:
     """Open the database with the least destructive recovery that works.
 
@@ -297,10 +367,10 @@ def _open(path: Path, cache_bytes: int) -> Database:
     data_loss_reason = (marker.read_text() or "unknown damage") if marker.exists() else None
     for log in log_files(path):
         repair_headers(log)
-    # RocksDB would open a WAL that is shorter than its synced length without complaint.
-    lost_tail = find_lost_tail(path)
-    if lost_tail is not None:
-        return _open_after_loss(path, lost_tail, cache_bytes)
+    # RocksDB would not complain about a WAL that is missing, or shorter than its synced length.
+    lost_log = find_lost_log(path) if has_database(path) else None
+    if lost_log is not None:
+        return _open_after_loss(path, lost_log, cache_bytes)
     is_retry = False
     while True:
         try:

@@ -24,6 +24,9 @@ Without it, a restore that was killed early would look like a new node's directo
 """
 SYNCED = ".synced"
 """Records how much of the WAL has been synced (``wal_checks.py``). Release 0.2.0 ignores this file name."""
+LOG_LIST = ".logs"
+"""Lists the WAL files that were needed at the last rotation (``wal_checks.py``). Older releases ignore it."""
+CURRENT = "CURRENT"
 ROCKSDICT_CONFIG = "rocksdict-config.json"
 SECRET = "secret"
 JOINED = "joined.toml"
@@ -36,7 +39,7 @@ _NODE_FILES = (SECRET, JOINED, INVITATIONS, APPLICANT)
 _LOG = re.compile(r"\d+\.log")
 _DATABASE_FILE = re.compile(
     r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
-    rf"|{re.escape(ROCKSDICT_CONFIG)}|{LOST_LOG}|{RESTORING}|{re.escape(SYNCED)}"
+    rf"|{re.escape(ROCKSDICT_CONFIG)}|{LOST_LOG}|{RESTORING}|{re.escape(SYNCED)}|{re.escape(LOG_LIST)}"
 )
 _STRAY = (
     *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),
@@ -70,6 +73,25 @@ def log_files(path: Path) -> list[Path]:
 def manifest_files(path: Path) -> list[Path]:
     """Return the MANIFEST files, which list the SST files. ``CURRENT`` names the active one."""
     return sorted(path.glob("MANIFEST-*"))
+
+
+def current_manifest(path: Path) -> Path:
+    """Return the MANIFEST that ``CURRENT`` names. Raises ``FileNotFoundError`` if it names none."""
+    match = re.fullmatch(rb"(MANIFEST-\d+)\n", (path / CURRENT).read_bytes())
+    if match is None:
+        raise FileNotFoundError(f"{path / CURRENT} names no MANIFEST")
+    return path / match[1].decode()
+
+
+def write_current(path: Path, manifest_name: str) -> None:
+    """Replace ``CURRENT`` atomically and durably."""
+    temporary = path / "0.dbtmp"
+    with temporary.open("w") as file:
+        file.write(f"{manifest_name}\n")
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.rename(path / CURRENT)
+    sync_directory(path)
 
 
 def find_foreign(names: Iterable[str]) -> str | None:

@@ -8,6 +8,8 @@ following states::
     healthy                                            commits the batch, if it fits on the disk
     _must_reopen       a start on a full disk, or a    first reopens RocksDB, which needs free space and a
                        recoverable file system error   writable directory
+    file_problem       a needed file was removed or    rejects batches until the files are complete again
+                       replaced (``live_files.py``)
     _fatal_reason      an unknown outcome              rejects all batches until the node restarts
 
 Until a reopen succeeds, readers use a read-only instance with the same rows (``is_read_only``). rocksdict
@@ -20,6 +22,7 @@ all derived data from *entries*.
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import compress
 from pathlib import Path
@@ -28,7 +31,7 @@ from typing import NamedTuple
 
 from rocksdict import WriteBatch
 
-from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
+from kvgossip.errors import CommitRefusedError, DamagedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, gc_deadline_of
@@ -57,6 +60,8 @@ from kvgossip.store.rocks.database import (
 from kvgossip.store.rocks.disk_space import DiskSpace
 from kvgossip.store.rocks.errors import is_fatal, is_no_space
 from kvgossip.store.rocks.files import RESTORING, used_bytes
+from kvgossip.store.rocks.limits import MEMTABLE_BYTES_MAX, free_bytes
+from kvgossip.store.rocks.live_files import FileLostError
 from kvgossip.store.rocks.reads import PinnedView, ReadView, RocksSnapshot, SnapshotIterators
 from kvgossip.store.rocks.schema import (
     FORMAT_KEY,
@@ -76,10 +81,18 @@ from kvgossip.store.rocks.schema import (
     gc_index_key,
     meta_key,
 )
+from kvgossip.store.rocks.wal_checks import GAP_NOTE
 
 STALL_MS_MAX = 10_000
 """A batch is rejected if a write stall lasts longer than this."""
 STALL_PAUSE_MS = 5
+IDLE_S = 0.005
+"""After a longer pause, the WAL is checked before a batch too, so that its loss causes a definite rejection.
+
+Back-to-back commits save that system call, and rely on the check after each sync.
+"""
+REPORTED_CHECKS = 2
+"""A loss that the store has repaired is reported until this many calls of ``check_files`` have followed."""
 SCAN_ROWS = 512
 CLUSTERED_LOOKUPS_MIN = 64
 CLUSTERED_SPAN_MAX = HASH_MAX // 16
@@ -123,6 +136,12 @@ class RocksStore:
         """
         self._lock = Lock()
         """Held during each read, so that no other thread replaces or closes the view that it uses."""
+        self._write_lock = Lock()
+        """Held while a batch is written, lost files are restored, or the store closes."""
+        self.file_problem: str | None = None
+        """Which needed file was removed or replaced, and what follows from that, or None."""
+        self._reported_checks_left = 0
+        self._synced_s = 0.0
         self._cache_bytes = cache_bytes
         self._database = open_database(path, cache_bytes)
         self._must_reopen = self._database.is_read_only
@@ -258,6 +277,10 @@ class RocksStore:
         batch.tombstone_count = self.tombstone_count + count_new_tombstones(batch.changes)
 
     def write(self, batch: Batch) -> None:
+        with self._write_lock:
+            self._write(batch)
+
+    def _write(self, batch: Batch) -> None:
         self._ensure_writable(batch_bytes_max(batch))
         with self._lock:
             self._pinned = PinnedView(self._database, batch)
@@ -288,17 +311,79 @@ class RocksStore:
 
     def reseed(self, digest_seed: int) -> None:
         assert self._pinned is None, "not while a batch is written"
-        self._ensure_writable(0)
-        self.digest_seed = digest_seed
-        self._tree = MerkleTree(digest_seed, self._read_fingerprints)
+        with self._write_lock:
+            self._ensure_writable(0)
+            self.digest_seed = digest_seed
+            self._tree = MerkleTree(digest_seed, self._read_fingerprints)
+            try:
+                self._rebuild_indexes()
+            except StoreError as error:
+                self._fatal_reason = (
+                    self._fatal_reason or f"digests could not be recomputed ({error}); restart this node"
+                )
+                raise
+            self._sequence = self._database.sequence
+
+    # -- lost files, on any thread
+
+    def check_files(self) -> None:
+        """Check the files that a restart would need, restore them if possible, and set ``file_problem``.
+
+        Call this periodically. It blocks, but delays commits only if a file is lost.
+        """
+        if self.file_problem is None and self._find_lost_file(all_files=True) is None:
+            return
+        with self._write_lock:
+            self._reported_checks_left = max(self._reported_checks_left - 1, 0)
+            if self._fatal_reason is None:
+                self._update_file_problem()
+
+    def _find_lost_file(self, *, all_files: bool) -> str | None:
+        files = self._database.files
         try:
-            self._rebuild_indexes()
-        except StoreError as error:
-            self._fatal_reason = (
-                self._fatal_reason or f"digests could not be recomputed ({error}); restart this node"
+            if files is not None and all_files:
+                files.check_all()
+            elif files is not None:
+                files.check()
+        except FileLostError as error:
+            return str(error)
+        except Exception:  # a passing error, or the database is being closed: nothing new is known
+            return self.file_problem
+        return None
+
+    def _update_file_problem(self) -> None:
+        loss = self._find_lost_file(all_files=True)
+        if loss is None and not self._reported_checks_left:
+            self.file_problem = None
+        elif loss is not None and loss != self.file_problem:
+            self._restore_files(loss)
+
+    def _restore_files(self, loss: str) -> bool:
+        """Report ``loss``, and save what only the memtables hold. Return True if the files are complete."""
+        database = self._database
+        try:
+            with suppress(OSError):  # a missing directory, which ``restore_files`` reports
+                if free_bytes(database.path) < 2 * MEMTABLE_BYTES_MAX:
+                    raise StoreFullError("the disk is full")
+            database.restore_files()
+        except FileLostError as error:
+            self.file_problem = (
+                f"{error}, so a restart would lose data. Put it back, or take a backup and replace this node"
             )
-            raise
-        self._sequence = self._database.sequence
+            return False
+        except Exception as error:  # rocksdict raises plain ``Exception``
+            self.file_problem = f"{loss}, and the data could not be saved again: {error}"
+            if is_fatal(str(error)):
+                self._fail(self.file_problem)
+            return False
+        finally:
+            self._sequence = database.sequence
+        self.file_problem = (
+            f"{loss}. This node has saved its data again, and resumes writes in a few seconds. Exclude the"
+            " data directory from clean-up jobs and log rotation"
+        )
+        self._reported_checks_left = REPORTED_CHECKS
+        return True
 
     # -- compaction, on any thread
 
@@ -312,7 +397,7 @@ class RocksStore:
         ``quiet_s`` is how long the garbage must have stayed nearly constant, unless space is low. Raises
         ``StoreError``.
         """
-        if self._fatal_reason is not None or self.is_read_only:
+        if self._fatal_reason is not None or self.file_problem is not None or self.is_read_only:
             return False
         with self._lock:  # so that the database is not closed meanwhile
             data_bytes = self._database.compactor.file_bytes
@@ -332,6 +417,8 @@ class RocksStore:
         database = self._database
         if self._fatal_reason is not None or database.is_read_only:
             raise StoreError(self._fatal_reason or f"the database in {database.path} is not accepting writes")
+        if self.file_problem is not None:
+            raise StoreError(self.file_problem)
         self._space.check(0, database)
         started_s, replaced_bytes_at_start = time.monotonic(), self._compaction_policy.replaced_bytes
         before_bytes = used_bytes(database.path)
@@ -350,7 +437,7 @@ class RocksStore:
         return CompactionResult(max(before_bytes - disk_bytes, 0), disk_bytes)
 
     def close(self) -> None:
-        with self._lock:
+        with self._write_lock, self._lock:
             self._pinned = None
             self._close_snapshots("the database was closed")
             self._fatal_reason = self._fatal_reason or "the store is closed"
@@ -445,6 +532,11 @@ class RocksStore:
         """
         if self._fatal_reason is not None:
             raise CommitRefusedError(self._fatal_reason)
+        may_be_stale = self._must_reopen or time.monotonic() - self._synced_s > IDLE_S
+        if self.file_problem is not None or (may_be_stale and self._find_lost_file(all_files=False)):
+            self._update_file_problem()
+            if self.file_problem is not None:
+                raise CommitRefusedError(self.file_problem)
         try:
             free = self._space.check(batch_bytes, self._database)
         except StoreFullError:
@@ -500,8 +592,13 @@ class RocksStore:
         self._write_with_retry(encode)
         try:
             self._database.sync()
+        except FileLostError as error:
+            # The batch is in the memtables and cannot be withdrawn. Flushing them makes it durable.
+            if not self._restore_files(str(error)):
+                raise self._fail(f"{self.file_problem}") from None
         except Exception as error:
             raise self._fail(f"a sync of the log failed: {error}") from None
+        self._synced_s = time.monotonic()
 
     def _write_with_retry(self, encode: Callable[[], WriteBatch]) -> None:
         """Write a batch without syncing, and retry during a write stall.
@@ -541,6 +638,8 @@ class RocksStore:
             raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
         format_ = reads.get(self._view(), Family.META, FORMAT_KEY)
         if format_ is None and self.scan(Key(b""), None, rows_max=1, bytes_max=1):
+            if self.data_loss_reason is not None:  # the rows were flushed, but no metadata was
+                raise DamagedError(str(path), self.data_loss_reason)
             raise StoreError(f"{path} holds another program's database")
         if format_ not in (None, *FORMATS):
             raise StoreError(
@@ -554,7 +653,8 @@ class RocksStore:
         records = reads.scan_meta(self._view(), TREE_PREFIX)
         tree_records = {int.from_bytes(number, "big"): data for number, data in records}
         tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, tree_records)
-        if tree is not None:
+        has_gap = (self.data_loss_reason or "").endswith(GAP_NOTE)
+        if tree is not None and (self.is_read_only or not has_gap):
             self._tree = tree
         elif self.is_read_only:
             raise StoreFullError(f"no space in {path} to recompute its digests: free some and start again")

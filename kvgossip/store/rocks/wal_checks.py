@@ -13,6 +13,11 @@ Directories from earlier releases have no such file, and rely on the first rule 
 writes several batches before a sync, so a power loss during one may cause a false report. Syncing the
 ``SYNCED`` file would make it exact, at the cost of a second sync per commit.
 
+**Missing files.** RocksDB replays whichever WAL files it finds. But it creates a new one before it deletes
+the last, so a database without any has lost one. So has a database that lacks a file with a synced length in
+``SYNCED`` or ``LOG_LIST``, unless the MANIFEST says that this file has been flushed. Neither overstates a
+length, so they cause no false report if they are stale or absent.
+
 **Record headers.** The WAL and the MANIFEST are sequences of blocks, which store each record as one or more
 *fragments*. A fragment is a header (4-byte checksum, 2-byte length and 1-byte type, little-endian) and a
 payload. A block's remainder is zero-filled if it is too short for a header. Checksums reveal most corruption.
@@ -38,11 +43,11 @@ reproduced.
 import os
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from kvgossip.store.rocks.files import SYNCED, log_files
+from kvgossip.store.rocks.files import LOG_LIST, SYNCED, current_manifest, log_files
 
 BLOCK_BYTES = 32 << 10
 _HEADER = struct.Struct("<IHB")
@@ -61,6 +66,14 @@ _POLYNOMIAL = 0x82F6_3B78
 
 _MARKER = struct.Struct(">QQ")
 """The contents of the ``SYNCED`` file: the number of a WAL file, and its synced length."""
+_MIN_LOG_TAG = 10
+_TAGS_BEFORE_MIN_LOG = (2, 3, 9, 203)
+"""The fields of a MANIFEST record that may precede the oldest needed WAL (``db/version_edit.h``).
+
+Each is a varint: the log number, the next file number, the previous log number and the last column family.
+"""
+GAP_NOTE = ", and later writes may have survived"
+"""Ends the reason for a loss after which the rows and their indexes may disagree."""
 _FIRST_FRAGMENT = re.compile(
     rb"(?="  # a lookahead, so that candidates may overlap
     rb"[\1\2]"  # fragment type
@@ -81,48 +94,24 @@ are little-endian, and their high bytes are assumed to be zero.
 
 
 class SyncMarker:
-    """Maintains the ``SYNCED`` file. I/O errors are ignored, because the batch is already durable."""
+    """Maintains ``SYNCED`` and ``LOG_LIST``. I/O errors are ignored, because the batch is already durable."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._log: str | None = None
-        self._log_number = 0
-        self._size = 0
         self._file: int | None = None
 
-    def measure(self) -> bytes | None:
-        """Return the encoded number and size of the current WAL file, or None if unknown.
-
-        Call this before a sync, and pass the result to ``record`` afterwards.
-
-        The file's path is cached, to avoid listing the directory at every commit. Every batch extends the
-        WAL, so if the cached file has not grown, RocksDB has started a new file.
-        """
-        size = 0
-        if self._log is not None:
-            try:
-                size = os.stat(self._log).st_size
-            except OSError:  # RocksDB has deleted it
-                self._log = None
-        try:
-            if self._log is None or size <= self._size:
-                log = log_files(self._path)[-1]
-                self._log, self._log_number = str(log), _log_number(log)
-                size = os.stat(self._log).st_size
-        except (OSError, IndexError):
-            self._log = None
-            return None
-        self._size = size
-        return _MARKER.pack(self._log_number, size)
-
-    def record(self, end: bytes | None) -> None:
-        """Record that the WAL is synced up to ``end``, a result of ``measure``."""
-        if end is None:
-            return
+    def record(self, number: int, size: int) -> None:
+        """Record that the WAL file ``number`` is synced up to ``size``."""
         with suppress(OSError):
             if self._file is None:
                 self._file = os.open(self._path / SYNCED, os.O_WRONLY | os.O_CREAT, 0o600)
-            os.pwrite(self._file, end, 0)
+            os.pwrite(self._file, _MARKER.pack(number, size), 0)
+
+    def record_logs(self, sizes: Mapping[int, int]) -> None:
+        """Record the synced length of each WAL file that is needed."""
+        self.close()  # ``record`` then creates ``SYNCED`` again if it was removed
+        with suppress(OSError):
+            (self._path / LOG_LIST).write_bytes(b"".join(_MARKER.pack(*log) for log in sorted(sizes.items())))
 
     def close(self) -> None:
         if self._file is not None:
@@ -133,13 +122,76 @@ class SyncMarker:
         self.close()
 
 
-def find_lost_tail(path: Path) -> str | None:
-    """Return a message if a WAL file is shorter than its recorded synced length, and otherwise None."""
-    for log in log_files(path):
-        synced, size = _synced_bytes(log), log.stat().st_size
-        if size < synced:
-            return f"{log.name} has {size:,} bytes, but {synced:,} had been synced"
+def find_lost_log(path: Path) -> str | None:
+    """Return a message if a WAL file is missing or shorter than its synced length, and otherwise None."""
+    synced = _read_markers(path / SYNCED)
+    listed = _read_markers(path / LOG_LIST)
+    if synced and max(listed, default=None) == max(synced):  # or another release has written since
+        synced = listed | synced
+    sizes = {_log_number(log): log.stat().st_size for log in log_files(path)}
+    lost = [number for number, size in synced.items() if sizes.get(number, 0) < size]
+    oldest = _oldest_needed_log(path) if lost else None
+    if oldest is not None and (lost := [number for number in lost if number >= oldest]):
+        number = min(lost)
+        note = GAP_NOTE if max(*sizes, *synced, number) > number else ""
+        if number not in sizes:
+            return f"the write-ahead log {number:06}.log is missing{note}"
+        return f"{number:06}.log has {sizes[number]:,} bytes, but {synced[number]:,} had been synced{note}"
+    # An interrupted first start may have left no WAL, but then it has left no OPTIONS file either.
+    if not sizes and any(path.glob("OPTIONS-*")):
+        return "the write-ahead log (*.log) is missing"
     return None
+
+
+def _read_markers(file: Path) -> dict[int, int]:
+    """Return the synced lengths in ``file`` by WAL number."""
+    try:
+        return {number: size for number, size in _MARKER.iter_unpack(file.read_bytes()) if number}
+    except (OSError, struct.error):  # the file is missing or incomplete
+        return {}
+
+
+def _oldest_needed_log(path: Path) -> int | None:
+    """Return the number below which all WAL files have been flushed, or None if there is no MANIFEST."""
+    try:
+        data = current_manifest(path).read_bytes()
+    except FileNotFoundError:  # RocksDB reports that
+        return None
+    oldest = 0
+    for record in _read_records(data):
+        numbers = _read_varints(record)
+        for tag, number in zip(numbers, numbers, strict=False):
+            if tag == _MIN_LOG_TAG:
+                oldest = max(oldest, number)
+            if tag not in _TAGS_BEFORE_MIN_LOG:
+                break
+    return oldest
+
+
+def _read_records(data: bytes) -> Iterator[bytes]:
+    """Yield the records of a WAL or MANIFEST, without verifying their checksums."""
+    position, record = 0, b""
+    while position + _HEADER.size <= len(data):
+        left_in_block = BLOCK_BYTES - position % BLOCK_BYTES
+        if left_in_block < _HEADER.size:
+            position += left_in_block
+            continue
+        _, length, kind = _HEADER.unpack_from(data, position)
+        position += _HEADER.size + length
+        record += data[position - length : position]
+        if kind in (_FULL, _LAST):
+            yield record
+            record = b""
+
+
+def _read_varints(data: bytes) -> Iterator[int]:
+    number = shift = 0
+    for byte in data:
+        number |= (byte & 0x7F) << shift
+        shift += 7
+        if byte < 0x80:
+            yield number
+            number = shift = 0
 
 
 def truncate_torn_record(path: Path) -> bool:
@@ -160,12 +212,9 @@ def truncate_torn_record(path: Path) -> bool:
 
 def _synced_bytes(log: Path) -> int:
     """How much of a log is known to have been synced."""
-    try:
-        number, size = _MARKER.unpack((log.parent / SYNCED).read_bytes())
-    except (OSError, struct.error):  # the file is missing or incomplete
-        return 0
+    number, size = max(_read_markers(log.parent / SYNCED).items(), default=(0, 0))
     if number == _log_number(log):
-        return int(size)
+        return size
     # If the marker names a later WAL file, this one was synced in full.
     return log.stat().st_size if number > _log_number(log) else 0
 
