@@ -77,6 +77,7 @@ class TrafficStats:
         self._log_bytes_received = 0
         """The part of the kind ``rumor`` that belongs to the replication log."""
         self._new_counts: Counter[str] = Counter()
+        self._superseded_counts: Counter[str] = Counter()
         self._duplicate_counts: Counter[str] = Counter()
         self._fetched_bytes: Counter[str] = Counter()
 
@@ -100,7 +101,10 @@ class TrafficStats:
             mechanism = LOG if job.origin.sequence >= LOG_SEQUENCE_BASE else RUMORS
         new_count = job.update_count
         self._new_counts[mechanism] += new_count
-        self._duplicate_counts[mechanism] += len(job.was_new) - new_count - job.rejected_count
+        self._superseded_counts[mechanism] += job.lost_count
+        self._duplicate_counts[mechanism] += (
+            len(job.was_new) - new_count - job.lost_count - job.rejected_count
+        )
         self._fetched_bytes[mechanism] += job.fetched_bytes
 
     def received(self) -> dict[str, Received]:
@@ -111,7 +115,10 @@ class TrafficStats:
         }
         return {
             name: Received(
-                self._new_counts[name], self._duplicate_counts[name], size + self._fetched_bytes[name]
+                entries=self._new_counts[name],
+                superseded=self._superseded_counts[name],
+                duplicates=self._duplicate_counts[name],
+                bytes=size + self._fetched_bytes[name],
             )
             for name, size in message_bytes.items()
         }

@@ -434,7 +434,9 @@ SCHEMAS: Mapping[str, Json] = {
             "received": {
                 "type": "object",
                 "description": "What the `log`, `rumors` and `anti-entropy` have delivered since the start",
-                "additionalProperties": _object(dict.fromkeys(("entries", "duplicates", "bytes"), _INTEGER)),
+                "additionalProperties": _object(
+                    dict.fromkeys(("entries", "superseded", "duplicates", "bytes"), _INTEGER)
+                ),
             },
             "stalled_peers": {
                 "description": "The reachable peers from which replication makes no progress",

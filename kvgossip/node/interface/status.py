@@ -28,11 +28,13 @@ class EntryCounts:
 
 class Received(NamedTuple):
     entries: int
-    """The entries that were new to this node."""
+    """The new entries, which changed this node's data."""
     duplicates: int
-    """The entries, and the offers of large ones, that changed nothing."""
+    """The entries, and the offers of large ones, whose writes this node had already applied."""
     bytes: int
     """The size of all messages of the mechanism, and of the large entries that it offered."""
+    superseded: int = 0
+    """The entries that arrived for the first time, but lost to a later write that this node had."""
 
 
 @dataclass(frozen=True, slots=True)

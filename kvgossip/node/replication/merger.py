@@ -389,6 +389,8 @@ class EntryStager:
         if merged is not None and not remote.is_tombstone and group_commit.disk_full_reason is not None:
             _reject_for_full_disk(job)
             return
+        if merged is None and not group_commit.has_applied(remote.dots()):
+            job.lost_count += 1
         group_commit.hlc.observe(remote.last_stamp, now)
         group_commit.stage_dots(remote.known_dots())
         if index in job.superseded:  # having an entry's effect includes that of the writes it replaced

@@ -142,6 +142,8 @@ class MergeJob:
     """
     rejected_count: int = 0
     """The items that could not be fetched or merged. An exchange with any such item is incomplete."""
+    lost_count: int = 0
+    """The items that this node had not seen, but which its own rows supersede."""
     fetched_bytes: int = 0
     """The size of the large entries that were fetched for it. Only one job counts a shared transfer."""
     is_disk_full: bool = False
