@@ -21,7 +21,8 @@ from itertools import count, islice
 from pathlib import Path
 
 from kvgossip.cli.bench.existing_cluster import running_nodes
-from kvgossip.cli.bench.experiment import ExperimentPlan, run_experiment
+from kvgossip.cli.bench.experiment import run_experiment
+from kvgossip.cli.bench.measurements import ExperimentPlan
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.tasks import Progress, run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes

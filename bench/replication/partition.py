@@ -24,9 +24,10 @@ from typing import Any
 from bench.harness.checkout import use_checkout
 from bench.harness.environment import Figures, Series, write_points, write_result
 from bench.harness.namespaces import network
-from kvgossip.cli.bench.experiment import Cluster, ExperimentPlan, Partition, RunMeasurements
+from kvgossip.cli.bench.experiment import Cluster, Partition
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.bench.local_nodes import PREFIX, LocalTarget
+from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import clients_of, close_all, total_of
 from kvgossip.cli.bench.partition import Scenario, exit_code_of, run_partition
 from kvgossip.cli.bench.scenarios import convergence_timeout_s
@@ -150,7 +151,7 @@ def _series(outcome: RunMeasurements) -> Series:
 
 
 def _residue(outcome: RunMeasurements) -> list[list[float]]:
-    counts = [(at_s, total_of(received, "entries") or 0) for at_s, received in outcome.samples]
+    counts = [(sample.at_s, total_of(sample.received, "entries") or 0) for sample in outcome.samples]
     total = max(1, counts[-1][1])
     residue = [[round(at_s, 4), 1 - count / total] for at_s, count in counts[:-1]]
     return [*residue, [round(outcome.converged_s, 4), 0.0]]

@@ -2,13 +2,14 @@
 
 A *run* partitions and heals a cluster once. A *scenario* is one choice of parameters, which may be run
 several times, and a *sweep* compares the scenarios that ``--vary`` produces. A *mechanism* is a way in which
-entries travel: the replication log, rumor mongering or anti-entropy. A *duplicate* is a received entry that
-the node already had.
+entries travel: the replication log, rumor mongering or anti-entropy. A received entry is *new* if it changes
+the node's data, *superseded* if it arrives for the first time but loses to what the node has, and otherwise a
+*duplicate*.
 
 In reading order: ``command`` and ``scenarios`` parse the flags, ``partition`` runs the scenarios, and
 ``experiment`` performs one run. Its nodes come from ``local_nodes`` (with ``link`` and ``bound_node``) or
 from ``existing_cluster``, and ``cluster_setup`` partitions them. ``workload`` plans the writes, ``load`` and
-``replication`` time requests through ``node_client``, and ``verification`` checks the outcome. ``result``
-defines the metrics, which ``report`` and ``plot`` present. ``tasks`` handles interruptions and shows the
-progress.
+``replication`` time requests through ``node_client``, and ``verification`` checks the outcome. A run yields
+``measurements``, from which ``result`` derives the metrics that ``report`` and ``plot`` present. ``tasks``
+handles interruptions and shows the progress.
 """

@@ -3,42 +3,43 @@
 Time zero is the moment at which healing begins. The nodes have *converged* when their Merkle roots are equal.
 Roots may never be equal while other clients are writing, so the nodes also count as converged once the node
 clock of each covers every write that existed at time zero. Clients read from all nodes throughout the
-partition and the heal.
-
-The nodes have *reconnected* at the last reading of their counters that shows no entry delivered since time
-zero. The rest of the heal is the *transfer*.
+partition and the heal. ``measurements`` defines the phases of the heal.
 """
 
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
 from random import Random
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from kvgossip.cli.bench.cluster_setup import HistoryPolicy
 from kvgossip.cli.bench.link import EmulatedLink
-from kvgossip.cli.bench.load import HostLoad, HostLoadMeter, RequestStats
+from kvgossip.cli.bench.load import HostLoadMeter
+from kvgossip.cli.bench.measurements import (
+    HEAL_READS_S_MIN,
+    ExperimentPlan,
+    HealSample,
+    RunMeasurements,
+    has_crossed,
+)
 from kvgossip.cli.bench.node_client import (
     NodeClient,
     NodeStatus,
-    Received,
     received_between,
     statuses_of,
     total_of,
 )
-from kvgossip.cli.bench.replication import Replication, measure_replication
+from kvgossip.cli.bench.replication import measure_replication
 from kvgossip.cli.bench.tasks import Progress, gather_all, run_shielded
 from kvgossip.cli.bench.verification import (
-    Conflicts,
     MissingSample,
-    Verification,
     batches,
     read_conflicts,
     verify,
 )
-from kvgossip.cli.bench.workload import PlannedWrite, Workload, json_record
+from kvgossip.cli.bench.workload import PlannedWrite, Workload
 from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.formats.text import pluralize
@@ -50,10 +51,6 @@ SAMPLE_S = 0.04
 """The shortest interval between reads of the sampled keys. It grows to 1% of the time since the heal."""
 HEAL_POLL_S_PER_NODE = 0.003
 """During the heal, the nodes are polled as often as their number allows, and at least every ``POLL_S``."""
-HEAL_READS_S_MIN = 0.2
-"""Reads count as part of the heal for at least this long, because a very fast heal may overlap none."""
-RECORDED_KEYS_PER_S_MIN = 100
-"""A low estimate of how fast keys are changed and their history is read, for the retention period."""
 
 
 class Partition(Protocol):
@@ -85,113 +82,6 @@ class Cluster:
     """The process IDs of the nodes, if they are known to run on this host."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExperimentPlan:
-    """The parameters of one run. ``difference_count`` keys are changed during the partition."""
-
-    key_count: int
-    difference_count: int
-    partition_s: float
-    """The minimum duration of the partition. It lasts longer if the writes need more time."""
-    convergence_timeout_s: float = 300.0
-    make_value: Callable[[Random], bytes] = json_record
-    samples_keys: bool = True
-    """Whether to estimate ``RunMeasurements.missing``, which adds some reads during the heal."""
-    reports_conflicts: bool = False
-    """Whether to switch history on after the load, and read from it which writes lost."""
-    times_replication: bool = False
-    """Whether to measure ``RunMeasurements.replication`` first."""
-    write_rate_hz: int | None = None
-    """The rate from which ``difference_count`` was derived, if it was."""
-
-    @property
-    def history_keep_s(self) -> int:
-        """A retention period that outlasts the partition, the heal and the reading of the conflicts."""
-        return round(
-            self.partition_s + self.convergence_timeout_s + self.difference_count / RECORDED_KEYS_PER_S_MIN
-        )
-
-
-class HealSample(NamedTuple):
-    """What all nodes had received by ``at_s`` seconds after the heal."""
-
-    at_s: float
-    received: Received
-
-
-@dataclass(slots=True)
-class RunMeasurements:
-    """The results of one run. Times named ``*_at_s`` are monotonic; durations start at the heal."""
-
-    workload: Workload
-    sides: tuple[list[int], list[int]]
-    names: list[str] = field(default_factory=list)
-    zones: list[str | None] = field(default_factory=list)
-    tunings: list[Mapping[str, object] | None] = field(default_factory=list)
-    replication: Replication = field(default_factory=Replication)
-    partitioned_at_s: float = 0.0
-    healed_at_s: float = 0.0
-    converged_s: float = 0.0
-    members_alive_s: float = 0.0
-    """The time until every node saw all the others as alive again."""
-    sent: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """The messages from the heal to convergence, keyed by kind and unit (``bytes``, ``messages``)."""
-    traffic: list[tuple[float, int]] = field(default_factory=list)
-    """Monotonic times from the partition to convergence, and the bytes that all nodes had sent by then."""
-    frame_bytes: int = 0
-    """The size of those messages after compression."""
-    link_bytes: int | None = None
-    """The bytes that crossed the emulated link in that time, if there is a link."""
-    lost_segment_count: int = 0
-    host_load: HostLoad = field(default_factory=HostLoad)
-    """How busy this host was from the heal to convergence."""
-    missing: list[tuple[float, float]] = field(default_factory=list)
-    """Seconds since the heal, and the share of the differences that had not been replicated by then."""
-    samples: list[HealSample] = field(default_factory=list)
-    """The readings of the nodes' counters, from the heal to convergence."""
-    reads: RequestStats = field(default_factory=RequestStats)
-    writes: RequestStats = field(default_factory=RequestStats)
-    verification: Verification = field(default_factory=Verification)
-    conflicts: Conflicts | None = None
-
-    @property
-    def is_correct(self) -> bool:
-        return not (self.verification.wrong_count or (self.conflicts and self.conflicts.wrong_count))
-
-    @property
-    def received(self) -> Received:
-        """What the nodes received from the heal to convergence."""
-        return self.samples[-1].received
-
-    @property
-    def reconnect_s(self) -> float:
-        return max(at_s for at_s, received in self.samples if not total_of(received, "entries"))
-
-    @property
-    def message_bytes(self) -> int:
-        """The size of all messages in ``sent``, before compression and encryption."""
-        return total_of(self.sent, "bytes") or 0
-
-    @property
-    def heal_read_latencies_ms(self) -> list[float]:
-        """The latencies of the reads that began between the heal and convergence."""
-        span_s = max(self.converged_s, HEAL_READS_S_MIN)
-        timed = zip(self.reads.started_at_s, self.reads.latencies_ms, strict=True)
-        return [latency_ms for at_s, latency_ms in timed if 0 <= at_s - self.healed_at_s <= span_s]
-
-    @property
-    def missing_bytes(self) -> int:
-        """The size of the entries that the nodes lacked, counted once for each node that lacked them."""
-        return sum(len(nodes) * self.workload.missing_bytes(side) for side, nodes in enumerate(self.sides))
-
-    @property
-    def errors(self) -> Counter[str]:
-        return self.reads.errors + self.writes.errors
-
-    def describe_sides(self) -> str:
-        return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides)
-
-
 async def run_experiment(
     cluster: Cluster, plan: ExperimentPlan, rng: Random, progress: Progress
 ) -> RunMeasurements:
@@ -213,7 +103,8 @@ class _Experiment:
         others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
         self._outcome = RunMeasurements(self._workload, (sorted(cluster.side), others))
         self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
-        self._replicas: set[str] = set()
+        self._replicas: dict[str, int] = {}
+        """The index of each node, by its replica ID."""
         self._is_measuring = True
         self._history = cluster.history if plan.reports_conflicts else None
         assert self._history or not plan.reports_conflicts
@@ -257,7 +148,7 @@ class _Experiment:
 
     async def _meet_nodes(self) -> None:
         statuses = await statuses_of(self._nodes)
-        self._replicas = {status.replica for status in statuses}
+        self._replicas = {status.replica: index for index, status in enumerate(statuses)}
         await self._wait(self._are_all_alive, "the nodes did not see each other as alive")
         zone_of = {member["replica"]: member["zone"] for member in await self._nodes[0].members()}
         self._outcome.names = [status.name for status in statuses]
@@ -346,16 +237,28 @@ class _Experiment:
     async def _follow_heal(self, before: Sequence[NodeStatus]) -> list[NodeStatus]:
         """Sample the nodes' counters until the nodes converge, and return their last statuses."""
         latest: list[NodeStatus] = []
+        samples = self._outcome.samples
 
         async def have_converged() -> bool:
             nonlocal latest
             latest = await self._read_traffic()
-            self._outcome.samples.append(HealSample(self._since_heal_s(), received_between(before, latest)))
+            at_s = self._since_heal_s()
+            # The members are read last, so that no entry seems to cross before the first frame.
+            is_reconnected = samples[-1].is_reconnected or await self._has_crossed()
+            samples.append(HealSample(at_s, received_between(before, latest), is_reconnected))
             return _agree(latest, before)
 
         poll_s = min(POLL_S, HEAL_POLL_S_PER_NODE * len(self._nodes))
         await self._wait(have_converged, "the nodes did not converge", poll_s)
         return latest
+
+    async def _has_crossed(self) -> bool:
+        indexes = self._replicas
+        heard_ms_ago = [
+            {indexes[each["replica"]]: each["heard_ms_ago"] for each in members if each["replica"] in indexes}
+            for members in await gather_all(node.members() for node in self._nodes)
+        ]
+        return has_crossed(heard_ms_ago, self._cluster.side, self._since_heal_s())
 
     async def _read_traffic(self) -> list[NodeStatus]:
         """Read the status of all nodes, and record what they have sent so far."""
@@ -392,7 +295,7 @@ class _Experiment:
 
     async def _are_all_alive(self) -> bool:
         return all(
-            self._replicas <= {member["replica"] for member in members if member["state"] == "alive"}
+            self._replicas.keys() <= {member["replica"] for member in members if member["state"] == "alive"}
             for members in await gather_all(node.members() for node in self._nodes)
         )
 

@@ -30,7 +30,10 @@ WATCH_SILENCE_S = 30.0
 """Twice the interval between the heartbeats of a watch."""
 
 Received = Counter[tuple[str, str]]
-"""What nodes have received, keyed by mechanism and unit (``entries``, ``duplicates``, ``bytes``)."""
+"""What nodes have received, keyed by mechanism and unit.
+
+The units are ``entries`` (the new ones), ``superseded``, ``duplicates`` and ``bytes``.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,10 @@ class NodeStatus:
     received: Mapping[str, Mapping[str, int]] | None
     """The totals of each mechanism. This and ``tuning`` are None for release 0.5.0 and earlier."""
     tuning: Mapping[str, object] | None
+
+    @property
+    def counts_superseded(self) -> bool:
+        return any("superseded" in counts for counts in (self.received or {}).values())
 
 
 class NodeClient(SingleNodeClient):
@@ -166,19 +173,27 @@ async def statuses_of(nodes: Iterable[NodeClient]) -> list[NodeStatus]:
     return await gather_all(node.status() for node in nodes)
 
 
-def received_between(before: Sequence[NodeStatus], after: Sequence[NodeStatus]) -> Received:
+def received_between(
+    before: Sequence[NodeStatus], after: Sequence[NodeStatus], *, has_conflicts: bool = True
+) -> Received:
     """Sum what the nodes received between two readings, with a key for every figure that they all report.
 
     Release 0.5.0 counts no duplicates, and counts the log and rumors together, as ``log-or-rumors``.
+    Release 0.6.0 counts superseded entries as duplicates, so its duplicates are omitted if the writes may
+    have conflicted.
     """
     is_detailed = all(status.received for status in (*before, *after))
     received: Received = Counter()
+    omitted: tuple[str, ...] = ()
+    if not (is_detailed and all(status.counts_superseded for status in (*before, *after))):
+        omitted = ("superseded", "duplicates") if has_conflicts else ("superseded",)
     for sign, statuses in ((1, after), (-1, before)):
         for status in statuses:
             totals = status.received if is_detailed and status.received else _older_totals(status.counters)
             for mechanism, counts in totals.items():
                 for unit, count in counts.items():
-                    received[mechanism, unit] += sign * count
+                    if unit not in omitted:
+                        received[mechanism, unit] += sign * count
     return received
 
 

@@ -13,8 +13,9 @@ from pathlib import Path
 from random import Random
 from typing import Protocol
 
-from kvgossip.cli.bench.experiment import Cluster, ExperimentPlan, RunMeasurements, run_experiment
+from kvgossip.cli.bench.experiment import Cluster, run_experiment
 from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.report import report_lines, saturation_warning, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult, figures_of, sweep_document

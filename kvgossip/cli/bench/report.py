@@ -7,8 +7,7 @@ from math import ceil
 from statistics import median
 from textwrap import wrap
 
-from kvgossip.cli.bench.link import LinkShape
-from kvgossip.cli.bench.result import BenchmarkResult, figure_name
+from kvgossip.cli.bench.result import BenchmarkResult, figure_name, format_scaled, shared_parameters
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE, Conflicts, Version
 from kvgossip.cli.terminal.output import escape, table_lines
 from kvgossip.formats.text import pluralize
@@ -19,6 +18,11 @@ TABLE_WIDTH_MAX = 100
 ERRORS_SHOWN = 3
 MECHANISM_TITLES = {"log": "replication log", "log-or-rumors": "log or rumors"}
 """The mechanisms whose names need more words in a table or a legend."""
+_SOURCE_TITLES = {
+    "measured": "measured",
+    "emulated": "measured over an emulated link",
+    "simulated": "simulated",
+}
 _DELIVERIES = "What each mechanism delivered in the heal (bytes before compression)"
 
 _Column = tuple[str, str, Callable[[float], str]]
@@ -83,7 +87,8 @@ def describe_setup(results: Sequence[BenchmarkResult]) -> str:
     """Describe the parameters that all of the results have in common."""
     runs = max(len(result.runs) for result in results)
     repeats = f"; median and range of {runs} runs" if runs > 1 else ""
-    return f"Measured: {', '.join(_shared_parts(results))}{repeats}"
+    sources = " or ".join(dict.fromkeys(_SOURCE_TITLES[result.source] for result in results))
+    return f"{sources.capitalize()}: {', '.join(shared_parameters(results))}{repeats}"
 
 
 def saturation_warning(results: Sequence[BenchmarkResult]) -> str:
@@ -107,14 +112,14 @@ def saturation_warning(results: Sequence[BenchmarkResult]) -> str:
 
 
 def format_size(size: float) -> str:
-    return _scaled(size, "B")
+    return format_scaled(size, "B")
 
 
 def _differing_setup_lines(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     """List what differs between the scenarios, unless the varied values already say all of it."""
-    shared, names = _shared_parts(results), results[0].varied
-    own = [[part for part in _setup_parts(result) if part not in shared] for result in results]
-    if max(map(len, own)) > sum(len({result.varied[name] for result in results}) > 1 for name in names):
+    shared, names = shared_parameters(results), results[0].varied
+    own = [[part for part in each.fixed_parameters().values() if part not in shared] for each in results]
+    if any(own):
         rows = [[*each.varied.values(), ", ".join(parts)] for each, parts in zip(results, own, strict=True)]
         yield from ("", *table_lines([*map(str.upper, names), "SETUP"], rows, TABLE_WIDTH_MAX))
 
@@ -135,38 +140,6 @@ def _sweep_table(
                 row.append(_cell(values if has_ranges or not values else [median(values)], show))
             rows.append(row)
     return table_lines([*header, *(heading for heading, _, _ in columns)], rows, None)
-
-
-def _shared_parts(results: Sequence[BenchmarkResult]) -> list[str]:
-    described = [_setup_parts(result) for result in results]
-    return [part for part in described[0] if all(part in parts for parts in described)]
-
-
-def _setup_parts(result: BenchmarkResult) -> list[str]:
-    plan, tuning = result.plan, result.tuning
-    # A partition outlasts the plan if the writes or their replication need more time.
-    partition_s = median(result.values("partition_s"))
-    duration = (
-        f"at least {plan.partition_s:g}" if result.varied else f"{partition_s:.{int(partition_s < 10)}f}"
-    )
-    parts = [
-        f"{result.node_count} {'local ' if result.is_local else ''}nodes",
-        pluralize(result.zone_count, "zone"),
-        pluralize(plan.key_count, "key"),
-        f"{plan.difference_count:,} changed",
-        *([f"{plan.write_rate_hz:,} writes/s"] if plan.write_rate_hz else []),
-        f"partition of {duration} s",
-        *([_describe_link(result.shape)] if result.shape else []),
-    ]
-    if tuning is None:
-        return [*parts, "tuning not reported by the nodes"]
-    parts.append(f"mechanism {tuning['mechanism']}")
-    if tuning["mechanism"] != "anti-entropy":
-        own = "" if tuning["own_fanout"] == tuning["fanout"] else f" ({tuning['own_fanout']} from the writer)"
-        parts.append(f"fan-out {tuning['fanout']}{own}")
-    interval_ms = tuning["exchange_interval_ms"]
-    interval = f"every {interval_ms / 1_000:g} s" if isinstance(interval_ms, int) else "at mixed intervals"
-    return [*parts, f"anti-entropy {interval}"]
 
 
 def _closing_lines(results: Sequence[BenchmarkResult], width: int) -> Iterator[str]:
@@ -199,15 +172,6 @@ def _mechanism_rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
 def _units() -> list[tuple[str, Callable[[float], str]]]:
     """What the nodes count for each mechanism, and how to format it."""
     return [("entries", _count), ("duplicates", _count), ("bytes", format_size)]
-
-
-def _describe_link(shape: LinkShape) -> str:
-    parts = [f"{shape.rtt_s * 1_000:.0f} ms RTT"] if shape.rtt_s else []
-    if shape.bytes_per_s is not None:
-        parts.append(f"{_scaled(shape.bytes_per_s * 8, 'bit')}/s")
-    if shape.loss:
-        parts = [", ".join(parts), f"{shape.loss * 100:g}% loss"]
-    return f"emulated link with {' and '.join(parts) or 'no delay'}"
 
 
 def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
@@ -313,14 +277,6 @@ def _milliseconds(ms: float) -> str:
 
 def _count(count: float) -> str:
     return f"{count:,.0f}"
-
-
-def _scaled(number: float, unit: str) -> str:
-    for prefix in ("", "k", "M"):
-        if number < 999.5:
-            return f"{number:.3g} {prefix}{unit}"
-        number /= 1_000
-    return f"{number:.3g} G{unit}"
 
 
 # -- the chart

@@ -8,11 +8,12 @@ from datetime import UTC, datetime
 from statistics import median
 
 import kvgossip
-from kvgossip.cli.bench.experiment import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
+from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import total_of
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
+from kvgossip.formats.text import pluralize
 
 Figures = dict[str, float]
 """The metrics of a run, by their names in the JSON output."""
@@ -27,6 +28,14 @@ class BenchmarkResult:
     outcomes: Sequence[RunMeasurements]
     runs: Sequence[Figures]
     varied: Mapping[str, str] = field(default_factory=dict)
+    is_simulated: bool = False
+
+    @property
+    def source(self) -> str:
+        """``measured``, ``emulated`` (real nodes over an emulated link) or ``simulated``."""
+        if self.is_simulated:
+            return "simulated"
+        return "measured" if self.shape is None else "emulated"
 
     @property
     def is_correct(self) -> bool:
@@ -65,6 +74,30 @@ class BenchmarkResult:
     def saturated_count(self) -> int:
         return sum(outcome.host_load.is_saturated for outcome in self.outcomes)
 
+    def fixed_parameters(self) -> dict[str, str]:
+        """Describe each parameter that is not varied with a phrase, by the name of its flag.
+
+        One parameter may follow another, as the differences follow the keys. ``shared_parameters`` omits
+        those too.
+        """
+        plan = self.plan
+        # A partition outlasts the plan if the writes or their replication need more time.
+        partition_s = median(self.values("partition_s"))
+        duration = (
+            f"at least {plan.partition_s:g}" if self.varied else f"{partition_s:.{int(partition_s < 10)}f}"
+        )
+        parameters = {
+            "nodes": f"{self.node_count} {'local ' if self.is_local and not self.is_simulated else ''}nodes",
+            "zones": pluralize(self.zone_count, "zone"),
+            "keys": pluralize(plan.key_count, "key"),
+            "differences": f"{plan.difference_count:,} changed",
+            **({"write-rate": f"{plan.write_rate_hz:,} writes/s"} if plan.write_rate_hz else {}),
+            "duration": f"partition of {duration} s",
+            **_link_parameters(self.shape),
+            **_tuning_parameters(self.tuning),
+        }
+        return {name: phrase for name, phrase in parameters.items() if name not in self.varied}
+
     def values(self, name: str) -> list[float]:
         return [run[name] for run in self.runs if name in run]
 
@@ -89,10 +122,10 @@ class BenchmarkResult:
         history = {"conflicts": True, "note": HISTORY_OVERHEAD_NOTE} if self.plan.reports_conflicts else {}
         return {
             "benchmark": "partition",
-            "source": "measured",
+            "source": _document_source(self),
             "environment": _environment(),
             "parameters": {
-                "cluster": "local" if self.is_local else "url",
+                "cluster": "simulated" if self.is_simulated else "local" if self.is_local else "url",
                 "nodes": self.node_count,
                 "keys": self.plan.key_count,
                 "differences": self.plan.difference_count,
@@ -129,7 +162,7 @@ def sweep_document(results: Sequence[BenchmarkResult], *, is_complete: bool) -> 
     """Return a sweep in the format of ``-o json``. Each point extends the document of a single scenario."""
     return {
         "benchmark": "partition",
-        "source": "measured",
+        "source": _document_source(results[0]),
         "environment": _environment(),
         "varied": list(results[0].varied),
         "is_complete": is_complete,
@@ -147,13 +180,55 @@ def sweep_document(results: Sequence[BenchmarkResult], *, is_complete: bool) -> 
     }
 
 
+def shared_parameters(results: Sequence[BenchmarkResult]) -> list[str]:
+    """Return the phrases of the fixed parameters that all of the results have in common."""
+    described = [result.fixed_parameters().values() for result in results]
+    return [phrase for phrase in described[0] if all(phrase in phrases for phrases in described)]
+
+
 def entry_curve(outcome: RunMeasurements, mechanism: str) -> list[tuple[float, int]]:
     """The new entries that a mechanism had delivered at each reading, by seconds since the heal."""
-    return [(at_s, received[mechanism, "entries"]) for at_s, received in outcome.samples]
+    return [(sample.at_s, sample.received[mechanism, "entries"]) for sample in outcome.samples]
 
 
 def figure_name(mechanism: str, unit: str) -> str:
     return f"{mechanism.replace('-', '_')}_{unit}"
+
+
+def format_scaled(number: float, unit: str) -> str:
+    for prefix in ("", "k", "M"):
+        if number < 999.5:
+            return f"{number:.3g} {prefix}{unit}"
+        number /= 1_000
+    return f"{number:.3g} G{unit}"
+
+
+def _link_parameters(shape: LinkShape | None) -> dict[str, str]:
+    if shape is None:
+        return {}
+    bits_per_s = shape.bytes_per_s and shape.bytes_per_s * 8
+    return {
+        "rtt": f"{shape.rtt_s * 1_000:.0f} ms RTT",
+        "bandwidth": f"{format_scaled(bits_per_s, 'bit')}/s" if bits_per_s else "unlimited bandwidth",
+        "loss": f"{shape.loss * 100:g}% loss" if shape.loss else "no loss",
+    }
+
+
+def _tuning_parameters(tuning: Mapping[str, object] | None) -> dict[str, str]:
+    if tuning is None:
+        return {"tuning": "tuning not reported by the nodes"}
+    parameters = {"mechanism": f"mechanism {tuning['mechanism']}"}
+    if tuning["mechanism"] != "anti-entropy":
+        own = "" if tuning["own_fanout"] == tuning["fanout"] else f" ({tuning['own_fanout']} from the writer)"
+        parameters["fanout"] = f"fan-out {tuning['fanout']}{own}"
+    interval_ms = tuning["exchange_interval_ms"]
+    interval = f"every {interval_ms / 1_000:g} s" if isinstance(interval_ms, int) else "at mixed intervals"
+    return {**parameters, "anti-entropy-interval": f"anti-entropy {interval}"}
+
+
+def _document_source(result: BenchmarkResult) -> str:
+    """In the JSON, real nodes count as measured, and ``parameters.link`` describes an emulated link."""
+    return "simulated" if result.is_simulated else "measured"
 
 
 def _environment() -> dict[str, object]:
@@ -180,7 +255,8 @@ def figures_of(outcome: RunMeasurements) -> Figures:
     ``differing_bytes`` counts each entry that a side lacked once, which is what has to cross the link.
     ``lacked_bytes`` counts the entry once for every node that lacked it, which is what has to be delivered in
     all. ``link_ratio`` and ``sent_ratio`` divide the actual traffic by these two amounts, respectively.
-    ``full_copy_bytes`` is computed: the loaded keys and values, once for each node.
+    ``full_copy_bytes`` is computed: the loaded keys and values, once for each node. ``missing_entries`` is
+    the number of entries in ``lacked_bytes``.
     """
     differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
     missing_bytes = outcome.missing_bytes
@@ -190,6 +266,7 @@ def figures_of(outcome: RunMeasurements) -> Figures:
         "members_alive_s": outcome.members_alive_s,
         "differing_keys": outcome.workload.differing_count,
         "differing_bytes": differing_bytes,
+        "missing_entries": outcome.missing_entry_count,
         "lacked_bytes": missing_bytes,
         "sent_bytes": outcome.frame_bytes,
         "sent_ratio": outcome.frame_bytes / missing_bytes,
@@ -225,12 +302,16 @@ def figures_of(outcome: RunMeasurements) -> Figures:
 def _mechanism_figures(outcome: RunMeasurements) -> Figures:
     figures: Figures = {
         "reconnect_s": outcome.reconnect_s,
-        "transfer_s": outcome.converged_s - outcome.reconnect_s,
+        "search_s": outcome.search_s,
+        "transfer_s": outcome.transfer_s,
         "full_copy_bytes": outcome.workload.loaded_bytes * len(outcome.names),
         **{figure_name(*key): count for key, count in outcome.received.items()},
     }
     if (duplicate_count := total_of(outcome.received, "duplicates")) is not None:
         figures["duplicates"] = duplicate_count
+        figures["duplicates_per_missing_entry"] = duplicate_count / outcome.missing_entry_count
+    if (superseded_count := total_of(outcome.received, "superseded")) is not None:
+        figures["superseded"] = superseded_count
     if latencies_ms := outcome.replication.latencies_ms:
         figures["replication_writes"] = len(latencies_ms)
         figures["replication_p50_ms"] = percentile(latencies_ms, 0.50)

@@ -12,9 +12,9 @@ from itertools import combinations, product
 from typing import Any
 
 from kvgossip.cli.bench.existing_cluster import UrlTarget
-from kvgossip.cli.bench.experiment import ExperimentPlan
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import LocalTarget
+from kvgossip.cli.bench.measurements import ExperimentPlan
 from kvgossip.cli.bench.partition import Scenario
 from kvgossip.cli.bench.workload import WRITES_PER_DIFFERENCE
 from kvgossip.cli.flags.command_settings import tuning_settings

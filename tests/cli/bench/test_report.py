@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.bench.experiment import ExperimentPlan, HealSample, RunMeasurements
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import HostLoad, HostLoadMeter
+from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
 from kvgossip.cli.bench.report import chart_lines, report_lines, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult
 from kvgossip.cli.bench.workload import Workload, json_record
@@ -86,19 +86,9 @@ def test_a_real_link_is_called_slower_only_on_a_quiet_host() -> None:
     assert "slower" not in busy
 
 
-def test_the_nodes_have_reconnected_at_the_last_sample_without_a_new_entry() -> None:
-    readings = [(0.0, 0, 0), (0.1, 0, 0), (0.2, 0, 90), (0.3, 5, 900), (0.4, 9, 999)]
-    samples = [
-        HealSample(at_s, Counter({("log", "entries"): entries, ("anti-entropy", "bytes"): size}))
-        for at_s, entries, size in readings
-    ]
-    workload = Workload("bench/", 1, Random(0), json_record)
-    assert RunMeasurements(workload, ([0], [1]), samples=samples).reconnect_s == 0.2
-
-
 def test_the_report_states_the_loss_model() -> None:
     text = report(LinkShape(0.15, loss=0.005), QUIET)
-    for part in ("150 ms RTT and 0.5% loss", "one round trip later", "not model retransmission timeouts"):
+    for part in ("150 ms RTT", "0.5% loss", "one round trip later", "not model retransmission timeouts"):
         assert part in text
 
 
@@ -133,7 +123,7 @@ def test_a_sweep_says_what_each_mechanism_delivered_and_with_which_tuning() -> N
     lines = sweep(1)
     assert "MECHANISM HEALED BY ENTRIES DUPLICATES BYTES" in lines
     assert "rumors anti-entropy 20 (10-30) 4 (2-6) 600 B (300-900)" in lines
-    assert "rumors mechanism rumors, fan-out 3" in lines
+    assert "rumors fan-out 3" in lines
     assert "1 zone" in lines[0]
 
 

@@ -1,0 +1,184 @@
+"""The plan of one run, and what was measured in it, on real nodes or in the simulator.
+
+A heal has three phases, which are derived from samples of all nodes (``HealSample``):
+
+1. *Reconnecting* ends when the first frame crosses the former partition.
+2. *Searching* for the differences ends when the first of them arrives. For anti-entropy, it is the wait for
+   the next exchange and the descent of the Merkle tree. The replication log knows what a peer has missed, and
+   needs only the time for its first push.
+3. *Transferring* ends when the nodes have converged. Other pairs of nodes may still reconnect and search
+   during it.
+
+The first two phases end at the last sample that does not show their end yet, so a phase that is shorter than
+the interval between two samples may be reported as zero.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import NamedTuple
+
+from kvgossip.cli.bench.load import HostLoad, RequestStats
+from kvgossip.cli.bench.node_client import Received, total_of
+from kvgossip.cli.bench.replication import Replication
+from kvgossip.cli.bench.verification import Conflicts, Verification
+from kvgossip.cli.bench.workload import Workload, json_record
+
+HEAL_READS_S_MIN = 0.2
+"""Reads count as part of the heal for at least this long, because a very fast heal may overlap none."""
+RECORDED_KEYS_PER_S_MIN = 100
+"""A low estimate of how fast keys are changed and their history is read, for the retention period."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExperimentPlan:
+    """The parameters of one run. ``difference_count`` keys are changed during the partition."""
+
+    key_count: int
+    difference_count: int
+    partition_s: float
+    """The minimum duration of the partition. It lasts longer if the writes need more time."""
+    convergence_timeout_s: float = 300.0
+    make_value: Callable[[Random], bytes] = json_record
+    samples_keys: bool = True
+    """Whether to estimate ``RunMeasurements.missing``, which adds some reads during the heal."""
+    reports_conflicts: bool = False
+    """Whether to switch history on after the load, and read from it which writes lost."""
+    times_replication: bool = False
+    """Whether to measure ``RunMeasurements.replication`` first."""
+    write_rate_hz: int | None = None
+    """The rate from which ``difference_count`` was derived, if it was."""
+
+    @property
+    def history_keep_s(self) -> int:
+        """A retention period that outlasts the partition, the heal and the reading of the conflicts."""
+        return round(
+            self.partition_s + self.convergence_timeout_s + self.difference_count / RECORDED_KEYS_PER_S_MIN
+        )
+
+
+class HealSample(NamedTuple):
+    """What all nodes had received by ``at_s`` seconds after the heal."""
+
+    at_s: float
+    received: Received
+    is_reconnected: bool = False
+    """Whether a frame had crossed the former partition (``has_crossed``)."""
+
+    @property
+    def difference_count(self) -> int:
+        """The entries that had arrived for the first time, whether they were new or superseded."""
+        return sum(total_of(self.received, unit) or 0 for unit in ("entries", "superseded"))
+
+
+@dataclass(slots=True)
+class RunMeasurements:
+    """The results of one run. Times named ``*_at_s`` are monotonic; durations start at the heal."""
+
+    workload: Workload
+    sides: tuple[list[int], list[int]]
+    names: list[str] = field(default_factory=list)
+    zones: list[str | None] = field(default_factory=list)
+    tunings: list[Mapping[str, object] | None] = field(default_factory=list)
+    replication: Replication = field(default_factory=Replication)
+    partitioned_at_s: float = 0.0
+    healed_at_s: float = 0.0
+    converged_s: float = 0.0
+    members_alive_s: float = 0.0
+    """The time until every node saw all the others as alive again."""
+    sent: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """The messages from the heal to convergence, keyed by kind and unit (``bytes``, ``messages``)."""
+    traffic: list[tuple[float, int]] = field(default_factory=list)
+    """Monotonic times from the partition to convergence, and the bytes that all nodes had sent by then."""
+    frame_bytes: int = 0
+    """The size of those messages after compression."""
+    link_bytes: int | None = None
+    """The bytes that crossed the emulated link in that time, if there is a link."""
+    lost_segment_count: int = 0
+    host_load: HostLoad = field(default_factory=HostLoad)
+    """How busy this host was from the heal to convergence."""
+    missing: list[tuple[float, float]] = field(default_factory=list)
+    """Seconds since the heal, and the share of the differences that had not been replicated by then."""
+    samples: list[HealSample] = field(default_factory=list)
+    """The readings of the nodes' counters, from the heal to convergence."""
+    reads: RequestStats = field(default_factory=RequestStats)
+    writes: RequestStats = field(default_factory=RequestStats)
+    verification: Verification = field(default_factory=Verification)
+    conflicts: Conflicts | None = None
+
+    @property
+    def is_correct(self) -> bool:
+        return not (self.verification.wrong_count or (self.conflicts and self.conflicts.wrong_count))
+
+    @property
+    def received(self) -> Received:
+        """What the nodes received from the heal to convergence."""
+        return self.samples[-1].received
+
+    @property
+    def reconnect_s(self) -> float:
+        return self._phase_ends()[0].at_s
+
+    @property
+    def search_s(self) -> float:
+        reconnected, found = self._phase_ends()
+        return found.at_s - reconnected.at_s
+
+    @property
+    def transfer_s(self) -> float:
+        return self.converged_s - self._phase_ends()[1].at_s
+
+    @property
+    def message_bytes(self) -> int:
+        """The size of all messages in ``sent``, before compression and encryption."""
+        return total_of(self.sent, "bytes") or 0
+
+    @property
+    def heal_read_latencies_ms(self) -> list[float]:
+        """The latencies of the reads that began between the heal and convergence."""
+        span_s = max(self.converged_s, HEAL_READS_S_MIN)
+        timed = zip(self.reads.started_at_s, self.reads.latencies_ms, strict=True)
+        return [latency_ms for at_s, latency_ms in timed if 0 <= at_s - self.healed_at_s <= span_s]
+
+    @property
+    def missing_bytes(self) -> int:
+        """The size of the entries that the nodes lacked, counted once for each node that lacked them."""
+        return sum(len(nodes) * self.workload.missing_bytes(side) for side, nodes in enumerate(self.sides))
+
+    @property
+    def missing_entry_count(self) -> int:
+        """The entries that the nodes lacked, counted once for each node that lacked them."""
+        return sum(len(nodes) * len(self.workload.missing_on(side)) for side, nodes in enumerate(self.sides))
+
+    @property
+    def errors(self) -> Counter[str]:
+        return self.reads.errors + self.writes.errors
+
+    def describe_sides(self) -> str:
+        return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides)
+
+    def _phase_ends(self) -> tuple[HealSample, HealSample]:
+        """Return the samples at which reconnecting and searching end."""
+        # Nodes that have converged were connected, if only through a node that was not sampled.
+        earlier = self.samples[:-1] or self.samples
+        start = max(0, sum(not sample.is_reconnected for sample in earlier) - 1)
+        # What arrived before the reconnection came from other clients on the same side.
+        reconnected = earlier[start]
+        searching = [
+            each for each in earlier[start:] if each.difference_count == reconnected.difference_count
+        ]
+        return reconnected, searching[-1]
+
+
+def has_crossed(heard_ms_ago: Sequence[Mapping[int, int | None]], side: Collection[int], at_s: float) -> bool:
+    """Return whether any node has heard from the other side in the ``at_s`` seconds since the heal.
+
+    ``heard_ms_ago[a][b]`` is that field of node ``b`` in the member list of node ``a``. Like ``side``, both
+    are indexes of nodes.
+    """
+    return any(
+        ms_ago is not None and ms_ago < at_s * 1_000 and (node in side) != (peer in side)
+        for node, peers in enumerate(heard_ms_ago)
+        for peer, ms_ago in peers.items()
+    )
