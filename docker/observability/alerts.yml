@@ -50,6 +50,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hit an internal error"
           description: "This is a bug. Please report it with the stack trace from the log event internal-error."
+      - alert: KvgossipActivityFailing
+        expr: kvgossip_trouble{kind="activity-failing"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Background work on {{ $labels.instance }} keeps failing"
+          description: "`kvgossip status` names the activity, such as logging, accepting connections or compacting, and the cause. The node retries it, and recovers once the cause is fixed."
 
   - name: kvgossip-disk
     rules:

@@ -200,6 +200,19 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 7m
         exp_samples: []
+  - name: a background activity fails briefly on one node, and for minutes on another
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_trouble{instance="n1",kind="activity-failing"}'
+        values: '0 1 0 0 1 0'
+      - series: 'kvgossip_trouble{instance="n2",kind="activity-failing"}'
+        values: '0 1 1 1 1 1'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipActivityFailing", alertstate="firing", severity="warning", instance="n2", kind="activity-failing"}'
+            value: 1
   - name: the last backup is two days old, and its node was replaced
     interval: 1m
     # Time begins at 0 here, so both backups were taken before.
