@@ -281,12 +281,14 @@ class Node(ClientWrites):
             "certificate": any(tls.has_reload_failed for tls in self._reloadable_tls()),
         }
 
-    def failing_activities(self) -> list[Activity]:
-        # These two log their failures themselves.
-        others = {Activity.LOG: self._log.is_failing, Activity.COMPACTION: self.compactor.is_failing}
-        return sorted(
-            {*self.activities.failing, *(name for name, is_failing in others.items() if is_failing)}
-        )
+    def failing_activities(self) -> list[str]:
+        """Name the failing activities. Their causes are in the log, so only its own is included."""
+        names: set[str] = {*self.activities.failing}
+        if self.compactor.is_failing:
+            names.add(Activity.COMPACTION)
+        if (failure := self._log.failure) is not None:
+            names.add(f"{Activity.LOG} ({failure})")
+        return sorted(names)
 
     def seeds(self) -> list[SeedStatus]:
         return self._join_tracker.statuses()

@@ -360,7 +360,8 @@ def test_a_lasting_error_is_a_health_problem(
             }[activity]
             with monkeypatch.context() as patch:
                 patch.setattr(owner, name, fail)
-                assert (await until_async(details))[0].endswith(f": {activity}")
+                cause = " ([Errno 5] Input/output error)" if activity == "logging" else ""
+                assert (await until_async(details))[0].endswith(f": {activity}{cause}")
             await until_async(lambda: not details())
 
     run(main())

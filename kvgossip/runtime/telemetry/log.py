@@ -173,8 +173,8 @@ class Log:
         stream = stream or sys.stderr
         self._writer = LineWriter(stream)
         self._is_text = stream.isatty()
-        self.is_failing = False
-        """True while lines cannot be written."""
+        self.failure: str | None = None
+        """Why lines cannot be written at the moment, or None."""
         self._unreported_error = ""
         self._lost: Counter[str] = Counter()
         """The lost lines by event name, until ``log-resumed`` reports them."""
@@ -272,13 +272,13 @@ class Log:
             try:
                 self._emit(level, line)
             except Exception as error:
-                self.is_failing, self._unreported_error = True, str(error) or repr(error)
+                self.failure = self._unreported_error = str(error) or repr(error)
                 # Any other error, such as that of an application's log handler, may be due to this line.
                 if is_last_attempt or not isinstance(error, OSError):
                     return False
                 self._is_closing.wait(RETRY_S)
             else:
-                self.is_failing = False
+                self.failure = None
                 return True
 
     def _count_lost(self, lines: Counter[str]) -> None:
