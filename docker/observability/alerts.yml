@@ -57,7 +57,7 @@ groups:
           severity: warning
         annotations:
           summary: "Background work on {{ $labels.instance }} keeps failing"
-          description: "`kvgossip status` names the activity, such as logging, accepting connections or compacting, and the cause. The node retries it, and recovers once the cause is fixed."
+          description: "`kvgossip status` names the activity, such as logging, accepting connections or compacting, and the log gives the cause. The node retries it, and recovers once the cause is fixed."
 
   - name: kvgossip-disk
     rules:
