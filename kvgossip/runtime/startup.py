@@ -161,9 +161,11 @@ def open_store(
     store = RocksStore(settings.data_dir, find_digest_seed, cache_bytes=cache_bytes)
     log.name_cluster(secret.cluster)
     if store.data_loss_reason is not None:
-        log.write(
-            Event("log-lost", {"reason": f"{store.data_loss_reason}; this node now writes under a new ID"})
+        reason = (
+            f"{store.data_loss_reason}; recent writes that no peer has may be lost, and this node now writes"
+            " under a new ID"
         )
+        log.write(Event("log-lost", {"reason": reason}))
     return store, secret
 
 
