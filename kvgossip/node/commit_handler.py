@@ -15,6 +15,7 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import ArrivalPath, Arrived, Done, Now, Replicated, Visible
 from kvgossip.node.interface.results import Rejected, RejectReason, Result, WriteOutcomes
+from kvgossip.node.traffic_stats import arrival_path
 from kvgossip.node.write_path.pending_batch import (
     FetchOrigin,
     GiveOrigin,
@@ -133,10 +134,6 @@ class CommitHandler:
 
     def _finish_job(self, job: MergeJob, pending: PendingBatch, now_ms: int) -> None:
         """Acknowledge a peer's message whose entries are now durable, and gossip the new ones."""
-        if isinstance(job.origin, RumorOrigin):
-            self._effects.count("entries_by_rumor", job.update_count)
-        else:
-            self._effects.count("entries_by_exchange", job.update_count)
         self._components.traffic.count_merged(job)
         self._components.lag.on_merged(job, pending.rows, now_ms)
         should_gossip = True
@@ -247,9 +244,10 @@ class CommitAnnouncer:
         if client_keys:
             self._effects.notify(Arrived(client_keys, ArrivalPath.CLIENT, Address("")))
         for job in pending.jobs:
-            path = ArrivalPath.RUMOR if isinstance(job.origin, RumorOrigin) else ArrivalPath.EXCHANGE
             if job.updates:
-                self._effects.notify(Arrived(tuple(key for key, _ in job.updates), path, job.sender))
+                self._effects.notify(
+                    Arrived(tuple(key for key, _ in job.updates), arrival_path(job), job.sender)
+                )
 
 
 # -- failed commits

@@ -392,6 +392,7 @@ class ReplicaQueries:
             read_only_because=self.read_only_because,
             clock_correction_ms=self._clock.correction_ms,
             hot_rumor_count=self._disseminator.hot_count,
+            log_queue_count=self._disseminator.log_queue_count,
             entry_counts=self._components.scrubber.census.entry_counts,
             counters=self._counters(),
             received=self._components.traffic.received(),

@@ -7,6 +7,7 @@ also counted by the mechanism that delivered it.
 from collections import Counter
 from dataclasses import dataclass
 
+from kvgossip.node.interface.effects import ArrivalPath
 from kvgossip.node.interface.status import Received
 from kvgossip.node.write_path.pending_batch import MergeJob, RumorOrigin
 from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
@@ -52,11 +53,14 @@ KINDS: dict[type, str] = {
 """The metric label of each message type. All other messages count as ``exchange`` (anti-entropy).
 
 ``transfer`` is the chunked transfer of large entries, ``check`` is a query about which writes a peer has, and
-``frontier`` is the agreement on the GC horizon.
+``frontier`` is the agreement on the GC horizon. The replication log uses the same types as rumors, but its
+pushes and their acknowledgments count as ``log``.
 """
+KIND_NAMES = (*dict.fromkeys(KINDS.values()), "log", "exchange")
 LOG, RUMORS, ANTI_ENTROPY = ("log", "rumors", "anti-entropy")
 """The log includes its replays, and rumors include the pushes between zones."""
-_SEQUENCED = (messages.RumorPush, messages.RumorAnswer)
+_MECHANISMS = {ArrivalPath.LOG: LOG, ArrivalPath.RUMOR: RUMORS, ArrivalPath.EXCHANGE: ANTI_ENTROPY}
+"""The value of each of these paths is also the kind of its messages."""
 
 
 @dataclass(slots=True)
@@ -69,13 +73,10 @@ class TrafficStats:
     """Counters named ``KIND_bytes_sent``, ``KIND_messages_received`` and so on."""
 
     def __init__(self) -> None:
-        kinds = (*dict.fromkeys(KINDS.values()), "exchange")
-        self._sent = {kind: _Totals() for kind in kinds}
-        self._received = {kind: _Totals() for kind in kinds}
+        self._sent = {kind: _Totals() for kind in KIND_NAMES}
+        self._received = {kind: _Totals() for kind in KIND_NAMES}
         self._cross_zone_bytes_sent = 0
         self._cross_zone_bytes_received = 0
-        self._log_bytes_received = 0
-        """The part of the kind ``rumor`` that belongs to the replication log."""
         self._new_counts: Counter[str] = Counter()
         self._superseded_counts: Counter[str] = Counter()
         self._duplicate_counts: Counter[str] = Counter()
@@ -90,15 +91,9 @@ class TrafficStats:
         _count(self._received, message, size)
         if is_cross_zone:
             self._cross_zone_bytes_received += size
-        if isinstance(message, _SEQUENCED) and (
-            message.sequence >= LOG_SEQUENCE_BASE or getattr(message, "confirmation", None) is not None
-        ):
-            self._log_bytes_received += size
 
     def count_merged(self, job: MergeJob) -> None:
-        mechanism = ANTI_ENTROPY
-        if isinstance(job.origin, RumorOrigin):
-            mechanism = LOG if job.origin.sequence >= LOG_SEQUENCE_BASE else RUMORS
+        mechanism = _MECHANISMS[arrival_path(job)]
         new_count = job.update_count
         self._new_counts[mechanism] += new_count
         self._superseded_counts[mechanism] += job.lost_count
@@ -108,19 +103,14 @@ class TrafficStats:
         self._fetched_bytes[mechanism] += job.fetched_bytes
 
     def received(self) -> dict[str, Received]:
-        message_bytes = {
-            LOG: self._log_bytes_received,
-            RUMORS: self._received["rumor"].byte_count - self._log_bytes_received,
-            ANTI_ENTROPY: self._received["exchange"].byte_count,
-        }
         return {
             name: Received(
                 entries=self._new_counts[name],
                 superseded=self._superseded_counts[name],
                 duplicates=self._duplicate_counts[name],
-                bytes=size + self._fetched_bytes[name],
+                bytes=self._received[path.value].byte_count + self._fetched_bytes[name],
             )
-            for name, size in message_bytes.items()
+            for path, name in _MECHANISMS.items()
         }
 
     def counters(self) -> dict[str, int]:
@@ -132,10 +122,22 @@ class TrafficStats:
             for kind, totals in table.items():
                 counters[f"{kind}_messages_{direction}"] = totals.message_count
                 counters[f"{kind}_bytes_{direction}"] = totals.byte_count
+        for path, name in _MECHANISMS.items():
+            counters[f"entries_by_{path.value}"] = self._new_counts[name]
         return counters
 
 
+def arrival_path(job: MergeJob) -> ArrivalPath:
+    if not isinstance(job.origin, RumorOrigin):
+        return ArrivalPath.EXCHANGE
+    return ArrivalPath.LOG if job.origin.sequence >= LOG_SEQUENCE_BASE else ArrivalPath.RUMOR
+
+
 def _count(table: dict[str, _Totals], message: messages.Message, size: int) -> None:
-    totals = table[KINDS.get(type(message), "exchange")]
+    if type(message) is messages.RumorPush:
+        is_log = message.sequence >= LOG_SEQUENCE_BASE or message.confirmation is not None
+    else:
+        is_log = type(message) is messages.RumorAnswer and message.sequence >= LOG_SEQUENCE_BASE
+    totals = table["log" if is_log else KINDS.get(type(message), "exchange")]
     totals.message_count += 1
     totals.byte_count += size

@@ -54,6 +54,7 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
         "n1 n2 n3 | n4 n5",
         "healed",
         "Converged",
+        "The replication log delivered",
         "has 2 siblings",
     ):
         assert text in out
@@ -139,8 +140,8 @@ def test_convergence_is_recognized_after_the_tombstones_have_been_collected(
     async def status_row() -> StatusRow:
         return StatusRow("n", keys=1, root=next(roots))
 
-    async def converged(*_: object) -> dict[str, bool]:
-        return {"converged": True}
+    async def converged(*_: object) -> dict[str, object]:
+        return {"converged": True, "received": {}}
 
     roots = chain([None] * 5, "aaabb", repeat("c"))  # no response, then diverged, then equal
     monkeypatch.setattr(scenario, "POLL_INTERVAL_S", 0)

@@ -21,6 +21,8 @@ REQUIRED_METRICS = (
     "kvgossip_exchanges_completed_total",
     "kvgossip_peer_bytes_total",
     "kvgossip_rumors_hot",
+    "kvgossip_log_queue",
+    "kvgossip_entries_by_log_total",
     "kvgossip_members",
     "kvgossip_commit_duration_seconds_bucket",
     "kvgossip_loop_lag_seconds_bucket",

@@ -193,10 +193,10 @@ def test_estimate_tracks_a_log_replay(changed: Iterable[int]) -> None:
     n1, n2 = pair.nodes
     keys = write(n1, changed)
     pair.run(5_000)
-    before = n2.replica.status().counters.get("entries_by_rumor", 0)
+    before = n2.replica.status().counters["entries_by_log"]
     pair.heal(bytes_per_ms=55)
     check_estimates(pair.record_catch_up(n2, keys), error=0.25)
-    assert n2.replica.status().counters["entries_by_rumor"] - before == len(set(keys))
+    assert n2.replica.status().counters["entries_by_log"] - before == len(set(keys))
 
 
 @pytest.mark.long

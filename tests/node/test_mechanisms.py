@@ -39,5 +39,5 @@ def test_each_entry_is_counted_once_for_the_mechanism_that_delivered_it(mechanis
     assert 2 * sum(SIZES) < sum(total(name, "bytes") for name in names) < 2.1 * sum(SIZES)
     assert (total("log", "bytes") > 0) == ("log" in expected)
     assert (harness.count("rumors_sent") == 0) == (mechanism is Mechanism.ANTI_ENTROPY)
-    pushed = sum(total(name, field) for name in names[:2] for field in ("entries", "duplicates"))
-    assert pushed == harness.count("rumors_sent")
+    for name, counter in (("log", "log_entries_sent"), ("rumors", "rumors_sent")):
+        assert total(name, "entries") + total(name, "duplicates") == harness.count(counter)

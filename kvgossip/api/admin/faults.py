@@ -8,12 +8,12 @@
 
 A peer is identified by its node name or its advertised peer address.
 
-An *arrival* is a numbered record of how one write reached this node, for example by gossip or by
+An *arrival* is a numbered record of how one write reached this node, for example by a rumor or by
 anti-entropy. The lab page of the web UI polls them to show updates spreading.
 
 An arrival has a sequence ``number``, a time (``at_ms``), the ``kind`` and ``key`` (and ``member`` or
-``field``), its route (``by``: ``client``, ``rumor`` or ``exchange``) and its sender (``from``). An account
-sees only the arrivals for keys that it may read.
+``field``), its route (``by``: ``client``, ``log``, ``rumor`` or ``exchange``) and its sender (``from``). An
+account sees only the arrivals for keys that it may read.
 """
 
 import json
@@ -108,6 +108,7 @@ def _state_json(node: Node) -> dict[str, Json]:
         "root": status.root,
         "entries": status.entry_count,
         "rumors_sent": status.counters.get("rumors_sent", 0),
+        "log_entries_sent": status.counters["log_entries_sent"],
         "fanout": tuning.fanout,
         "own_fanout": tuning.own_fanout,
     }

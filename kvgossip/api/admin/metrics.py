@@ -29,7 +29,7 @@ from kvgossip.api.http.response import BufferedResponse
 from kvgossip.model.health import HealthProblem, Verdict
 from kvgossip.node.interface.results import RejectReason
 from kvgossip.node.interface.status import MemberStatus, ReplicaStatus
-from kvgossip.node.traffic_stats import KINDS
+from kvgossip.node.traffic_stats import KIND_NAMES
 from kvgossip.runtime.addresses.seeds import SeedState
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
@@ -44,11 +44,14 @@ ROOT_DIGITS = 12
 """How many hexadecimal digits of the Merkle root are exported. A float holds 48 bits exactly."""
 
 _COUNTERS = {
-    "rumors_sent": "Updates sent to peers by gossip.",
-    "rumors_useful": "Updates sent by gossip that the peer did not have yet.",
+    "log_entries_sent": "Updates sent to peers by the replication log.",
+    "log_entries_useful": "Updates sent by the replication log that the peer did not have yet.",
+    "rumors_sent": "Updates sent to peers as rumors.",
+    "rumors_useful": "Updates sent as rumors that the peer did not have yet.",
     "rumors_spared": "Updates not forwarded because their origin confirmed delivery to all peers.",
-    "rumors_removed": "Updates no longer gossiped: known to enough peers, overwritten or abandoned.",
-    "entries_by_rumor": "New entries received from peers by gossip.",
+    "rumors_removed": "Rumors no longer spread: known to enough peers, overwritten or abandoned.",
+    "entries_by_log": "New entries received from peers by the replication log.",
+    "entries_by_rumor": "New entries received from peers as rumors.",
     "entries_by_exchange": "New entries received from peers by anti-entropy repair.",
     "entries_refused": "Entries from peers that could not be merged.",
     "exchanges_completed": "Anti-entropy rounds started by this node that resolved every difference.",
@@ -101,6 +104,7 @@ class NodeCollector(Collector):
         yield from (_gauge(*gauge) for gauge in lag_gauges(self._node.replica.lag(self._node.now())))
         for name, help_text in _COUNTERS.items():
             yield CounterMetricFamily(PREFIX + name, help_text, value=counters.get(name, 0))
+        yield from _unused_entries(status)
         yield from _traffic(counters)
         yield from self._certificates()
         yield _gauge(
@@ -192,7 +196,12 @@ class NodeCollector(Collector):
             status.clock.gap_count(),
         )
         yield _gauge(
-            "rumors_hot", "Updates that are currently being gossiped to peers.", status.hot_rumor_count
+            "rumors_hot", "Updates that are currently being spread as rumors.", status.hot_rumor_count
+        )
+        yield _gauge(
+            "log_queue",
+            "Updates that the replication log has yet to deliver to a responsive peer.",
+            status.log_queue_count,
         )
         yield _gauge(
             "clock_correction_seconds",
@@ -313,6 +322,22 @@ def _build_info(status: ReplicaStatus) -> Metric:
     )
 
 
+def _unused_entries(status: ReplicaStatus) -> Iterable[Metric]:
+    """Yield the received entries that changed nothing."""
+    yield _counters(
+        "entries_superseded",
+        "Entries received for the first time that lost to a later write, by mechanism.",
+        "mechanism",
+        [(name, received.superseded) for name, received in status.received.items()],
+    )
+    yield _counters(
+        "entries_duplicate",
+        "Entries received from peers that this node had already applied, by mechanism.",
+        "mechanism",
+        [(name, received.duplicates) for name, received in status.received.items()],
+    )
+
+
 def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
     """Yield peer traffic by message kind. ``kind="exchange"`` is the cost of anti-entropy."""
     for unit in ("bytes", "messages"):
@@ -321,7 +346,7 @@ def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
             f"Payload {unit} exchanged with peers, by message kind and direction.",
             labels=["kind", "direction"],
         )
-        for kind in sorted({*KINDS.values(), "exchange"}):
+        for kind in sorted(KIND_NAMES):
             for direction in ("sent", "received"):
                 family.add_metric([kind, direction], counters[f"{kind}_{unit}_{direction}"])
         yield family

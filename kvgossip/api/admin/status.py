@@ -1,7 +1,7 @@
 """``/v1/status``: the node's health, data and replication state as of its last commit.
 
-``hot_rumors`` counts the updates being gossiped. ``clock`` is the node clock, and ``clock_holes`` counts its
-gaps.
+``hot_rumors`` counts the updates being spread as rumors, and ``log_queue`` those that the replication log is
+still sending. ``clock`` is the node clock, and ``clock_holes`` counts its gaps.
 """
 
 from contextlib import suppress
@@ -61,6 +61,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
             "lag": lag_json(node.replica.lag(node.now())),
             "stalled_peers": [stall_json(stall) for stall in stalls],
             "hot_rumors": status.hot_rumor_count,
+            "log_queue": status.log_queue_count,
             "received": {name: received._asdict() for name, received in status.received.items()},
             "tuning": {name: getattr(node.settings.tuning, name) for name in _REPORTED_TUNING},
             "retirement": gc_status_json(node),

@@ -27,7 +27,7 @@ async function switchHistoryOn(subset) {
   }));
 }
 
-/** How many updates the nodes gossip for one write. History adds its record, and the expiry of each record that it replaces. */
+/** How many updates the nodes send for one write. History adds its record, and the expiry of each record that it replaces. */
 const updatesPerWrite = (replacedCount) => (historyFailure ? 1 : 2 + replacedCount);
 
 /** Call after every poll. Once the nodes have converged after a heal, read which writes of that partition have lost. */

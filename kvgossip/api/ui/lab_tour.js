@@ -26,12 +26,12 @@ function announce(headline, hint) {
 const TOUR = [
   () => [
     "Write a key",
-    "Every node holds a full replica and accepts writes on its own. Write to one of them, and watch gossip carry the update to the others.",
+    "Every node holds a full replica and accepts writes on its own. Write to one of them, and watch the update spread to the others.",
     () => mainButton(`Write to ${escapeInvisible(selectedNode().name)}`, () => writeNewKey().then(() => goToStep(1))),
   ],
   () => [
     "Partition the network",
-    "Each node gossips a new update to random peers, and anti-entropy repairs any node that gossip misses. Now split the cluster into two sides that cannot reach each other.",
+    "An update travels in the writer's replication log, or as a rumor that each node passes to random peers. Anti-entropy repairs any node that it misses. Now split the cluster into two sides that cannot reach each other.",
     () => (isPartitioned ? mainButton("Continue", () => goToStep(2)) : mainButton("Partition the network", () => setPartition(true).then(() => goToStep(2)))),
   ],
   () => [

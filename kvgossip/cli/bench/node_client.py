@@ -211,10 +211,10 @@ def close_all(clients: Iterable[NodeClient]) -> None:
 def _older_totals(counters: Mapping[str, int]) -> dict[str, Mapping[str, int]]:
     return {
         mechanism: {
-            "entries": counters.get(f"entries_by_{kind}", 0),
-            "bytes": counters.get(f"{kind}_bytes_received", 0),
+            "entries": sum(counters.get(f"entries_by_{kind}", 0) for kind in kinds),
+            "bytes": sum(counters.get(f"{kind}_bytes_received", 0) for kind in kinds),
         }
-        for mechanism, kind in (("log-or-rumors", "rumor"), ("anti-entropy", "exchange"))
+        for mechanism, kinds in (("log-or-rumors", ("log", "rumor")), ("anti-entropy", ("exchange",)))
     }
 
 

@@ -67,6 +67,7 @@ class DemoClient(SingleNodeClient):
             name=self.name,
             keys=status["entries"],
             root=status["root"],
+            log_queue=status["log_queue"],
             hot_rumors=status["hot_rumors"],
             exchange_bytes=status["counters"]["exchange_bytes_sent"],
         )

@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 from shlex import quote
@@ -158,10 +159,11 @@ class _Scenario:
 
     async def _heal(self) -> None:
         self._view.begin("4. Heal the partition")
+        before = await self._count_new_entries()
         healed_s = time.monotonic()
         for client in self._clients:
             await client.json("DELETE", "/v1/faults")
-        self._view.log("The network is healed. Gossip and anti-entropy merge the two sides.")
+        self._view.log("The network is healed, and the two sides merge.")
         elapsed_s = await self._wait_for_convergence(since_s=healed_s, period_s=0.25)
 
         async def is_converged() -> bool:
@@ -169,6 +171,19 @@ class _Scenario:
 
         await _wait_until("/v1/cluster/check reports convergence", is_converged)
         self._view.log(f"Converged {elapsed_s:.1f} s after the heal; /v1/cluster/check confirms it.")
+        new = await self._count_new_entries() - before
+        self._view.log(
+            f"The replication log delivered {new['log']:,} entries, rumors {new['rumors']:,},"
+            f" and anti-entropy {new['anti-entropy']:,}."
+        )
+
+    async def _count_new_entries(self) -> Counter[str]:
+        """Sum the new entries that each mechanism has delivered to the nodes."""
+        counts: Counter[str] = Counter()
+        for client in self._clients:
+            received = (await client.json("GET", "/v1/status"))["received"]
+            counts.update({mechanism: totals["entries"] for mechanism, totals in received.items()})
+        return counts
 
     async def _resolve(self) -> None:
         self._view.begin("5. Resolve the conflict")

@@ -86,6 +86,7 @@ class Replicated:
 
 class ArrivalPath(Enum):
     CLIENT = "client"
+    LOG = "log"
     RUMOR = "rumor"
     EXCHANGE = "exchange"
 

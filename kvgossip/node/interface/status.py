@@ -61,6 +61,8 @@ class ReplicaStatus:
     clock_correction_ms: int
     """The offset added to the wall clock because it disagrees with most peers. Usually 0."""
     hot_rumor_count: int
+    log_queue_count: int
+    """The updates that the replication log has yet to deliver to a responsive peer."""
     entry_counts: EntryCounts | None
     """None until the scrubber has finished its first scan."""
     counters: dict[str, int]

@@ -114,10 +114,14 @@ class Disseminator:
 
     @property
     def hot_count(self) -> int:
-        """The number of updates that this node is still spreading."""
+        """The number of updates that this node is still spreading as rumors."""
         # A local write is usually both a rumor and in the cross-zone queue, so those two are not added up.
-        gossiped_count = max(self._rumors.hot_count, self._cross_zone.backlog_count)
-        return gossiped_count + self._log.hot_count + len(self._held)
+        return max(self._rumors.hot_count, self._cross_zone.backlog_count)
+
+    @property
+    def log_queue_count(self) -> int:
+        """The number of updates that the replication log is still sending, or that wait for room in it."""
+        return self._log.hot_count + len(self._held)
 
     @property
     def unreplicated_count(self) -> int:
@@ -150,10 +154,12 @@ class Disseminator:
     def counters(self) -> dict[str, int]:
         rumors, log = self._rumors, self._log
         return {
-            "rumors_sent": rumors.delivery.sent_count + log.sent_count + self._cross_zone.sent_count,
-            "rumors_useful": rumors.useful_count + log.useful_count + self._cross_zone.useful_count,
-            "rumors_removed": rumors.removed_count + log.added_count - log.hot_count,
+            "rumors_sent": rumors.delivery.sent_count + self._cross_zone.sent_count,
+            "rumors_useful": rumors.useful_count + self._cross_zone.useful_count,
+            "rumors_removed": rumors.removed_count,
             "rumors_spared": self._deferred.suppressed_count,
+            "log_entries_sent": log.sent_count,
+            "log_entries_useful": log.useful_count,
         }
 
     # -- updates

@@ -230,7 +230,7 @@ def test_arrival_events_report_the_path_of_each_write():
     run([n1, n2], 3_000)
     run([n1, n2, n3], 10_000)
     assert n1.arrivals == [Arrived((kv("a"),), ArrivalPath.CLIENT, "")]
-    assert n2.arrivals == [Arrived((kv("a"),), ArrivalPath.RUMOR, n1.address)]
+    assert n2.arrivals == [Arrived((kv("a"),), ArrivalPath.LOG, n1.address)]
     assert [(arrival.keys, arrival.path) for arrival in n3.arrivals] == [((kv("a"),), ArrivalPath.EXCHANGE)]
 
 

@@ -73,7 +73,8 @@ def test_write_that_all_nodes_have_is_not_forwarded(count: int) -> None:
     nodes[0].write(kv("a"), b"1")
     run(nodes, 1_500)
     assert [node.bodies(kv("a")) for node in nodes] == [[b"1"]] * count
-    assert counter_values(nodes, "rumors_sent") == [count - 1] + [0] * (count - 1)
+    assert counter_values(nodes, "log_entries_sent") == [count - 1] + [0] * (count - 1)
+    assert counter_values(nodes, "rumors_sent") == [0] * count
 
 
 def test_receiver_forwards_a_write_one_round_after_its_writer_crashes() -> None:
@@ -196,7 +197,8 @@ def test_a_member_that_was_down_gets_each_write_once_from_its_writer() -> None:
     run(nodes, 5_000)
     assert len(roots(nodes)) == 1
     assert counter_values(nodes, "entries_by_exchange") == [0, 0, 0]
-    assert counter_values(nodes, "rumors_sent") == [100, 80, 0]
+    assert counter_values(nodes, "log_entries_sent") == [100, 80, 0]
+    assert counter_values(nodes, "rumors_sent") == [0, 0, 0]
     assert counter_values(nodes, "exchanges_completed") != exchanged, "trees are compared afterwards"
 
 

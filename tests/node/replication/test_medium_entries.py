@@ -53,7 +53,8 @@ def test_each_peer_gets_one_copy_and_fetches_nothing() -> None:
         run(nodes, 300)
     assert len(roots(nodes)) == 1
     assert counter_values(nodes, "transfer_messages_sent") == [0, 0, 0]
-    assert counter_values(nodes, "rumors_sent") == [6, 0, 0]
+    assert counter_values(nodes, "log_entries_sent") == [6, 0, 0]
+    assert counter_values(nodes, "rumors_sent") == [0, 0, 0]
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 150])
@@ -73,7 +74,10 @@ def test_overwrites_do_not_pile_up_for_a_peer_that_lags(size: int) -> None:
         writer.write(kv("a"), bytes([version]) * size)
     run(nodes, 100)
     assert peer.bodies(kv("a")) == [bytes([99]) * size]
-    assert counter_values(nodes, "rumor_bytes_sent")[0] < 20_000 + 2 * size
+    assert (
+        sum(counter_values([writer], f"{kind}_bytes_sent")[0] for kind in ("log", "rumor"))
+        < 20_000 + 2 * size
+    )
     assert read_clock(peer.store.get_meta) == read_clock(writer.store.get_meta), (
         "the skipped versions left gaps"
     )

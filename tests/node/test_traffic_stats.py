@@ -1,0 +1,112 @@
+"""Every received entry is new, superseded or a duplicate, and counts for the mechanism that delivered it."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.config import Mechanism, Tuning
+from kvgossip.node.interface.status import Received
+from kvgossip.wire import codec, messages
+from tests.node.manual_replica import ManualReplica, kv, mv, roots, run
+
+PUSHES = pytest.mark.parametrize(
+    ("mechanism", "name", "kind"), [(Mechanism.DEFAULT, "log", "log"), (Mechanism.RUMORS, "rumors", "rumor")]
+)
+
+
+def pair(mechanism: Mechanism) -> list[ManualReplica]:
+    tuning = replace(Tuning(), mechanism=mechanism)
+    nodes = [
+        ManualReplica(f"n{n}", seeds=("n1",) * (n > 1), tuning=tuning, start=n, announces_arrivals=True)
+        for n in (1, 2)
+    ]
+    run(nodes, 3_000)
+    return nodes
+
+
+def take_pushes(node: ManualReplica) -> list[bytes]:
+    """Return the frames that carry the node's latest writes."""
+    for _ in range(100):
+        node.advance(1)
+        frames = [send.data for send in node.sends if getattr(codec.decode(send.data), "entries", ())]
+        node.sends = []
+        if frames:
+            return frames
+    raise AssertionError("nothing was pushed")
+
+
+def deliver(frames: list[bytes], sender: ManualReplica, receiver: ManualReplica) -> None:
+    for frame in frames:
+        receiver.receive_bytes(sender, frame)
+    receiver.commit()
+
+
+def entry_counts(received: Received) -> tuple[int, int, int]:
+    return received.entries, received.superseded, received.duplicates
+
+
+@PUSHES
+def test_a_write_that_lost_is_superseded_once_and_then_a_duplicate(
+    mechanism: Mechanism, name: str, kind: str
+) -> None:
+    n1, n2 = pair(mechanism)
+    n1.write(kv("a"), b"loser")
+    frames = take_pushes(n1)
+    n2.advance(200)
+    n2.write(kv("a"), b"winner")
+    deliver(frames, n1, n2)
+    assert entry_counts(n2.replica.status().received[name]) == (0, 1, 0)
+    deliver(frames, n1, n2)
+    assert entry_counts(n2.replica.status().received[name]) == (0, 1, 1)
+    assert n2.bodies(kv("a")) == [b"winner"]
+
+
+def test_a_concurrent_sibling_is_new() -> None:
+    n1, n2 = pair(Mechanism.DEFAULT)
+    n1.write(mv("a"), b"one")
+    frames = take_pushes(n1)
+    n2.write(mv("a"), b"other")
+    deliver(frames, n1, n2)
+    assert entry_counts(n2.replica.status().received["log"]) == (1, 0, 0)
+
+
+def test_anti_entropy_counts_a_loser_that_it_had_to_fetch_as_superseded() -> None:
+    n1, n2 = nodes = pair(Mechanism.ANTI_ENTROPY)
+    # The listings cannot order writes of the same millisecond, so the initiator fetches the other version.
+    for index in range(2):
+        first, second = (n1, n2) if index else (n2, n1)
+        first.write(kv(f"k{index}"), b"first")
+        second.write(kv(f"k{index}"), b"second")
+    n1.write(kv("z"), b"only here")
+    run(nodes, 20_000)
+    assert len(roots(nodes)) == 1
+    counts = [entry_counts(node.replica.status().received["anti-entropy"]) for node in nodes]
+    new_count, superseded_count, duplicate_count = map(sum, zip(*counts, strict=True))
+    assert (new_count, duplicate_count) == (3, 0)
+    assert superseded_count > 0
+
+
+@PUSHES
+def test_the_log_and_rumors_are_counted_apart(mechanism: Mechanism, name: str, kind: str) -> None:
+    n1, n2 = pair(mechanism)
+    before = n2.replica.status().counters
+    n1.write(kv("a"), b"1")
+    (frame,) = take_pushes(n1)
+    status = n1.replica.status()
+    assert (status.log_queue_count, status.hot_rumor_count) == ((1, 0) if kind == "log" else (0, 1))
+    deliver([frame], n1, n2)
+    (ack,) = (send.data for send in n2.sends if isinstance(codec.decode(send.data), messages.RumorAnswer))
+    deliver([ack], n2, n1)
+
+    after = n2.replica.status().counters
+    assert {each: after[each] - count for each, count in before.items() if after[each] != count} == {
+        f"entries_by_{kind}": 1,
+        f"{kind}_messages_received": 1,
+        f"{kind}_bytes_received": len(frame),
+        f"{kind}_messages_sent": 1,
+        f"{kind}_bytes_sent": len(ack),
+    }
+    assert [arrival.path.value for arrival in n2.arrivals] == [kind]
+    sent = n1.replica.status().counters
+    for prefix, is_used in (("log_entries", name == "log"), ("rumors", name == "rumors")):
+        assert (sent[f"{prefix}_sent"], sent[f"{prefix}_useful"]) == (is_used, is_used)
