@@ -38,7 +38,8 @@ def report_lines(result: BenchmarkResult, width: int | None, *, is_ascii: bool) 
     yield from table_lines(header, list(_rows(result)), width)
     yield ""
     title = "HEALED BY (MEDIANS)" if len(result.runs) > 1 else "HEALED BY"
-    yield from table_lines((title, "ENTRIES", "DUPLICATES", "BYTES"), list(_mechanism_rows(result)), width)
+    headings = [heading for heading, _, _ in _unit_columns([result])]
+    yield from table_lines((title, *headings), list(_mechanism_rows(result)), width)
     yield ""
     run_label = " (median run)" if len(result.runs) > 1 else ""
     yield from wrap(f"Differences still missing after the heal{run_label}", text_width)
@@ -58,6 +59,7 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
         "Time to heal": [
             ("CONVERGE", "converged_s", _seconds),
             ("RECONNECT", "reconnect_s", _seconds),
+            ("SEARCH", "search_s", _seconds),
             ("TRANSFER", "transfer_s", _seconds),
         ],
         "Traffic of the heal, before compression (a full copy for each node is computed)": [
@@ -66,7 +68,12 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
             ("FULL COPY", "full_copy_bytes", format_size),
             *link,
         ],
-        _DELIVERIES: [(unit.upper(), unit, show) for unit, show in _units()],
+        "Entries of the heal, summed over all nodes": [
+            ("MISSING", "missing_entries", _count),
+            ("DUPLICATES", "duplicates", _count),
+            ("DUPLICATES/MISSING", "duplicates_per_missing_entry", "{:.2f}".format),
+        ],
+        _DELIVERIES: _unit_columns(results),
         "Replication of ordinary writes, before the partition": [
             ("LATENCY, P50", "replication_p50_ms", _milliseconds),
             ("LATENCY, P99", "replication_p99_ms", _milliseconds),
@@ -74,6 +81,10 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
         ],
     }
     for title, columns in tables.items():
+        if title != _DELIVERIES:
+            columns = [column for column in columns if any(each.values(column[1]) for each in results)]
+        if not columns:
+            continue
         lines = _sweep_table(results, columns, is_by_mechanism=title == _DELIVERIES, has_ranges=True)
         if max(map(len, lines)) <= TABLE_WIDTH_MAX:
             yield from ("", title, *lines)
@@ -139,7 +150,9 @@ def _sweep_table(
                 values = result.values(figure_name(mechanism, name) if mechanism else name)
                 row.append(_cell(values if has_ranges or not values else [median(values)], show))
             rows.append(row)
-    return table_lines([*header, *(heading for heading, _, _ in columns)], rows, None)
+    return table_lines(
+        [*header, *(heading for heading, _, _ in columns)], rows, None if has_ranges else TABLE_WIDTH_MAX
+    )
 
 
 def _closing_lines(results: Sequence[BenchmarkResult], width: int) -> Iterator[str]:
@@ -164,14 +177,21 @@ def _mechanism_rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
     for mechanism in result.mechanisms:
         cells = [
             show(medians[name]) if (name := figure_name(mechanism, unit)) in medians else "-"
-            for unit, show in _units()
+            for _, unit, show in _unit_columns([result])
         ]
         yield MECHANISM_TITLES.get(mechanism, mechanism), *cells
 
 
-def _units() -> list[tuple[str, Callable[[float], str]]]:
-    """What the nodes count for each mechanism, and how to format it."""
-    return [("entries", _count), ("duplicates", _count), ("bytes", format_size)]
+def _unit_columns(results: Sequence[BenchmarkResult]) -> list[_Column]:
+    """Return a column for each unit that the nodes count by mechanism. Its metric is named by the unit."""
+    columns: list[_Column] = [
+        ("NEW", "entries", _count),
+        ("SUPERSEDED", "superseded", _count),
+        ("DUPLICATES", "duplicates", _count),
+        ("BYTES", "bytes", format_size),
+    ]
+    units = {unit for result in results for _, unit in result.outcomes[0].received}
+    return [column for column in columns if column[1] in units]
 
 
 def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
@@ -184,10 +204,13 @@ def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
     rows: tuple[_Column, ...] = (
         ("Time to converge", "converged_s", _seconds),
         ("  to reconnect", "reconnect_s", _seconds),
+        ("  to find the differences", "search_s", _seconds),
         ("  to transfer", "transfer_s", _seconds),
         ("Time until all members are alive", "members_alive_s", _seconds),
         (*needed, format_size),
         (*sent, format_size),
+        ("Entries missing, summed over all nodes", "missing_entries", _count),
+        ("Duplicates per missing entry", "duplicates_per_missing_entry", "{:.2f}".format),
         ("Replication latency, p50", "replication_p50_ms", _milliseconds),
         ("Replication latency, p99", "replication_p99_ms", _milliseconds),
         ("Duplicates per replicated write", "duplicates_per_write", "{:.1f}".format),
@@ -235,10 +258,15 @@ def _notes(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     if not result.is_local:
         yield (
             "Bytes, entries and duplicates include the replication of other clients' writes, which can also"
-            " end the time to reconnect early."
+            " end the search for the differences early."
         )
     if not all(each.values("duplicates") for each in results):
-        yield "Nodes of release 0.5.0 and earlier count no duplicates, and count the log and rumors together."
+        yield (
+            "Nodes of release 0.6.0 and earlier cannot tell superseded entries from duplicates, so both are"
+            " omitted."
+        )
+    if any("log-or-rumors" in each.mechanisms for each in results):
+        yield "Nodes of release 0.5.0 and earlier count the log and rumors together."
     errors = sum((outcome.errors for each in results for outcome in each.outcomes), Counter[str]())
     for message, count in errors.most_common(ERRORS_SHOWN):
         yield f"{pluralize(count, 'request')} failed: {message}"

@@ -99,8 +99,8 @@ def test_the_table_has_two_comparable_byte_rows(shape: LinkShape | None, sizes: 
 
 def sweep(scale: int, **varied: str) -> list[str]:
     """The report of a sweep of the mechanism, with single spaces. Each point has three runs."""
-    received = Counter({(name, "entries"): 0 for name in ("log", "anti-entropy")})
     units = {"entries": 10, "duplicates": 2, "bytes": 300}
+    received = Counter({(name, unit): 0 for name in ("log", "anti-entropy") for unit in units})
     runs = [
         {"partition_s": 1.0} | {f"anti_entropy_{unit}": n * scale * count for unit, count in units.items()}
         for n in (1, 2, 3)
@@ -121,7 +121,7 @@ def sweep(scale: int, **varied: str) -> list[str]:
 
 def test_a_sweep_says_what_each_mechanism_delivered_and_with_which_tuning() -> None:
     lines = sweep(1)
-    assert "MECHANISM HEALED BY ENTRIES DUPLICATES BYTES" in lines
+    assert "MECHANISM HEALED BY NEW DUPLICATES BYTES" in lines
     assert "rumors anti-entropy 20 (10-30) 4 (2-6) 600 B (300-900)" in lines
     assert "rumors fan-out 3" in lines
     assert "1 zone" in lines[0]

@@ -1,0 +1,134 @@
+"""The figures of a benchmark, on constructed runs whose true values are known."""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements, has_crossed
+from kvgossip.cli.bench.node_client import NodeStatus, received_between
+from kvgossip.cli.bench.report import describe_setup, report_lines, sweep_lines
+from kvgossip.cli.bench.result import BenchmarkResult, figures_of
+from kvgossip.cli.bench.workload import PlannedWrite, Workload, json_record
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.ids import ReplicaId
+
+TUNING = {"mechanism": "default", "fanout": 3, "own_fanout": 32, "exchange_interval_ms": 10_000}
+COUNTS = {"entries": 8, "superseded": 3, "duplicates": 4, "bytes": 900}
+
+
+def run_of(samples: list[HealSample]) -> RunMeasurements:
+    """Two nodes write keys 0 and 1, and three others then write keys 1 and 2."""
+    workload = Workload("bench/", 3, Random(0), json_record)
+    for number, (side, index) in enumerate([(0, 0), (0, 1), (1, 1), (1, 2)], start=1):
+        write = PlannedWrite(side, workload.name_at(index), b"value")
+        workload.record(write, Dot(ReplicaId(side + 1), number), Stamp(number))
+    return RunMeasurements(
+        workload,
+        ([0, 1], [2, 3, 4]),
+        list("abcde"),
+        [None] * 5,
+        [TUNING] * 5,
+        converged_s=samples[-1].at_s,
+        missing=[(0, 1), (samples[-1].at_s, 0)],
+        samples=samples,
+    )
+
+
+def result_of(counts: Mapping[str, int], shape: LinkShape | None = None, **varied: str) -> BenchmarkResult:
+    received = Counter({("log", unit): count for unit, count in counts.items()})
+    run = run_of([HealSample(0, Counter()), HealSample(1, received, True)])
+    return BenchmarkResult(ExperimentPlan(3, 3, 1.0), shape, True, [run], [figures_of(run)], varied)
+
+
+def status_of(counts: Mapping[str, int]) -> NodeStatus:
+    return NodeStatus("n", "1", "n:1", "", NodeClock({}), {}, 0, {"log": counts}, TUNING)
+
+
+@pytest.mark.parametrize(
+    ("connected", "new", "superseded", "phases"),
+    [
+        ("0011111", "0000059", "0000000", (1, 3, 2)),
+        ("0011111", "0000059", "0001111", (1, 1, 4)),
+        ("0001111", "0009999", "0000000", (2, 0, 4)),
+        ("0001111", "0122259", "0000000", (2, 2, 2)),
+        ("0000000", "0000009", "0000000", (5, 0, 1)),
+        ("01", "09", "00", (0, 0, 1)),
+    ],
+    ids=["search", "loser first", "no search", "other clients", "no direct contact", "one interval"],
+)
+def test_the_phases_of_a_heal(connected: str, new: str, superseded: str, phases: tuple[int, ...]) -> None:
+    """Each string has one digit per second."""
+    samples = [
+        HealSample(at_s, Counter({("log", "entries"): int(n), ("log", "superseded"): int(s)}), c == "1")
+        for at_s, (c, n, s) in enumerate(zip(connected, new, superseded, strict=True))
+    ]
+    figures = figures_of(run_of(samples))
+    assert (figures["reconnect_s"], figures["search_s"], figures["transfer_s"]) == phases
+    assert sum(phases) == figures["converged_s"]
+
+
+@pytest.mark.parametrize(("ms_ago", "expected"), [(None, False), (2_500, False), (1_500, True)])
+def test_only_a_frame_from_the_other_side_since_the_heal_reconnects(
+    ms_ago: int | None, expected: bool
+) -> None:
+    heard_ms_ago = [{0: 0, 1: 5, 2: 9_000}, {0: 5, 1: 0, 2: 9_000}, {0: 9_000, 1: ms_ago, 2: 0}]
+    assert has_crossed(heard_ms_ago, [0, 1], at_s=2.0) is expected
+
+
+def test_a_write_that_lost_is_not_missing() -> None:
+    (figures,) = result_of(COUNTS).runs
+    assert figures["missing_entries"] == 2 * 2 + 3 * 1
+    assert (figures["log_superseded"], figures["superseded"], figures["duplicates"]) == (3, 3, 4)
+    assert figures["duplicates_per_missing_entry"] == round(4 / 7, 4)
+
+
+def test_the_duplicates_of_release_0_6_0_count_only_without_conflicts() -> None:
+    old = {"entries": 1, "duplicates": 2, "bytes": 100}
+    before = [status_of(dict.fromkeys(counts, 0)) for counts in (COUNTS, old)]
+    after = [status_of(COUNTS), status_of(old)]
+    assert received_between(before, after) == {("log", "entries"): 9, ("log", "bytes"): 1_000}
+    assert received_between(before, after, has_conflicts=False)["log", "duplicates"] == 6
+
+
+def test_the_report_omits_what_the_nodes_cannot_count() -> None:
+    def words(counts: Mapping[str, int]) -> str:
+        return " ".join(" ".join(report_lines(result_of(counts), None, is_ascii=True)).split())
+
+    assert "NEW SUPERSEDED DUPLICATES BYTES replication log 8 3 4 900 B" in words(COUNTS)
+    assert "Duplicates per missing entry 0.57" in words(COUNTS)
+    assert "0.6.0" not in words(COUNTS)
+    old = words({"entries": 8, "bytes": 900})
+    assert "NEW BYTES replication log 8 900 B" in old
+    assert "Duplicates per" not in old
+    assert "0.6.0" in old
+
+
+def test_a_sweep_of_the_loss_names_its_round_trip_and_its_source() -> None:
+    results = [result_of(COUNTS, LinkShape(0.15, loss=n / 100), loss=f"{n}%") for n in (0, 10)]
+    assert describe_setup(results) == (
+        "Measured over an emulated link: 5 local nodes, 1 zone, 3 keys, 3 changed, partition of at least 1 s,"
+        " 150 ms RTT, unlimited bandwidth, mechanism default, fan-out 3 (32 from the writer),"
+        " anti-entropy every 10 s"
+    )
+    assert results[0].document()["source"] == "measured"
+    simulated = replace(results[0], is_simulated=True)
+    assert describe_setup([simulated]).startswith("Simulated: 5 nodes")
+    assert simulated.document()["source"] == "simulated"
+
+
+@pytest.mark.parametrize("interval", ["1s", "1." + "0" * 40 + "s"])
+def test_a_sweep_fits_100_columns(interval: str) -> None:
+    counts = {unit: count * 10**7 for unit, count in COUNTS.items()}
+    results = [
+        result_of(counts, LinkShape(0.15), **{"anti-entropy-interval": interval, "mechanism": mechanism})
+        for mechanism in ("default", "anti-entropy")
+    ]
+    lines = list(sweep_lines(results, None))
+    assert max(map(len, lines)) <= 100
+    assert any("30,000,000" in line for line in lines)
