@@ -15,6 +15,7 @@ COMMANDS = {
     "redis-stalls": "bench.serving.redis_stalls",
     "exchange": "bench.replication.exchange",
     "failover": "bench.clients.failover",
+    "heal": "bench.healing.command",
     "history": "bench.serving.history",
     "idle": "bench.replication.idle",
     "join": "bench.replication.join",

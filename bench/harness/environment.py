@@ -31,7 +31,7 @@ Figures = dict[str, float]
 Series = dict[str, list[list[float]]]
 """Curves by name, each a list of points."""
 Result = dict[str, Any]
-"""The JSON document that ``write_result`` or ``write_points`` saved."""
+"""The JSON document that ``save_result`` saved."""
 
 
 def environment() -> dict[str, object]:
@@ -67,18 +67,12 @@ def write_result(
     On an unoptimized Python build, this prints the results and raises ``SystemExit`` instead of saving them.
     """
     medians = _medians(runs)
-    result = {
-        "name": name,
-        "command": f"python -m bench {' '.join(sys.argv[1:])}",
-        "environment": environment(),
-        "parameters": parameters,
-        "runs": list(runs),
-        "median": medians,
-        **({"series": series} if series else {}),
-    }
+    result = build_result(name, parameters=parameters, runs=list(runs), median=medians)
+    if series:
+        result["series"] = series
     for key, median in medians.items():
         print(f"{name}: {key} = {median:.6g}")
-    _save(name, result)
+    save_result(result)
 
 
 def write_points(name: str, points: Sequence[tuple[dict[str, object], Sequence[Figures]]]) -> None:
@@ -88,24 +82,26 @@ def write_points(name: str, points: Sequence[tuple[dict[str, object], Sequence[F
         medians = _medians(runs)
         print(f"{name} {parameters}: {', '.join(f'{key} = {median:.6g}' for key, median in medians.items())}")
         summaries.append({"parameters": parameters, "runs": len(runs), "median": medians})
-    result = {
-        "name": name,
-        "command": f"python -m bench {' '.join(sys.argv[1:])}",
-        "environment": environment(),
-        "points": summaries,
-    }
-    _save(name, result)
+    save_result(build_result(name, points=summaries))
+
+
+def build_result(name: str, **fields: object) -> Result:
+    """Return a result with these fields, the command and the host."""
+    command = f"python -m bench {' '.join(sys.argv[1:])}"
+    return {"name": name, "command": command, "environment": environment(), **fields}
+
+
+def save_result(result: Result, *, is_final: bool = True) -> None:
+    """Write ``bench/results/NAME.json``. An unoptimized Python build does not, and exits if ``is_final``."""
+    if is_optimized():
+        RESULTS.mkdir(exist_ok=True)
+        (RESULTS / f"{result['name']}.json").write_text(json.dumps(result, indent=2) + "\n")
+    elif is_final:
+        sys.exit(unoptimized_build_message())
 
 
 def _medians(runs: Sequence[Figures]) -> Figures:
     return {key: statistics.median(run.get(key, 0.0) for run in runs) for key in runs[0]}
-
-
-def _save(name: str, result: Mapping[str, object]) -> None:
-    if not is_optimized():
-        sys.exit(unoptimized_build_message())
-    RESULTS.mkdir(exist_ok=True)
-    (RESULTS / f"{name}.json").write_text(json.dumps(result, indent=2) + "\n")
 
 
 def _cpu_model() -> str:

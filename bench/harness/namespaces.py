@@ -1,13 +1,15 @@
 """Runs each node in its own network namespace, for iptables partitions and exact traffic counts.
 
-The addresses are in 10.203.0.0/16, on a temporary bridge. Needs root, iproute2 and iptables.
+The addresses are in 10.203.0.0/16, on a temporary bridge. Further networks of the same process use the
+following /16 blocks. Needs root, iproute2 and iptables.
 """
 
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from kvgossip.cli.local_cluster import NodeProcess
@@ -18,13 +20,14 @@ _NEIGHBOR_LIMITS = [Path(f"/proc/sys/net/ipv4/neigh/default/gc_thresh{number}") 
 class Network:
     """One namespace per node, all on a bridge that this process can reach too."""
 
-    def __init__(self, nodes: list[NodeProcess]) -> None:
+    def __init__(self, nodes: list[NodeProcess], index: int = 0) -> None:
         run_id = os.getpid() % 10_000
-        self._subnet = f"10.203.{run_id % 250}"
-        self._names = [f"kvg{run_id}n{number}" for number in range(1, len(nodes) + 1)]
+        self._subnet = f"10.{203 + index}.{run_id % 250}"
+        prefix = f"kvg{run_id}x{index}" if index else f"kvg{run_id}"
+        self._names = [f"{prefix}n{number}" for number in range(1, len(nodes) + 1)]
         self.host = f"{self._subnet}.254"
         """The address of this process on the bridge."""
-        self._bridge = f"kvg{run_id}br"
+        self._bridge = f"{prefix}br"
         self._with_rules: set[str] = set()
         address_map = {}
         for number, node in enumerate(nodes, start=1):
@@ -48,6 +51,7 @@ class Network:
         for number, name in enumerate(self._names, start=1):
             _run(f"ip netns add {name}")
             cleanup.callback(_run, f"ip netns del {name}")
+            cleanup.callback(_kill_remaining, name)
             _run(f"ip link add {name} type veth peer name eth0 netns {name}")
             # The kernel destroys a namespace asynchronously, and the link name would stay taken until then.
             cleanup.callback(_run, f"ip link del {name}")
@@ -112,12 +116,13 @@ class Network:
 
 
 @contextmanager
-def network(nodes: list[NodeProcess]) -> Iterator[Network]:
+def network(nodes: list[NodeProcess], index: int = 0) -> Iterator[Network]:
     """Move nodes that are not started yet into namespaces. They are killed when the block ends.
 
+    Networks that exist at the same time need different values of ``index``.
     Raises ``CalledProcessError`` if no namespace can be made.
     """
-    net = Network(nodes)
+    net = Network(nodes, index)
     with ExitStack() as cleanup:
         net.set_up(cleanup)
         cleanup.callback(_kill_all, nodes)
@@ -131,6 +136,13 @@ def _kill_all(nodes: list[NodeProcess]) -> None:
         node.process.kill()
     for node in started:
         node.kill()
+
+
+def _kill_remaining(namespace: str) -> None:
+    """Kill the daemons that a node started, such as Erlang's epmd, which would keep the namespace alive."""
+    for pid in _run(f"ip netns pids {namespace}").split():
+        with suppress(ProcessLookupError):
+            os.kill(int(pid), signal.SIGKILL)
 
 
 def _rewrite_addresses(argument: str, address_map: dict[str, str]) -> str:

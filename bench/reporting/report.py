@@ -2,7 +2,7 @@
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
 servers (``bench/reporting/comparisons.py``), ``summary``, ``workloads``,
-``catch-up``, ``mirror``, ``soak`` or ``host``.
+``catch-up``, ``heal``, ``mirror``, ``soak`` or ``host``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from bench.harness.environment import RESULTS, Result, describe_machine
 from bench.reporting.comparisons import COMPARISONS, render_comparison, render_summary, render_workloads
+from bench.reporting.heal import draw_heal, render_heal
 from bench.reporting.soak_table import render_soak
 from bench.wide_area.tables import render_wan
 from kvgossip.cli.bench import plot
@@ -54,6 +55,8 @@ def main(arguments: list[str]) -> None:
         options.full.mkdir(parents=True, exist_ok=True)
         (options.full / "report.md").write_text(render_full_report(results))
         draw_partitions(results, options.full)
+        if "heal" in results:
+            draw_heal(results["heal"], options.full / "heal.png")
         return
     if options.check:
         stale = [
@@ -145,7 +148,7 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return _hosts(results)
         case "summary":
             return render_summary(results)
-        case "workloads" | "soak" | "mirror" | "catch-up" if name not in results:
+        case "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
             return render_workloads(results[name])
@@ -153,6 +156,8 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return _mirror_table(results[name])
         case "catch-up":
             return _catch_up_table(results[name])
+        case "heal":
+            return render_heal(results[name])
         case "soak":
             return render_soak(results[name])
         case _:
@@ -161,7 +166,7 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
 
 def _hosts(results: dict[str, Result]) -> str:
     """Name each date and machine on which a result of the benchmark page was measured, and its load."""
-    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up"}
+    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up", "heal"}
     names_by_host: dict[str, list[str]] = {}
     for name in sorted(shown):
         names_by_host.setdefault(describe_machine(results[name]["environment"]), []).append(f"`{name}`")
@@ -206,6 +211,8 @@ def _mirror_table(result: Result) -> str:
 def _full_table(name: str, result: Result) -> str:
     if name == "endpoints":
         return _endpoints_table(result)
+    if name == "heal":
+        return render_heal(result)
     if "points" in result:
         return _sweep_table(result)
     rows = ["| figure | median | range |", "|---|---|---|"]

@@ -1,0 +1,158 @@
+"""The tables and the plot of ``python -m bench heal``. A time of None is a timeout."""
+
+import math
+import statistics
+from collections.abc import Sequence
+from pathlib import Path
+from textwrap import fill
+from typing import TYPE_CHECKING
+
+from bench.harness.environment import Result, describe_machine
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+_OVERRUN_S = 0.5
+"""A partition that lasted this much longer than planned is pointed out."""
+_LIMITS = """\
+What this comparison does not show:
+
+- **Equal guarantees.** etcd refuses the minority's writes to stay linearizable, and Redis has one writer. \
+Garage runs with weaker quorums than its default, and the stores sync to disk differently.
+- **Tuned stores.** All timers are defaults. Where a connection outlives the partition, the time is largely \
+TCP's retransmission backoff, which depends on the partition's length. Other lengths give other times.
+- **Conflicts and failover.** All keys are new and no key is written on both sides. No leader or primary is \
+cut off.
+- **Production conditions.** Three nodes share one host's cores and disk, with no latency, loss or client \
+load. A cluster holds only the keys of its earlier partitions. Throughput and first copies are not measured.
+"""
+
+
+def median_time(times: Sequence[float | None]) -> float | None:
+    median = statistics.median(math.inf if seconds is None else seconds for seconds in times)
+    return None if median == math.inf else median
+
+
+def render_heal(result: Result) -> str:
+    """Render the times, the method, each store's version and settings, and the limits of the comparison."""
+    parameters = result["parameters"]
+    times = [
+        "| store | changed keys | accepts writes | median heal | range | all values read by |",
+        "|---|--:|---|--:|--:|--:|",
+        *(_row(point, parameters["timeout_s"]) for point in result["points"]),
+    ]
+    stores = ["| store | version | settings |", "|---|---|---|"]
+    for store, version in parameters["versions"].items():
+        stores.append(f"| {store} | {version} | {parameters['settings'][store]} |")
+    return "\n\n".join(["\n".join(times), _method(result), "\n".join(stores), _LIMITS])
+
+
+def draw_heal(result: Result, path: Path) -> None:
+    """Draw a panel for each number of keys, with a row for each store. This needs matplotlib."""
+    from matplotlib.figure import Figure
+
+    parameters, points = result["parameters"], result["points"]
+    sizes = list(dict.fromkeys(point["parameters"]["keys"] for point in points))
+    figure = Figure(figsize=(10, 4.4), dpi=120, layout="constrained")
+    (panels,) = figure.subplots(1, len(sizes), sharex=True, sharey=True, squeeze=False)
+    stores, timeout_s = list(parameters["versions"]), parameters["timeout_s"]
+    for axes, keys in zip(panels, sizes, strict=True):
+        for point in points:
+            if point["parameters"]["keys"] == keys:
+                _draw_row(axes, stores.index(point["parameters"]["store"]), point, timeout_s)
+        axes.set(title=f"{keys:,} changed keys", xscale="log", xlabel="seconds to heal (logarithmic)")
+        axes.xaxis.set_major_formatter("{x:g}")
+        axes.axvline(timeout_s, color="gray", linestyle=":")
+        axes.grid(axis="x", alpha=0.3)
+    labels = []
+    for store in stores:
+        trials = [
+            each for point in points if point["parameters"]["store"] == store for each in point["trials"]
+        ]
+        labels.append(f"{store} {parameters['versions'][store].split()[0]}\nwrites: {_writers(trials)}")
+    fastest_s = min(trial["heal_s"] or timeout_s for point in points for trial in point["trials"])
+    panels[0].set_yticks(range(len(stores)), labels)
+    panels[0].set(ylim=(len(stores) - 0.5, -0.7), xlim=(min(fastest_s / 2, 0.1), timeout_s * 2))
+    figure.suptitle("Measured: time from the end of a partition until every node returns every right value")
+    caption = (
+        f"Three nodes, one cut off by iptables for {_lengths(result)}; default timers;"
+        f" {parameters['value_bytes']}-byte values. Dots are partitions, bars are medians, and arrows are"
+        f" timeouts ({timeout_s:g} s, dotted). {describe_machine(result['environment'])}."
+    )
+    figure.supxlabel(fill(caption, 150), fontsize="small")
+    figure.savefig(path)
+
+
+def _draw_row(axes: "Axes", row: int, point: Result, timeout_s: float) -> None:
+    color = "tab:blue" if point["parameters"]["store"] == "kvgossip" else "tab:gray"
+    trials, median_s = point["trials"], point["median"]["heal_s"]
+    for index, trial in enumerate(trials):
+        offset = 0.3 * ((index + 0.5) / len(trials) - 0.5)  # keeps equal times apart
+        marker = ">" if trial["heal_s"] is None else "o"
+        axes.plot(trial["heal_s"] or timeout_s, row + offset, marker, color=color, alpha=0.7)
+    position_s = median_s or timeout_s
+    axes.vlines(position_s, row - 0.22, row + 0.22, color="black", linewidth=2)
+    axes.text(
+        position_s,
+        row - 0.26,
+        _time(median_s, timeout_s),
+        ha="center",
+        va="bottom",
+        fontsize="small",
+        bbox={"color": "white", "pad": 0},
+    )
+
+
+def _row(point: Result, timeout_s: float) -> str:
+    times = sorted((trial["heal_s"] for trial in point["trials"]), key=lambda seconds: seconds or math.inf)
+    low, high = _time(times[0], timeout_s), _time(times[-1], timeout_s)
+    verified_s = point["median"]["verified_s"]
+    cells = (
+        point["parameters"]["store"],
+        f"{point['parameters']['keys']:,}",
+        _writers(point["trials"]),
+        _time(point["median"]["heal_s"], timeout_s),
+        "–" if low == high else f"{low} to {high}",
+        "–" if verified_s is None else _time(verified_s, timeout_s),
+    )
+    return f"| {' | '.join(cells)} |"
+
+
+def _method(result: Result) -> str:
+    parameters = result["parameters"]
+    sentences = [
+        f"`{result['command']}`. One of three nodes is cut off for {_lengths(result)}.",
+        "The changed keys are divided among the sides that accept writes, so all of them cross the heal.",
+        f"One node that is behind is polled for one key every {parameters['poll_s'] * 1_000:g} ms, or every"
+        f" {parameters['poll_share']:.0%} of the elapsed time if that is longer. The heal ends when"
+        f" all nodes return the right values for a sample of {parameters['sample_keys']} keys.",
+        "Then every value is read at every node, and a wrong one extends the heal until it is right.",
+        "The last column, a median that includes this reading, is an upper bound.",
+        f"With up to {parameters['concurrent_keys_max']} keys, the stores run at the same time, so their"
+        " writes, heals and restarts after a timeout can overlap. With more, each store runs alone.",
+    ]
+    for point in result["points"]:
+        overruns = [trial["partition_s"] - trial["planned_s"] for trial in point["trials"]]
+        if late := [seconds for seconds in overruns if seconds > _OVERRUN_S]:
+            store, keys = point["parameters"]["store"], point["parameters"]["keys"]
+            sentences.append(
+                f"Writing {keys:,} keys to {store} extended {len(late)} of its partitions,"
+                f" by up to {max(late):.1f} s."
+            )
+    return " ".join(sentences)
+
+
+def _lengths(result: Result) -> str:
+    *others, last = (f"{seconds:.1f}" for seconds in result["parameters"]["partitions_s"])
+    return f"{', '.join(others)} and {last} s" if others else f"{last} s"
+
+
+def _writers(trials: Sequence[Result]) -> str:
+    names = {(True, True): "both sides", (True, False): "majority only", (False, True): "minority only"}
+    return " or ".join(sorted({names[each["majority_accepts"], each["minority_accepts"]] for each in trials}))
+
+
+def _time(seconds: float | None, timeout_s: float) -> str:
+    if seconds is None:
+        return f"over {timeout_s:g} s"
+    return f"{seconds:.2f} s" if seconds < 1 else f"{seconds:.1f} s"

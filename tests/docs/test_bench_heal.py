@@ -1,0 +1,125 @@
+"""``python -m bench heal`` times values rather than counts, and reports timeouts as such."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from threading import Event
+from types import SimpleNamespace
+
+import pytest
+
+from bench.healing import command, convergence, trials
+from bench.healing.convergence import Convergence, choose_sample, wait_for_values
+from bench.healing.store import Store, Values
+from bench.healing.stores import Garage, Redis
+from bench.healing.trials import Plan, Series, Trial, partition_lengths
+from bench.reporting.heal import draw_heal
+from bench.reporting.report import render_full_report, render_page
+
+VALUES = {f"k{number:05}": f"v{number}" for number in range(3_000)}
+SAMPLE = choose_sample(list(VALUES), Random(1))
+UNSAMPLED = min(VALUES.keys() - set(SAMPLE))
+READ_S_PER_KEY = 0.000_1
+
+
+class ScriptedStore(Store):
+    """Its third node returns a stale value for each key until that key's time, on a clock of its own."""
+
+    batch_keys = 1_000
+
+    def __init__(self, right_at_s: dict[str, float]) -> None:
+        super().__init__(["n1", "n2", "n3"], Event())
+        self.right_at_s = right_at_s
+        self.now_s = 0.0
+        self.keys_read_early = 0
+        self.written: dict[str, dict[str, str]] = {}
+
+    def start(self) -> None:
+        pass
+
+    def sleep(self, seconds: float) -> None:
+        self.now_s += seconds
+
+    def write(self, node: str, values: Values) -> None:
+        self.written.setdefault(node, {}).update(values)
+
+    def read(self, node: str, keys: Sequence[str]) -> Values:
+        self.now_s += READ_S_PER_KEY * len(keys)
+        self.keys_read_early += len(keys) * (self.now_s < 5)
+        late = self.right_at_s if node == "n3" else {}
+        return {key: VALUES[key] if self.now_s >= late.get(key, 0) else "stale" for key in keys}
+
+
+def wait(store: ScriptedStore, monkeypatch: pytest.MonkeyPatch) -> Convergence | None:
+    monkeypatch.setattr(convergence, "time", SimpleNamespace(monotonic=lambda: store.now_s))
+    return wait_for_values(store, VALUES, SAMPLE, healed_s=0, timeout_s=30)
+
+
+def test_reading_all_values_is_neither_timed_nor_done_during_the_heal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = ScriptedStore(dict.fromkeys(VALUES, 5.0))
+    heal_s, verified_s = wait(store, monkeypatch)
+    assert 5 <= heal_s < 5.15
+    assert verified_s - heal_s == pytest.approx(3 * len(VALUES) * READ_S_PER_KEY)
+    assert store.keys_read_early < 400
+
+
+def test_a_wrong_value_outside_the_sample_extends_the_heal(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert 9 <= wait(ScriptedStore({UNSAMPLED: 9.0}), monkeypatch).heal_s < 9.2
+
+
+@pytest.mark.parametrize("key", [SAMPLE[50], UNSAMPLED])
+def test_one_value_that_stays_wrong_is_a_timeout(key: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert wait(ScriptedStore({key: 31.0}), monkeypatch) is None
+
+
+@pytest.mark.parametrize(("writers", "shares"), [(["n1"], [3_000]), (["n1", "n3"], [1_500, 1_500])])
+def test_every_key_is_written_once_however_many_sides_accept(writers: list[str], shares: list[int]) -> None:
+    store = ScriptedStore({})
+    trials._write(store, writers, VALUES)
+    assert [len(store.written[node]) for node in writers] == shares
+    assert {key: value for each in store.written.values() for key, value in each.items()} == VALUES
+
+
+def test_lengths_follow_the_seed_and_cover_the_range() -> None:
+    lengths = partition_lengths(5, 10, 25, seed=1)
+    assert lengths == partition_lengths(5, 10, 25, seed=1) != partition_lengths(5, 10, 25, seed=2)
+    assert [(seconds - 10) // 3 for seconds in sorted(lengths)] == [0, 1, 2, 3, 4]
+
+
+def test_a_missing_store_is_left_out_with_advice(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert [store.name for store in command._installed(["kvgossip", "garage"])] == ["kvgossip"]
+    assert "-c conda-forge garage" in capsys.readouterr().err
+
+
+def result_with_timeouts() -> dict[str, object]:
+    def series(store: type[Store], times: list[float | None], partition_s: float) -> Series:
+        runs = [
+            Trial(10, partition_s, 1, True, store is Garage, 9, each, each and each + 1) for each in times
+        ]
+        return Series(store, "1.2.3", 100, runs)
+
+    measured = [series(Redis, [None, 0.5, 2.0], 10), series(Garage, [None, 3.0, None], 12)]
+    return command.summarize(measured, Plan(100, [10, 10, 10], timeout_s=60, seed=1))
+
+
+@pytest.mark.linux
+def test_the_table_has_timeouts_versions_and_extended_partitions() -> None:
+    results = {"heal": result_with_timeouts()}
+    for text in (render_page("<!-- bench heal -->\n<!-- end -->", results), render_full_report(results)):
+        assert "| Redis | 100 | majority only | 2.0 s | 0.50 s to over 60 s | 3.0 s |" in text
+        assert "| Garage | 100 | both sides | over 60 s | 3.0 s to over 60 s | – |" in text
+        assert f"| Redis | 1.2.3 | {Redis.settings} |" in text
+        assert "to Garage extended 3 of its partitions, by up to 2.0 s" in text
+        assert "to Redis extended" not in text
+
+
+@pytest.mark.long
+@pytest.mark.linux
+def test_the_plot_labels_a_median_that_is_a_timeout(tmp_path: Path) -> None:
+    draw_heal(result_with_timeouts(), tmp_path / "heal.svg")
+    assert "over 60 s" in (tmp_path / "heal.svg").read_text()
