@@ -54,7 +54,7 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
         "n1 n2 n3 | n4 n5",
         "healed",
         "Converged",
-        "The replication log delivered",
+        "New entries: replication log",
         "has 2 siblings",
     ):
         assert text in out

@@ -17,7 +17,7 @@ from tests.security.accounts import token, write_accounts
 from tests.waiting import until
 
 LABELS_ALLOWED = {"state", "kind", "direction", "peer", "le", "version", "python", "reason"}
-LABELS_ALLOWED |= {"members", "path", "method", "status", "result", "port"}
+LABELS_ALLOWED |= {"members", "path", "mechanism", "method", "status", "result", "port"}
 
 
 def scrape_all(server: RunningServer) -> str:

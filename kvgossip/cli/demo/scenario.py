@@ -173,8 +173,8 @@ class _Scenario:
         self._view.log(f"Converged {elapsed_s:.1f} s after the heal; /v1/cluster/check confirms it.")
         new = await self._count_new_entries() - before
         self._view.log(
-            f"The replication log delivered {new['log']:,} entries, rumors {new['rumors']:,},"
-            f" and anti-entropy {new['anti-entropy']:,}."
+            f"New entries: replication log {new['log']:,}, rumors {new['rumors']:,},"
+            f" anti-entropy {new['anti-entropy']:,}."
         )
 
     async def _count_new_entries(self) -> Counter[str]:
