@@ -12,4 +12,6 @@ from ``existing_cluster``, and ``cluster_setup`` partitions them. ``workload`` p
 ``replication`` time requests through ``node_client``, and ``verification`` checks the outcome. A run yields
 ``measurements``, from which ``result`` derives the metrics that ``report`` and ``plot`` present. ``tasks``
 handles interruptions and shows the progress.
+
+``simulated`` provides the nodes for ``--simulate``, and ``clock`` their time.
 """

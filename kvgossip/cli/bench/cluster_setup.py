@@ -135,7 +135,7 @@ class HistoryPolicy:
     """
 
     def __init__(self, nodes: Sequence[NodeClient], prefix: str) -> None:
-        self._nodes = nodes
+        self.nodes = nodes
         self._prefix = prefix
         self._is_covered = False
         self.may_be_on = False
@@ -147,7 +147,7 @@ class HistoryPolicy:
 
     async def check_possible(self, keep_s: int) -> None:
         """Check that every node can keep the history for this long. This changes nothing."""
-        policy = (await gather_all(map(self._read_policy, self._nodes)))[0]
+        policy = (await gather_all(map(self._read_policy, self.nodes)))[0]
         self._is_covered = policy is not None
         if policy and (policy["keep_ms"] < keep_s * 1_000 or policy["versions"] < VERSIONS_MIN):
             raise CommandError(
@@ -161,12 +161,12 @@ class HistoryPolicy:
         """Set the policy on the first node, from which it replicates."""
         if not self._is_covered:
             self.may_be_on = True
-            await self._put(self._nodes[0], f"{keep_s}s")
+            await self._put(self.nodes[0], f"{keep_s}s")
 
     async def switch_off(self) -> None:
         """Remove the policy, if it was set. The records then expire after their retention period."""
         failure = None
-        for node in self._nodes if self.may_be_on else ():
+        for node in self.nodes if self.may_be_on else ():
             try:
                 # Any node but the first can remove the policy only after it has received it.
                 if failure is None or await self._read_policy(node):

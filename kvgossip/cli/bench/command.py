@@ -21,6 +21,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 
 NODES, NODES_MAX = 5, 32
 KEYS, KEYS_MAX = 20_000, 10_000_000
+SIMULATED_NODES_MAX, SIMULATED_KEYS = 128, 500
 DIFFERENCES_MAX = 1_000_000
 SWEEP_RUNS, RUNS_MAX = 3, 100
 PARTITION_S, PARTITION_S_MAX = 10.0, 3_600
@@ -40,6 +41,7 @@ _EXAMPLES = """examples:
   kvgossip bench partition --rtt 150ms --bandwidth 10Mbit --plot heal.png
   kvgossip bench partition --mechanism anti-entropy --anti-entropy-interval 1s
   kvgossip bench partition --keys 2000 --duration 3s --vary nodes=3,6,9 --plot nodes.png
+  kvgossip bench partition --simulate --vary nodes=4,8,16,32,64 --plot nodes.png
   kvgossip bench partition --url n1:7700,n2:7700,n3:7700 --runs 5 -o json"""
 
 
@@ -69,6 +71,14 @@ def add_command(commands: Commands) -> None:
         epilog=_EXAMPLES,
     )
     _add_size_options(parser)
+    parser.add_argument(
+        "--simulate",
+        dest="is_simulated",
+        action="store_true",
+        help=f"run the same workload on up to {SIMULATED_NODES_MAX} simulated nodes, deterministically and on"
+        " all cores. Computation takes no simulated time, and there is no HTTP, so client latencies are not"
+        " reported and the connection options do not apply",
+    )
     parser.add_argument(
         "--conflicts",
         dest="reports_conflicts",
@@ -116,7 +126,17 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.bench.partition import exit_code_of, run_partition
     from kvgossip.cli.bench.scenarios import scenarios_of
 
-    defaults = {"node_count": NODES, "key_count": KEYS, "partition_s": PARTITION_S}
+    node_counts = [arguments.node_count or NODES]
+    node_counts += [
+        n for each in arguments.varied or () if each.name == "nodes" for n in each.values.values()
+    ]
+    if max(node_counts) > NODES_MAX and not arguments.is_simulated:
+        arguments.parser.error(
+            f"{max(node_counts)} nodes are too many for one host, where the limit is {NODES_MAX}; add"
+            f" --simulate, which runs up to {SIMULATED_NODES_MAX}"
+        )
+    key_count = SIMULATED_KEYS if arguments.is_simulated else KEYS
+    defaults = {"node_count": NODES, "key_count": key_count, "partition_s": PARTITION_S}
     scenarios = scenarios_of(arguments, defaults)
     if (count := max(scenario.plan.difference_count for scenario in scenarios)) > DIFFERENCES_MAX:
         arguments.parser.error(
@@ -134,10 +154,13 @@ def _add_size_options(parser: argparse.ArgumentParser) -> None:
         (
             "--nodes",
             "node_count",
-            _count_between(2, NODES_MAX),
-            f"the number of local nodes (default: {NODES})",
+            _count_between(2, SIMULATED_NODES_MAX),
+            f"the number of nodes, at most {NODES_MAX} without --simulate (default: {NODES})",
         ),
-        ("--keys", "key_count", _count_between(1, KEYS_MAX), f"the number of keys to load (default: {KEYS})"),
+        (
+            *("--keys", "key_count", _count_between(1, KEYS_MAX)),
+            f"the number of keys to load (default: {KEYS}, or {SIMULATED_KEYS} with --simulate)",
+        ),
         (
             *("--differences", "difference_count", count_or_share),
             "the number of keys to change during the partition, or their share, such as 1%% (default: 10%%)",
@@ -163,7 +186,7 @@ def _add_size_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_replication_options(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("replication (local nodes)")
+    group = parser.add_argument_group("replication (local or simulated nodes)")
     add_tuning_flags(group)
     group.add_argument(
         "--zones",
@@ -175,7 +198,9 @@ def _add_replication_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_link_options(parser: argparse.ArgumentParser) -> None:
-    link = parser.add_argument_group("emulated link between the two sides (local nodes on Linux)")
+    link = parser.add_argument_group(
+        "emulated link between the two sides (local nodes on Linux, or simulated ones)"
+    )
     link.add_argument(
         "--rtt", dest="rtt_ms", metavar="DURATION", type=_rtt_ms, help="the round-trip time, such as 150ms"
     )

@@ -7,13 +7,13 @@ partition and the heal. ``measurements`` defines the phases of the heal.
 """
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
+from kvgossip.cli.bench.clock import now_s
 from kvgossip.cli.bench.cluster_setup import HistoryPolicy
 from kvgossip.cli.bench.link import EmulatedLink
 from kvgossip.cli.bench.load import HostLoadMeter
@@ -25,7 +25,7 @@ from kvgossip.cli.bench.measurements import (
     has_crossed,
 )
 from kvgossip.cli.bench.node_client import (
-    NodeClient,
+    MeasuredNode,
     NodeStatus,
     received_between,
     statuses_of,
@@ -68,7 +68,7 @@ class Partition(Protocol):
 class Cluster:
     """The nodes to measure. ``side`` has the indexes of those on one side of the partition."""
 
-    nodes: Sequence[NodeClient]
+    nodes: Sequence[MeasuredNode]
     side: Sequence[int]
     partition: Partition
     prefix: str
@@ -80,6 +80,8 @@ class Cluster:
     """
     pids: Sequence[int] = ()
     """The process IDs of the nodes, if they are known to run on this host."""
+    heal_poll_s: float | None = None
+    """How often to poll the nodes during the heal, if that does not depend on their number."""
 
 
 async def run_experiment(
@@ -129,7 +131,7 @@ class _Experiment:
         await self._read_traffic()
         async with task_group() as group:
             group.create_task(outcome.reads.send(self._keys_to_read(), READS_HZ, self._read))
-            outcome.partitioned_at_s = time.monotonic()
+            outcome.partitioned_at_s = now_s()
             await run_shielded(partition.cut(self._cluster.side))  # no rule may arrive after the cleanup
             holding = group.create_task(partition.hold())
             await self._diverge(operations)
@@ -139,7 +141,9 @@ class _Experiment:
             self._is_measuring = False
         if self._history is not None:
             self._progress.begin(f"Reading the conflicts from the history of all {len(self._nodes)} nodes")
-            outcome.conflicts = await read_conflicts(self._nodes, self._cluster.prefix, self._workload)
+            outcome.conflicts = await read_conflicts(
+                self._history.nodes, self._cluster.prefix, self._workload
+            )
         self._progress.begin(f"Verifying every key on all {len(self._nodes)} nodes")
         outcome.verification = await verify(
             self._nodes, self._workload, lambda count: self._progress.advance(count / plan.key_count)
@@ -197,12 +201,12 @@ class _Experiment:
                 raise
             self._workload.record(operation, dot, stamp)
 
-        deadline_s = time.monotonic() + self._plan.partition_s
+        deadline_s = now_s() + self._plan.partition_s
         rate_hz = len(operations) / max(self._plan.partition_s, len(operations) / WRITES_HZ_MAX)
         await self._outcome.writes.send(operations, rate_hz, write)
         if not self._workload.differing_count:
             raise CommandError(f"every write failed: {next(iter(self._outcome.writes.errors))}")
-        await asyncio.sleep(max(0.0, deadline_s - time.monotonic()))
+        await asyncio.sleep(max(0.0, deadline_s - now_s()))
         for side in self._sides:
             await self._wait_for_agreement(side, "the nodes on one side of the partition did not agree")
 
@@ -248,7 +252,7 @@ class _Experiment:
             samples.append(HealSample(at_s, received_between(before, latest), is_reconnected))
             return _agree(latest, before)
 
-        poll_s = min(POLL_S, HEAL_POLL_S_PER_NODE * len(self._nodes))
+        poll_s = self._cluster.heal_poll_s or min(POLL_S, HEAL_POLL_S_PER_NODE * len(self._nodes))
         await self._wait(have_converged, "the nodes did not converge", poll_s)
         return latest
 
@@ -263,7 +267,7 @@ class _Experiment:
     async def _read_traffic(self) -> list[NodeStatus]:
         """Read the status of all nodes, and record what they have sent so far."""
         statuses = await statuses_of(self._nodes)
-        self._outcome.traffic.append((time.monotonic(), total_of(_sent_totals(statuses), "bytes") or 0))
+        self._outcome.traffic.append((now_s(), total_of(_sent_totals(statuses), "bytes") or 0))
         return statuses
 
     async def _time_membership(self) -> None:
@@ -284,7 +288,7 @@ class _Experiment:
     async def _read(self, index: int) -> None:
         await self._rng.choice(self._nodes).read(self._workload.name_at(index))
 
-    async def _wait_for_agreement(self, nodes: Sequence[NodeClient], failure: str) -> None:
+    async def _wait_for_agreement(self, nodes: Sequence[MeasuredNode], failure: str) -> None:
         """Wait until all ``nodes`` have every write that any of them has now."""
         earlier = await statuses_of(nodes)
 
@@ -302,16 +306,17 @@ class _Experiment:
     async def _wait(
         self, is_done: Callable[[], Awaitable[bool]], failure: str, poll_s: float = POLL_S
     ) -> None:
-        deadline_s = time.monotonic() + self._plan.convergence_timeout_s
+        """Poll every ``poll_s``. Up to ``POLL_S``, the interval grows to 1% of the time waited."""
+        started_s = now_s()
         while not await is_done():
-            if time.monotonic() > deadline_s:
+            if (waited_s := now_s() - started_s) > self._plan.convergence_timeout_s:
                 raise CommandError(
                     f"{failure} within {self._plan.convergence_timeout_s:.0f} s", ExitCode.UNHEALTHY
                 )
-            await asyncio.sleep(poll_s)
+            await asyncio.sleep(max(poll_s, min(POLL_S, waited_s / 100)))
 
     def _since_heal_s(self) -> float:
-        return time.monotonic() - self._outcome.healed_at_s
+        return now_s() - self._outcome.healed_at_s
 
 
 def _agree(statuses: Sequence[NodeStatus], earlier: Sequence[NodeStatus]) -> bool:

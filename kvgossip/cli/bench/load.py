@@ -18,6 +18,7 @@ from pathlib import Path
 from statistics import mean
 from typing import TypeVar
 
+from kvgossip.cli.bench.clock import now_s
 from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError
 
@@ -55,16 +56,16 @@ class RequestStats:
                 is_kept = str(error) in self.errors or len(self.errors) < ERROR_KINDS_MAX
                 self.errors[str(error) if is_kept else "other errors"] += 1
             else:
-                self.latencies_ms.append((time.monotonic() - started_s) * 1_000)
+                self.latencies_ms.append((now_s() - started_s) * 1_000)
                 self.started_at_s.append(started_s)
             finally:
                 slots.release()
 
-        first_s = time.monotonic()
+        first_s = now_s()
         async with task_group() as group:
             for index, item in enumerate(items):
-                await asyncio.sleep(max(0.0, first_s + index / rate_hz - time.monotonic()))
-                started_s = time.monotonic()
+                await asyncio.sleep(max(0.0, first_s + index / rate_hz - now_s()))
+                started_s = now_s()
                 await slots.acquire()
                 group.create_task(timed(item, started_s))
 

@@ -5,7 +5,7 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.bench.workload import Digests, PlannedWrite, TypedKey, digests_of
@@ -54,6 +54,28 @@ class NodeStatus:
     @property
     def counts_superseded(self) -> bool:
         return any("superseded" in counts for counts in (self.received or {}).values())
+
+
+class MeasuredNode(Protocol):
+    """What a run asks of a real or simulated node. ``NodeClient`` describes the requests."""
+
+    url: str
+
+    async def status(self) -> NodeStatus: ...
+
+    async def members(self) -> list[dict[str, Any]]: ...
+
+    async def read(self, name: TypedKey) -> None: ...
+
+    async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]: ...
+
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]: ...
+
+    async def put(self, key: str, body: bytes) -> None: ...
+
+    async def put_all(self, values: Sequence[tuple[TypedKey, bytes]]) -> None: ...
+
+    def watch(self, prefix: str) -> AsyncGenerator[dict[str, Any], None]: ...
 
 
 class NodeClient(SingleNodeClient):
@@ -169,7 +191,7 @@ def clients_of(nodes: Nodes) -> list[NodeClient]:
     return [NodeClient(url, nodes.credentials, nodes.timeout_s) for url in nodes.node_order.order()]
 
 
-async def statuses_of(nodes: Iterable[NodeClient]) -> list[NodeStatus]:
+async def statuses_of(nodes: Iterable[MeasuredNode]) -> list[NodeStatus]:
     return await gather_all(node.status() for node in nodes)
 
 

@@ -19,13 +19,14 @@ from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.report import report_lines, saturation_warning, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult, figures_of, sweep_document
+from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate_all
 from kvgossip.cli.bench.tasks import Progress, progress_display, run_interruptibly
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_json, print_note, print_rows, terminal_width
 
 
 class Target(Protocol):
-    """Where a scenario runs: on temporary nodes (``LocalTarget``), or on the user's own (``UrlTarget``)."""
+    """Where a scenario runs: a ``LocalTarget``, a ``SimulatedTarget``, or the user's own ``UrlTarget``."""
 
     @property
     def shape(self) -> LinkShape | None: ...
@@ -46,9 +47,16 @@ class Scenario:
 
 
 def run_partition(
-    scenarios: Sequence[Scenario], *, run_count: int, output: str, plot: Path | None
+    scenarios: Sequence[Scenario],
+    *,
+    run_count: int,
+    output: str,
+    plot: Path | None,
+    job_count: int | None = None,
 ) -> list[BenchmarkResult]:
     """Run each scenario ``run_count`` times, or until a verification fails, and print the results.
+
+    Simulated runs use ``job_count`` processes, by default one for each core.
 
     Raises ``CommandError`` or ``KeyboardInterrupt``, in both cases after cleaning up. A sweep that ends in
     this way first prints the runs that it has completed.
@@ -57,16 +65,31 @@ def run_partition(
         check_can_plot(plot)
     outcomes: list[list[RunMeasurements]] = [[] for _ in scenarios]
     failure: BaseException | None = None
+    simulated = [
+        (each.target, each.plan, each.varied)
+        for each in scenarios
+        if isinstance(each.target, SimulatedTarget)
+    ]
+    is_simulated = bool(simulated)
     try:
         with progress_display() as progress:
-            run_interruptibly(_measure(scenarios, run_count, outcomes, progress))
+            if is_simulated:
+                run_interruptibly(simulate_all(simulated, run_count, outcomes, progress, job_count))
+            else:
+                run_interruptibly(_measure(scenarios, run_count, outcomes, progress))
     except (CommandError, KeyboardInterrupt) as error:
         if not (scenarios[0].varied and any(outcomes)):
             raise
         failure = error
     results = [
         BenchmarkResult(
-            each.plan, each.target.shape, each.target.is_local, runs, list(map(figures_of, runs)), each.varied
+            each.plan,
+            each.target.shape,
+            each.target.is_local,
+            runs,
+            [figures_of(run, is_simulated=is_simulated) for run in runs],
+            each.varied,
+            is_simulated,
         )
         for each, runs in zip(scenarios, outcomes, strict=True)
         if runs

@@ -6,13 +6,13 @@ delivery of one watch event. This precedes the loading of the keys, whose rumors
 """
 
 import asyncio
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
-from kvgossip.cli.bench.node_client import NodeClient, Received, received_between, statuses_of
+from kvgossip.cli.bench.clock import now_s
+from kvgossip.cli.bench.node_client import MeasuredNode, Received, received_between, statuses_of
 from kvgossip.cli.bench.tasks import run_shielded
 from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -33,7 +33,7 @@ class Replication:
 
 
 async def measure_replication(
-    nodes: Sequence[NodeClient],
+    nodes: Sequence[MeasuredNode],
     prefix: str,
     key_count: int,
     make_value: Callable[[], bytes],
@@ -45,21 +45,21 @@ async def measure_replication(
     visible_at_s: defaultdict[str, list[float]] = defaultdict(list)
     watching = asyncio.Semaphore(0)
 
-    async def watch(node: NodeClient) -> None:
+    async def watch(node: MeasuredNode) -> None:
         awaited = set(keys)
         async with aclosing(node.watch(prefix)) as events:
             async for event in events:
                 if event["event"] == "present":
                     watching.release()
                 elif event["event"] == "put" and event["key"] in awaited:
-                    visible_at_s[event["key"]].append(time.monotonic())
+                    visible_at_s[event["key"]].append(now_s())
                     awaited.remove(event["key"])
                     if not awaited:
                         return
 
-    async def write(node: NodeClient, key: str) -> None:
+    async def write(node: MeasuredNode, key: str) -> None:
         await run_shielded(node.put(key, make_value()))  # no key may arrive after the cleanup
-        acknowledged_at_s[key] = time.monotonic()
+        acknowledged_at_s[key] = now_s()
 
     before = await statuses_of(nodes)
     try:

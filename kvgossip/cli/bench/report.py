@@ -7,7 +7,13 @@ from math import ceil
 from statistics import median
 from textwrap import wrap
 
-from kvgossip.cli.bench.result import BenchmarkResult, figure_name, format_scaled, shared_parameters
+from kvgossip.cli.bench.result import (
+    SIMULATION_NOTE,
+    BenchmarkResult,
+    figure_name,
+    format_scaled,
+    shared_parameters,
+)
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE, Conflicts, Version
 from kvgossip.cli.terminal.output import escape, table_lines
 from kvgossip.formats.text import pluralize
@@ -249,6 +255,8 @@ def _version_line(outcome: str, version: Version, width: int) -> str:
 def _notes(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     result = max(results, key=lambda each: each.shape.loss if each.shape else 0)
     warning = saturation_warning(results)
+    if result.is_simulated:
+        yield SIMULATION_NOTE
     if result.plan.reports_conflicts:
         yield HISTORY_OVERHEAD_NOTE
     if result.shape is not None:

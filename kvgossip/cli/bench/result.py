@@ -17,6 +17,10 @@ from kvgossip.formats.text import pluralize
 
 Figures = dict[str, float]
 """The metrics of a run, by their names in the JSON output."""
+SIMULATION_NOTE = (
+    "The simulator does not model CPU time, RocksDB, TLS or HTTP, so real nodes take longer and client"
+    " latencies are omitted. A frame takes 0.1 to 2 ms, plus the link's delay, and a disk sync 0.1 to 3 ms."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +139,7 @@ class BenchmarkResult:
                 "tuning": self.tuning,
                 "link": link,
                 **history,
+                **({"note": SIMULATION_NOTE} if self.is_simulated else {}),
             },
             "is_correct": self.is_correct,
             "is_host_saturated": self.saturated_count > 0,
@@ -249,7 +254,7 @@ def _examples_of(outcome: RunMeasurements) -> dict[str, object]:
     }
 
 
-def figures_of(outcome: RunMeasurements) -> Figures:
+def figures_of(outcome: RunMeasurements, *, is_simulated: bool = False) -> Figures:
     """Return the metrics of one run, omitting any that could not be measured.
 
     ``differing_bytes`` counts each entry that a side lacked once, which is what has to cross the link.
@@ -277,7 +282,7 @@ def figures_of(outcome: RunMeasurements) -> Figures:
         figures["link_lost_segments"] = outcome.lost_segment_count
     for name, requests in (("read", outcome.reads), ("write", outcome.writes)):
         figures[f"{name}s"] = len(requests.latencies_ms) + requests.errors.total()
-        if requests.latencies_ms:
+        if requests.latencies_ms and not is_simulated:
             figures[f"{name}_p50_ms"] = percentile(requests.latencies_ms, 0.50)
             figures[f"{name}_p99_ms"] = percentile(requests.latencies_ms, 0.99)
     figures |= {

@@ -8,6 +8,7 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import combinations, product
 from typing import Any
 
@@ -16,6 +17,7 @@ from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import LocalTarget
 from kvgossip.cli.bench.measurements import ExperimentPlan
 from kvgossip.cli.bench.partition import Scenario
+from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.bench.workload import WRITES_PER_DIFFERENCE
 from kvgossip.cli.flags.command_settings import tuning_settings
 from kvgossip.cli.flags.configuration import clean_environment
@@ -23,12 +25,14 @@ from kvgossip.cli.flags.setting import parse_text
 from kvgossip.cli.flags.tuning import checked_tuning, tuning_overrides
 from kvgossip.cli.terminal.exit_code import usage_error
 from kvgossip.cli.terminal.output import print_note
-from kvgossip.config import Mechanism
+from kvgossip.config import Mechanism, Tuning
 
 CONVERGENCE_TIMEOUT_S = 300.0
 BYTES_PER_KEY_MAX = 1_000
 """A generous estimate of the traffic for one key, from which the time limit on a slow link follows."""
 KEYS_PER_S_MIN = 1_000
+SIMULATED_ROWS_MAX = 4_000_000
+"""The keys of all simulated nodes together, because one process holds them in memory."""
 SOLE_INTERVAL_MS_MAX = 60_000
 """The longest interval at which anti-entropy alone reaches every node within the time limit."""
 _LOCAL_FLAGS = {
@@ -54,6 +58,12 @@ def scenarios_of(arguments: Namespace, defaults: Mapping[str, object]) -> list[S
     for variation in variations:
         if getattr(arguments, variation.dest) is not None:
             raise usage_error(f"--{variation.name} contradicts --vary {variation.name}; omit one of them")
+    if arguments.is_simulated and arguments.explicit_url is not None:
+        raise usage_error("--simulate creates its own nodes; omit --url or --simulate")
+    if arguments.is_simulated and arguments.reports_conflicts:
+        raise usage_error(
+            "--conflicts reads the history over HTTP, which simulated nodes lack; omit one flag"
+        )
     scenarios = []
     for texts in product(*(variation.values for variation in variations)):
         chosen = list(zip(variations, texts, strict=True))
@@ -64,7 +74,7 @@ def scenarios_of(arguments: Namespace, defaults: Mapping[str, object]) -> list[S
         target = _local_target(flags) if flags.explicit_url is None else UrlTarget(flags.explicit_url)
         scenarios.append(Scenario(target, _plan(flags), {each.name: text for each, text in chosen}))
     _check_all_take_effect(scenarios)
-    return scenarios
+    return list(map(_simulated, scenarios)) if arguments.is_simulated else scenarios
 
 
 def convergence_timeout_s(key_count: int) -> float:
@@ -122,19 +132,31 @@ def _local_target(flags: Namespace) -> LocalTarget:
     if flags.link_loss and not flags.rtt_ms:
         raise usage_error("--loss needs --rtt, because a lost segment is resent one round trip later")
     if flags.rtt_ms is not None or flags.link_bytes_per_s is not None:
-        if sys.platform != "linux":
+        if sys.platform != "linux" and not flags.is_simulated:
             raise usage_error(
-                "--rtt, --bandwidth and --loss work only on Linux; use a Linux container, or omit them"
+                "--rtt, --bandwidth and --loss work only on Linux; use a Linux container or --simulate,"
+                " or omit them"
             )
         shape = LinkShape((flags.rtt_ms or 0) / 1_000, flags.link_bytes_per_s, flags.link_loss or 0.0)
     overrides = tuning_overrides(flags)
-    _check_tuning(overrides)
+    _tuning_of(overrides)
     zone_count = flags.zone_count or (2 if shape else 1)
     return LocalTarget(flags.node_count, shape, flags.timeout, zone_count, overrides)
 
 
-def _check_tuning(overrides: Mapping[str, object]) -> None:
-    """Check the tuning that the nodes will get from these overrides and the inherited variables."""
+def _simulated(scenario: Scenario) -> Scenario:
+    local = scenario.target
+    assert isinstance(local, LocalTarget)
+    if scenario.plan.key_count > (keys_max := SIMULATED_ROWS_MAX // local.node_count):
+        raise usage_error(
+            f"{local.node_count} simulated nodes can hold at most {keys_max:,} keys in memory; lower --keys"
+        )
+    target = SimulatedTarget(local.node_count, local.shape, local.zone_count, _tuning_of(local.tuning))
+    return replace(scenario, target=target)
+
+
+def _tuning_of(overrides: Mapping[str, object]) -> Tuning:
+    """Return the checked tuning that follows from these overrides and the inherited variables."""
     environment = clean_environment(os.environ)
     values: dict[str, Any] = {
         setting.key: parse_text(setting, text, setting.variable)
@@ -146,6 +168,7 @@ def _check_tuning(overrides: Mapping[str, object]) -> None:
         raise usage_error(
             "anti-entropy alone needs an --anti-entropy-interval of at most 1m to finish in time"
         )
+    return tuning
 
 
 def _check_all_take_effect(scenarios: Sequence[Scenario]) -> None:

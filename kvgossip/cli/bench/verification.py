@@ -12,7 +12,7 @@ from math import ceil
 from random import Random
 from typing import Any, TypeVar
 
-from kvgossip.cli.bench.node_client import BATCH_LINES, NodeClient
+from kvgossip.cli.bench.node_client import BATCH_LINES, MeasuredNode, NodeClient
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.bench.workload import Digests, LostWrite, TypedKey, Workload, digests_of
 from kvgossip.client.http.urls import FLAG, query_of, target_of
@@ -35,7 +35,7 @@ class Verification:
 
 
 async def verify(
-    nodes: Sequence[NodeClient], workload: Workload, on_progress: Callable[[int], None]
+    nodes: Sequence[MeasuredNode], workload: Workload, on_progress: Callable[[int], None]
 ) -> Verification:
     """Compare every key on every node with its expected value.
 
@@ -63,9 +63,9 @@ class MissingSample:
     whose write failed (``Workload.uncertain``) are left out, because their final value is unknown.
     """
 
-    def __init__(self, sides: Sequence[Sequence[NodeClient]], workload: Workload, rng: Random) -> None:
+    def __init__(self, sides: Sequence[Sequence[MeasuredNode]], workload: Workload, rng: Random) -> None:
         self._workload = workload
-        self._missing: dict[NodeClient, list[TypedKey]] = {}
+        self._missing: dict[MeasuredNode, list[TypedKey]] = {}
         per_node = ceil(SAMPLE_KEYS / sum(map(len, sides)))
         for side, nodes in enumerate(sides):
             names = sorted(workload.missing_on(side).keys() - workload.uncertain)
@@ -77,7 +77,7 @@ class MissingSample:
         """Read the sampled keys that had not arrived yet, and return the share that is still missing."""
         return sum(await gather_all(map(self._count_missing, self._missing))) / max(self._size, 1)
 
-    async def _count_missing(self, node: NodeClient) -> int:
+    async def _count_missing(self, node: MeasuredNode) -> int:
         names = self._missing[node]
         found = zip(names, await node.read_all(names), strict=True)
         self._missing[node] = [name for name, digests in found if digests != self._workload.expected(name)]
@@ -90,7 +90,7 @@ def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
         yield batch
 
 
-def _describe(name: TypedKey, node: NodeClient, found: Digests, expected: Digests) -> str:
+def _describe(name: TypedKey, node: MeasuredNode, found: Digests, expected: Digests) -> str:
     if not found:
         problem = "is missing"
     elif not expected:

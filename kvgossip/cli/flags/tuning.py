@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from kvgossip.config import Tuning
 
 INTERVAL_MS_MIN = 10
+REPORTED_TUNING = ("mechanism", "fanout", "own_fanout", "exchange_interval_ms")
 MECHANISMS = ("default", "rumors", "anti-entropy")
 
 

@@ -6,23 +6,22 @@ report`` generates reports/experiments/README.md from a directory of such result
 
 import argparse
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, count_or_share, positive_count, timeout_s
-from kvgossip.cli.flags.tuning import add_tuning_flags, checked_tuning, tuning_overrides
+from kvgossip.cli.flags.tuning import add_tuning_flags
 from kvgossip.cli.simulator.jobs import add_jobs
 from kvgossip.cli.simulator.ttl import GC_THRESHOLD
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.extras import install_advice
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
 
-    from kvgossip.sim.experiments.result import ResultRow, Setting
+    from kvgossip.sim.experiments.result import ResultRow
 
 RESULTS_DIRECTORY = "reports/experiments"
 PAGE = "reports/experiments/README.md"
@@ -30,7 +29,7 @@ NODES = "10,100,1000,10000,100000"
 ZONES_MAX = 8
 PARTITION_S = 30.0
 DIFFERENCES_PER_S = 2
-REPORTED_TUNING = ("mechanism", "fanout", "own_fanout", "exchange_interval_ms")
+PARTITION_SEEDS = 20
 NODE_COUNT_EXPERIMENTS = {
     "loss": ("24", "measure how long a write takes to reach all nodes when frames are lost"),
     "detect": ("10,30,100,300", "crash a node, and measure how long the others take to detect it"),
@@ -119,7 +118,8 @@ def _add_partition(actions: Commands) -> None:
     parser = actions.add_parser(
         "partition",
         help="partition a cluster, write to both sides, and measure the time to converge after the heal",
-        description="Simulates `kvgossip bench partition` for clusters of any size. The nodes use the"
+        description="Runs `kvgossip bench partition --simulate` for clusters of any size, and can save the"
+        " result for `kvgossip sim report`. The nodes use the"
         " KVGOSSIP_TUNING_ variables, and the table [tuning] of the settings file.",
         epilog="example: kvgossip sim partition --nodes 6,12,24 --fanout 2",
     )
@@ -129,7 +129,7 @@ def _add_partition(actions: Commands) -> None:
         dest="key_count",
         type=positive_count,
         metavar="N",
-        help="the number of keys to load before the partition (default: none)",
+        help="the number of keys to load before the partition (default: as many as are written)",
     )
     parser.add_argument(
         "--differences",
@@ -148,45 +148,13 @@ def _add_partition(actions: Commands) -> None:
         help=f"how long the partition lasts (default: {PARTITION_S:g}s)",
     )
     add_tuning_flags(parser.add_argument_group("replication"))
-    _add_common(parser, run_partition)
+    _add_common(parser, run_partition, seeds_default=str(PARTITION_SEEDS), jobs_default=None)
 
 
 def run_partition(arguments: argparse.Namespace) -> ExitCode:
-    from dataclasses import asdict
+    from kvgossip.cli.simulator import partition
 
-    from kvgossip.config import Tuning
-    from kvgossip.sim.experiments import partition, sweep
-
-    keys, duration_s = arguments.key_count or 0, arguments.partition_s
-    differences = arguments.difference_count or max(
-        1, keys // 10 if keys else int(DIFFERENCES_PER_S * duration_s)
-    )
-    if isinstance(differences, float):
-        flag = f"--differences {differences * 100:g}%"
-        if not keys:
-            arguments.parser.error(f"{flag} is a share of the loaded keys; add --keys, or give a number")
-        if not (differences := round(differences * keys)):
-            arguments.parser.error(f"{flag} changes none of the {keys:,} keys; raise it")
-    if 0 < keys < differences:
-        arguments.parser.error(f"--differences {differences} exceeds the {keys:,} keys; raise --keys")
-    if (arguments.node_fanout or 0) >= max(arguments.nodes):
-        arguments.parser.error(f"--fanout {arguments.node_fanout} exceeds a node's peers; raise --nodes")
-    tuning, defaults = checked_tuning(arguments.tuning | tuning_overrides(arguments)), asdict(Tuning())
-    changed = {name: value for name, value in asdict(tuning).items() if value != defaults[name]}
-    tasks = partition.tasks(
-        arguments.nodes,
-        arguments.seeds or partition.SEEDS,
-        keys=keys,
-        differences=differences,
-        duration_s=duration_s,
-    )
-    command = "".join(f"KVGOSSIP_TUNING_{name.upper()}={value} " for name, value in changed.items())
-    command += f"kvgossip sim partition --nodes {','.join(map(str, arguments.nodes))}"
-    command += f" --keys {keys}" if keys else ""
-    command += f" --differences {differences} --duration {round(duration_s * 1_000)}ms"
-    rows = partial(sweep.sweep, partial(partition.run, tuning=tuning), tasks)
-    reported = {name: defaults[name] for name in REPORTED_TUNING} | changed
-    return _run_experiment(arguments, "partition", "partition", command, rows, reported)
+    return partition.run(arguments, arguments.seeds or PARTITION_SEEDS, DIFFERENCES_PER_S)
 
 
 def run_spread(arguments: argparse.Namespace) -> ExitCode:
@@ -234,6 +202,7 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     """Write the page, and draw all plots again."""
     import os
 
+    from kvgossip.cli.simulator.results import reporting_write_errors
     from kvgossip.sim.experiments import files, report
     from kvgossip.sim.experiments.result import ResultError
 
@@ -244,7 +213,7 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     if not results:
         raise CommandError(f"there are no results in {arguments.folder}")
     page: Path = arguments.out
-    with _reporting_write_errors():
+    with reporting_write_errors():
         page.parent.mkdir(parents=True, exist_ok=True)
         page.write_text(report.page(results, os.path.relpath(arguments.folder, page.parent)))
         for result in results.values():
@@ -256,6 +225,7 @@ def _add_common(
     parser: argparse.ArgumentParser,
     run: Callable[[argparse.Namespace], ExitCode],
     seeds_default: str = "20, or fewer for very large clusters",
+    jobs_default: int | None = 1,
 ) -> None:
     parser.add_argument(
         "--seeds",
@@ -263,7 +233,7 @@ def _add_common(
         metavar="N",
         help=f"the number of seeds per setting (default: {seeds_default})",
     )
-    add_jobs(parser)
+    add_jobs(parser, jobs_default)
     _add_output_directory(parser)
     parser.set_defaults(run=run)
 
@@ -304,7 +274,6 @@ def _run_experiment(
     name: str,
     command: str,
     rows: "Callable[[Executor | None], Iterable[ResultRow]]",
-    tuning: "Setting | None" = None,
 ) -> ExitCode:
     """Run an experiment, print its table, and write its files.
 
@@ -316,9 +285,9 @@ def _run_experiment(
     import time
     from concurrent.futures import ProcessPoolExecutor
 
-    from kvgossip.sim.experiments.files import describe_environment, write
+    from kvgossip.cli.simulator.results import dated_result, save_result
     from kvgossip.sim.experiments.markdown import result_table
-    from kvgossip.sim.experiments.result import Result, ResultError
+    from kvgossip.sim.experiments.result import ResultError
 
     jobs = getattr(arguments, "jobs", 1)
     thresholds = gc.get_threshold()
@@ -328,41 +297,15 @@ def _run_experiment(
     try:
         for row in rows(pool):
             completed_rows.append(row)
-            print(
-                f"{row.setting}: {row.seed_count} seeds, {time.monotonic() - started_s:.0f} s",
-                file=sys.stderr,
-            )
+            setting = ", ".join(f"{name}={value}" for name, value in row.setting.items())
+            print(f"{setting}: {row.seed_count} seeds, {time.monotonic() - started_s:.0f} s", file=sys.stderr)
     except ResultError as error:
         raise CommandError(str(error)) from None
     finally:
         gc.set_threshold(*thresholds)
         if pool is not None:
             pool.shutdown(cancel_futures=True)
-    today = time.strftime("%Y-%m-%d", time.gmtime())
-    elapsed_s = round(time.monotonic() - started_s, 1)
-    result = Result(
-        experiment,
-        name,
-        command,
-        describe_environment(),
-        today,
-        elapsed_s,
-        tuple(completed_rows),
-        tuning or {},
-    )
+    result = dated_result(experiment, name, command, started_s, completed_rows, {})
     print(result_table(result), end="")
-    if arguments.out is not None:
-        with _reporting_write_errors():
-            write(result, arguments.out)
+    save_result(result, arguments.out)
     return ExitCode.OK
-
-
-@contextmanager
-def _reporting_write_errors() -> Iterator[None]:
-    """Convert a failure to write a page or draw a plot into ``CommandError``."""
-    try:
-        yield
-    except OSError as error:
-        raise CommandError(f"{error.filename}: {error.strerror}") from None
-    except ImportError as error:
-        raise CommandError(f"cannot draw plots ({error}); {install_advice('plots')}") from None

@@ -17,10 +17,9 @@ if TYPE_CHECKING:
     from kvgossip.sim.experiment_runner import ExperimentOutcome
 
 
-def add_jobs(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
-    )
+def add_jobs(parser: argparse.ArgumentParser, default: int | None = 1) -> None:
+    text = f"the number of worker processes (default: {default or 'one for each core'})"
+    parser.add_argument("-j", "--jobs", type=int, default=default, metavar="N", help=text)
 
 
 def add_seed_count(parser: argparse.ArgumentParser, default: int) -> None:

@@ -5,7 +5,7 @@ the number of updates sent per node, and ``t_avg`` and ``t_last`` the mean and l
 (cycles) or in simulated time. A *setting* is one combination of parameters, such as cluster size and fan-out.
 
 ``spread`` and ``demers`` use the simplified nodes of ``sim/epidemic.py``, which ``full_replicas`` validates.
-``loss``, ``partition`` and ``cross_zone`` run whole replicas in the ``harness``, and ``failure_detection``
-uses ``sim/swim``. ``sweep`` runs them, ``result`` defines the stored statistics, and ``report`` and ``plots``
-present them.
+``loss`` and ``cross_zone`` run whole replicas in the ``harness``, and ``failure_detection`` uses
+``sim/swim``. ``sweep`` runs them, ``result`` defines the stored statistics, and ``report`` and ``plots``
+present them, along with the results that ``cli/simulator/partition.py`` takes from the partition benchmark.
 """

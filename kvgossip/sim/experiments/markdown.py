@@ -33,7 +33,7 @@ def format_number(value: float) -> str:
 
 
 def format_sample(sample: Sample) -> str:
-    center = format_number(sample.mean if sample.median is None else sample.median)
+    center = format_number(sample.center)
     if sample.low == sample.high:
         return center
     return f"{center} ({format_number(sample.low)}–{format_number(sample.high)})"

@@ -1,4 +1,4 @@
-"""Plots experiment results: the mean as a line, inside a band that contains 90% of the seeds.
+"""Plots experiment results: the mean or median as a line, inside a band that contains 90% of the seeds.
 
 matplotlib comes with the optional ``plots`` extra, so it is imported only when a plot is drawn.
 """
@@ -8,8 +8,8 @@ from math import log, nan
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from kvgossip.node.traffic_stats import ANTI_ENTROPY, LOG, RUMORS
 from kvgossip.sim.experiments.demers import TABLES, published, residue_bound
-from kvgossip.sim.experiments.partition import MECHANISMS
 from kvgossip.sim.experiments.result import Curve, Result, ResultRow
 from kvgossip.sim.experiments.spread import INTEREST, loses_interest
 
@@ -23,6 +23,8 @@ COLORS = (BLUE, CYAN, GREEN, YELLOW, RED, PURPLE, GRAY)
 PANEL_INCHES = (5.2, 3.8)
 CONTRASTING_COLORS = (BLUE, GREEN, RED, GRAY)
 BAR_GROUP_WIDTH = 0.8
+MECHANISM_COLORS = {LOG: "tab:blue", RUMORS: "tab:orange", ANTI_ENTROPY: "tab:green"}
+"""As in the plots of ``bench partition``."""
 
 # The names under which result files store their time series.
 UNINFORMED_NODES_CURVE = "share that lacks it"
@@ -180,9 +182,8 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
     _draw_metrics(times_panel, result.rows, "nodes", times)
     times_panel.set(title="time to converge", ylabel="simulated ms after the heal")
     for panel in axes[2:]:
-        _draw_metrics(
-            panel, result.rows, "nodes", (*(f"entries by {name}" for name in MECHANISMS), "duplicates")
-        )
+        names = (*(f"entries by {name}" for name in MECHANISM_COLORS), "duplicates")
+        _draw_metrics(panel, result.rows, "nodes", names, (*MECHANISM_COLORS.values(), GRAY))
         panel.set(title="delivered until convergence", ylabel="entries, summed over all nodes")
     sizes = [int(row.setting["nodes"]) for row in result.rows]
     for panel in axes[1:]:
@@ -235,16 +236,22 @@ def draw_failure_detection(result: Result, axes: "Sequence[Axes]") -> None:
     axes[0].set(title="one node crashes", xlabel="nodes", ylabel="seconds", xscale="log", ylim=(0, None))
 
 
-def _draw_metrics(axes: "Axes", rows: Sequence[ResultRow], x_parameter: str, names: Sequence[str]) -> None:
+def _draw_metrics(
+    axes: "Axes",
+    rows: Sequence[ResultRow],
+    x_parameter: str,
+    names: Sequence[str],
+    colors: Sequence[str] = CONTRASTING_COLORS,
+) -> None:
     x = [float(row.setting[x_parameter]) for row in rows]
-    for name, color in zip(names, CONTRASTING_COLORS, strict=False):
+    for name, color in zip(names, colors, strict=False):
         if name not in rows[0].figures:  # a result of an earlier release
             continue
         samples = [row.figures[name] for row in rows]
         low, high = [sample.low for sample in samples], [sample.high for sample in samples]
         axes.fill_between(x, low, high, color=color, alpha=0.25, linewidth=0)
         axes.plot(
-            x, [sample.mean for sample in samples], color=color, marker="o", label=_LEGENDS.get(name, name)
+            x, [sample.center for sample in samples], color=color, marker="o", label=_LEGENDS.get(name, name)
         )
 
 

@@ -295,12 +295,11 @@ def partition_section(result: Result) -> str:
 
 Full replicas run on the simulated network (0.1 to 2 ms per frame) and disk (0.1 to 3 ms per sync). The
 cluster is split into two halves for {result.rows[0].setting["cut, s"]} s, and both accept writes. Times are
-counted from the heal.
+counted from the heal, and the figures are medians.
 
-In each probe interval, a node tries one member that is down, so the first pair reconnects sooner in a larger
-cluster. The two sides then exchange their writes. In 19 of 20 seeds, the cluster converges within {worst} ms.
-Simulated connections reopen immediately. Real TCP behind a packet filter takes longer, as the benchmarks on
-real processes show.
+Nodes redial each lost peer about once a second, so the first pair reconnects sooner in a larger cluster.
+The two sides then exchange their writes. In 19 of 20 seeds, the cluster converges within {worst} ms.
+Computation takes no simulated time, so real nodes take longer, as the benchmarks on real processes show.
 
 {result_table(result)}"""
 

@@ -37,6 +37,10 @@ class Sample:
     median: float | None = None
     """Only for experiments that report medians. Tables then show it instead of the mean."""
 
+    @property
+    def center(self) -> float:
+        return self.mean if self.median is None else self.median
+
 
 @dataclass(frozen=True, slots=True)
 class Curve:

@@ -40,3 +40,13 @@ class Scheduler:
             self.event_count += 1
             action()
         self.now_us = max(self.now_us, end_us)
+
+    def run_next(self, end_us: int) -> bool:
+        """Run one event. If none is due by ``end_us``, advance the time to then, and return False."""
+        if not self._heap or self._heap[0][0] > end_us:
+            self.now_us = max(self.now_us, end_us)
+            return False
+        self.now_us, _, action = heapq.heappop(self._heap)
+        self.event_count += 1
+        action()
+        return True

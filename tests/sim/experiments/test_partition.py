@@ -5,13 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from kvgossip.cli.bench import scenarios
 from kvgossip.cli.main import main
-from kvgossip.config import Mechanism, Tuning
-from kvgossip.sim.experiments import partition
+from kvgossip.config import Mechanism
 from kvgossip.sim.experiments.result import Result, from_json
 
 pytestmark = pytest.mark.long
 
+MECHANISMS = ("log", "rumors", "anti-entropy")
 COMMAND = ["sim", "partition", "--nodes", "4", "--seeds", "1", "--duration", "2s"]
 
 
@@ -25,18 +26,23 @@ def simulate(directory: Path, *flags: str) -> Result:
     [(Mechanism.DEFAULT, ()), (Mechanism.RUMORS, ("log",)), (Mechanism.ANTI_ENTROPY, ("log", "rumors"))],
 )
 def test_every_missing_entry_is_credited_to_one_mechanism(
-    mechanism: Mechanism, unused: tuple[str, ...]
+    mechanism: Mechanism, unused: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    setting = {"nodes": 4, "keys": 30, "differences": 10, "cut, s": 5.0}
-    outcome = partition.run(setting, 0, Tuning(mechanism=mechanism, exchange_interval_ms=200))
-    metrics = outcome.metrics
-    assert sum(metrics[f"entries by {name}"] for name in partition.MECHANISMS) == 10 * 2
+    flags = f"--keys 30 --differences 10 --mechanism {mechanism} --anti-entropy-interval 200ms"
+    (row,) = simulate(tmp_path, *flags.split()).rows
+    assert row.setting == {"nodes": 4, "keys": 30, "differences": 10, "cut, s": 2}
+    metrics = {name: sample.median or 0 for name, sample in row.figures.items()}
+    # Each of the two nodes on a side lacks one entry for each key, and both sides lack the one sibling.
+    assert sum(metrics[f"entries by {name}"] for name in MECHANISMS) == (10 + 1) * 2
     assert not any(metrics[f"entries by {name}"] or metrics[f"kB by {name}"] for name in unused)
-    assert sum(metrics[f"kB by {name}"] for name in partition.MECHANISMS) > 20 * partition.VALUE_BYTES / 1_000
-    assert 0 < metrics["reconnect, ms"] <= metrics["t_50 %, ms"] <= metrics["t_last, ms"] < 3_000
-    missing_curve = outcome.curves["share of what was lacking"]
+    assert sum(metrics[f"kB by {name}"] for name in MECHANISMS) > 18 * 0.2
+    assert 0 <= metrics["reconnect, ms"] < metrics["t_50 %, ms"] <= metrics["t_last, ms"] < 3_000
+    missing_curve = row.curves["share of what was lacking"].mean
     assert (missing_curve[0], missing_curve[-1]) == (1, 0)
     assert list(missing_curve) == sorted(missing_curve, reverse=True)
+    printed = capsys.readouterr()
+    assert max(map(len, printed.out.splitlines())) <= 100
+    assert "Run 1/1, nodes=4, seed 1" in printed.err
 
 
 def test_flags_variables_and_the_settings_file_tune_the_nodes_alike(
@@ -84,11 +90,11 @@ def test_fanout_is_rejected_where_it_has_no_effect(capsys: pytest.CaptureFixture
 def test_cluster_that_does_not_converge_fails_with_a_message(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(partition, "LIMIT_MS", 2_000)
+    monkeypatch.setattr(scenarios, "CONVERGENCE_TIMEOUT_S", 2)
     assert (
         main([*COMMAND, "--keys", "5", "--mechanism", "anti-entropy", "--anti-entropy-interval", "1d"]) == 1
     )
-    assert "4 nodes did not replicate the initial keys within 2 simulated seconds" in capsys.readouterr().err
+    assert "nodes=4, seed 1: writes did not reach every node within 2 s" in capsys.readouterr().err
 
 
 def test_result_of_an_earlier_release_is_still_reported(tmp_path: Path) -> None:

@@ -1,0 +1,224 @@
+"""The connections between simulated nodes, modeled on ``runtime/transport``.
+
+The network of ``sim check`` injects faults frame by frame. This one follows the real transport, whose
+behavior decides who repairs what after a heal:
+
+* A connection opens on the first send, after a handshake, and delivers its frames in order.
+* A partition drops frames silently. A connection that stays silent is closed, and is redialed about once a
+  second. A node that reaches one lost peer redials all the others.
+* Between the sides, frames wait in the transport's send queue, are compressed where a real link would
+  compress them, and pass through the lanes of the emulated link, with its delay, bandwidth and loss.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import Protocol
+
+from kvgossip.cli.bench.clock import now_s
+from kvgossip.cli.bench.link import BACKLOG_S, EmulatedLink, Lane, LinkShape
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import Send
+from kvgossip.runtime.transport.compression import compress
+from kvgossip.runtime.transport.connector import RETRY_S
+from kvgossip.runtime.transport.link import SILENCE_TIMEOUT_S
+from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
+from kvgossip.runtime.transport.wan.tuning import LONG_ROUND_TRIP_S, LOW_BANDWIDTH_BYTES_PER_S
+from kvgossip.sim.world.network import NetworkQuality
+from kvgossip.sim.world.scheduler import SECOND, Scheduler
+
+HANDSHAKE_ROUND_TRIPS = 4
+"""One each for TCP and the WebSocket upgrade, and two for authentication."""
+_DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
+
+
+class Host(Protocol):
+    address: Address
+    frame_bytes_sent: int
+
+    def receive(self, sender: Address, frame: bytes) -> None: ...
+
+    def handle_connected(self, peer: Address) -> None: ...
+
+    def handle_send_failed(self, peer: Address) -> None: ...
+
+
+class SimulatedLink(EmulatedLink):
+    """An emulated link without relays, whose losses follow from ``rng``."""
+
+    def __init__(self, shape: LinkShape, rng: Random) -> None:
+        super().__init__(shape)
+        self._lanes = self.lanes = (Lane(shape.rtt_s / 2, rng), Lane(shape.rtt_s / 2, rng))
+        self.rtt_us = round(shape.rtt_s * SECOND)
+        is_narrow = shape.bytes_per_s is not None and shape.bytes_per_s < LOW_BANDWIDTH_BYTES_PER_S
+        self.is_slow = is_narrow or shape.rtt_s >= LONG_ROUND_TRIP_S
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    """One direction of a connection."""
+
+    source: Host
+    target: Host
+    queue: SendQueue
+    is_crossing: bool
+    """True if the ends are on different sides."""
+    lane: Lane | None
+    back: "_Stream" = field(init=False)
+    is_open: bool = False
+    is_dialing: bool = False
+    is_silent: bool = False
+    """True if the current partition has dropped one of its frames."""
+    is_lost: bool = False
+    """True from the silence timeout until the connection reopens."""
+    is_throttled: bool = False
+    frame: bytes = b""
+    unsent_bytes: int = 0
+    """How much of ``frame`` has yet to enter the lane."""
+    last_arrival_us: int = 0
+
+
+class Network:
+    """Connects hosts, and is the ``Partition`` of a simulated run."""
+
+    def __init__(
+        self, scheduler: Scheduler, rng: Random, link: SimulatedLink | None, *, has_zones: bool
+    ) -> None:
+        self._scheduler = scheduler
+        self._rng = rng
+        self._link = link
+        self._compresses = has_zones or (link is not None and link.is_slow)
+        self._sides: dict[Host, int] = {}
+        self._streams: dict[Address, dict[Address, _Stream]] = {}
+        """By source, and then by target."""
+        self._redialing: set[Address] = set()
+        self._is_cut = False
+
+    def attach(self, hosts: Sequence[Host], side: Sequence[int]) -> None:
+        """Add all hosts. ``side`` has the indexes of those on the first side."""
+        self._sides = {host: int(index not in side) for index, host in enumerate(hosts)}
+        for source, source_side in self._sides.items():
+            budget = ByteBudget()
+            streams = self._streams[source.address] = {}
+            for target, target_side in self._sides.items():
+                is_crossing = source_side != target_side
+                lane = self._link.lanes[source_side] if self._link and is_crossing else None
+                streams[target.address] = _Stream(source, target, SendQueue(budget), is_crossing, lane)
+        for address, streams in self._streams.items():
+            for stream in streams.values():
+                stream.back = self._streams[stream.target.address][address]
+
+    def connect_all(self) -> None:
+        for streams in self._streams.values():
+            for stream in streams.values():
+                if stream.source is not stream.target:
+                    self._dial(stream)
+
+    def send(self, source: Address, send: Send) -> None:
+        stream = self._streams[source][send.to]
+        if stream.is_crossing and self._is_cut:
+            if not stream.is_silent:
+                stream.is_silent = True
+                self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
+        elif stream.is_open and stream.lane is None:
+            self._count(stream, send.data)
+            self._deliver(stream, send.data, self._scheduler.now_us)
+        elif stream.is_lost or not stream.queue.push(send.data, send.lane):
+            self._scheduler.after(0, partial(stream.source.handle_send_failed, send.to))
+        elif not stream.is_open:
+            self._dial(stream)
+        elif not stream.is_throttled:
+            self._drain(stream)
+
+    # -- the partition
+
+    async def cut(self, side: Sequence[int]) -> None:
+        assert sorted(side) == [index for index, each in enumerate(self._sides.values()) if not each]
+        self._is_cut = True
+
+    async def hold(self) -> None:
+        """A simulated partition needs no renewal."""
+
+    async def heal(self) -> float:
+        self._is_cut = False
+        for streams in self._streams.values():
+            for stream in streams.values():
+                stream.is_silent = False
+                if stream.is_lost or (stream.queue and not stream.is_open):
+                    delay_us = self._rng.randrange(round(RETRY_S * SECOND))
+                    self._scheduler.after(delay_us, partial(self._dial, stream))
+        return now_s()
+
+    def _time_out(self, stream: _Stream) -> None:
+        if stream.is_silent:
+            stream.is_lost = True
+            stream.is_open = stream.back.is_open = False
+            stream.queue.clear()
+            stream.source.handle_send_failed(stream.target.address)
+
+    # -- connections
+
+    def _dial(self, stream: _Stream) -> None:
+        if not (stream.is_open or stream.is_dialing):
+            stream.is_dialing = True
+            rtt_us = 2 * self._draw_delay_us() + (self._link.rtt_us if self._link and stream.lane else 0)
+            self._scheduler.after(HANDSHAKE_ROUND_TRIPS * rtt_us, partial(self._open, stream))
+
+    def _open(self, dialed: _Stream) -> None:
+        dialed.is_dialing = False
+        if dialed.is_open or (dialed.is_crossing and self._is_cut):
+            return
+        dialed.is_open = dialed.back.is_open = True
+        for stream in (dialed, dialed.back):
+            was_lost, stream.is_lost = stream.is_lost, False
+            if was_lost:
+                self._redial_all(stream.source.address)
+            stream.source.handle_connected(stream.target.address)
+            if not stream.is_throttled:
+                self._drain(stream)
+
+    def _redial_all(self, source: Address) -> None:
+        if source not in self._redialing:
+            self._redialing.add(source)
+            for stream in self._streams[source].values():
+                if stream.is_lost:
+                    self._dial(stream)
+
+    # -- frames
+
+    def _drain(self, stream: _Stream) -> None:
+        """Send what is queued. On a lane, the connections take turns chunk by chunk, as the relays do."""
+        stream.is_throttled = False
+        lane, now_us = stream.lane, self._scheduler.now_us
+        while stream.unsent_bytes or (stream.is_open and stream.queue):
+            if not stream.unsent_bytes:
+                stream.frame = stream.queue.pop() or b""
+                stream.unsent_bytes = self._count(stream, stream.frame)
+            size = stream.unsent_bytes if lane is None else min(stream.unsent_bytes, lane.chunk_bytes)
+            stream.unsent_bytes -= size
+            arrival_us = now_us if lane is None else round(lane.send(size, now_us / SECOND) * SECOND)
+            stream.last_arrival_us = max(stream.last_arrival_us, arrival_us)
+            if not stream.unsent_bytes:
+                self._deliver(stream, stream.frame, arrival_us)
+            if lane is not None and (resume_us := round((lane.busy_until_s - BACKLOG_S) * SECOND)) > now_us:
+                stream.is_throttled = True
+                self._scheduler.at(resume_us, partial(self._drain, stream))
+                return
+
+    def _count(self, stream: _Stream, frame: bytes) -> int:
+        """Count a frame as sent, and return its size on the wire."""
+        size = len(compress(frame) if stream.is_crossing and self._compresses else frame)
+        stream.source.frame_bytes_sent += size
+        return size
+
+    def _deliver(self, stream: _Stream, frame: bytes, earliest_us: int) -> None:
+        stream.last_arrival_us = max(stream.last_arrival_us, earliest_us + self._draw_delay_us())
+        self._scheduler.at(stream.last_arrival_us, partial(self._arrive, stream, frame))
+
+    def _arrive(self, stream: _Stream, frame: bytes) -> None:
+        if not (stream.is_crossing and self._is_cut):
+            stream.target.receive(stream.source.address, frame)
+
+    def _draw_delay_us(self) -> int:
+        return _DELAY_US_MIN + int(self._rng.random() * (_DELAY_US_MAX - _DELAY_US_MIN))

@@ -1,0 +1,191 @@
+"""A simulated node: a complete replica on a simulated disk, and the requests that a benchmark sends it."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from functools import partial
+from random import Random
+from typing import Any
+
+from kvgossip.cli.bench.clock import SimulatedLoop
+from kvgossip.cli.bench.node_client import NodeStatus
+from kvgossip.cli.bench.simulated.network import Network
+from kvgossip.cli.bench.workload import Digests, PlannedWrite, TypedKey, digests_of
+from kvgossip.cli.flags.tuning import REPORTED_TUNING
+from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.errors import StoreError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.cluster_identity import ClusterSecret
+from kvgossip.model.crdt.entry import live_values
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.ids import Address, Key, Kind, StartNumber, format_id, make_key
+from kvgossip.node.interface.effects import Commit, Done, Now, Send
+from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
+from kvgossip.node.replica import NodeProfile, Replica
+from kvgossip.node.write_path.operations import Write
+from kvgossip.sim.world.disk import SimDisk
+from kvgossip.sim.world.fault import FaultCounts
+from kvgossip.sim.world.node import EPOCH_MS
+from kvgossip.sim.world.scheduler import MS
+from kvgossip.store.interface import Batch
+from kvgossip.store.memory import MemoryStore
+
+SECRET = ClusterSecret.derive("bench", b"the secret of a simulated cluster")
+
+
+class SimulatedNode:
+    """A ``Host`` to the network, and a ``MeasuredNode`` to the benchmark. Its clock is exact."""
+
+    def __init__(self, profile: NodeProfile, loop: SimulatedLoop, network: Network, rng: Random) -> None:
+        self.url = profile.name
+        self.address = profile.peer
+        self.frame_bytes_sent = 0
+        self._tuning = {name: getattr(profile.tuning, name) for name in REPORTED_TUNING}
+        self._loop = loop
+        self._scheduler = loop.scheduler
+        self._network = network
+        self._responses: dict[Ticket, asyncio.Future[Result]] = {}
+        self._watches: dict[bytes, asyncio.Queue[Key]] = {}
+        """The keys that have become visible under each watched prefix."""
+        self._timer_us: int | None = None
+        self._deadline_ms: int | None = None
+        store = MemoryStore(SECRET.digest_seed)
+        self._disk = SimDisk(store, self._scheduler, Random(rng.random()), FaultCounts(), lambda _: None)
+        self.replica = Replica(
+            profile,
+            store=store,
+            secret=SECRET,
+            rng=Random(rng.random()),
+            start_number=StartNumber(rng.getrandbits(64)),
+            now=self._now(),
+        )
+        self._perform_effects()
+
+    # -- requests
+
+    async def status(self) -> NodeStatus:
+        status = self.replica.status()
+        return NodeStatus(
+            status.name,
+            format_id(status.replica),
+            self.address,
+            status.root,
+            status.clock,
+            {**status.counters, "frame_bytes_sent": self.frame_bytes_sent},
+            status.hot_rumor_count,
+            {mechanism: received._asdict() for mechanism, received in status.received.items()},
+            self._tuning,
+        )
+
+    async def members(self) -> list[dict[str, Any]]:
+        return [
+            {
+                "replica": format_id(each.member.replica),
+                "state": each.state,
+                "zone": each.member.zone or None,
+                "heard_ms_ago": each.heard_ms_ago,
+            }
+            for each in self.replica.members(self._now())
+        ]
+
+    async def read(self, name: TypedKey) -> None:
+        self.replica.get(_key_of(name))
+
+    async def read_all(self, names: Sequence[TypedKey]) -> list[Digests]:
+        wall_ms = self._now().wall_ms
+        entries = (self.replica.get(_key_of(name)) for name in names)
+        values = (() if entry is None else live_values(entry, wall_ms) for entry in entries)
+        return [digests_of([value.body for value in each]) for each in values]
+
+    async def write(self, operation: PlannedWrite) -> tuple[Dot, Stamp]:
+        (written,) = await self._write([(operation.name, operation.body)])
+        return written.dot, written.stamp
+
+    async def put(self, key: str, body: bytes) -> None:
+        await self._write([(TypedKey(Kind.KV, key), body)])
+
+    async def put_all(self, values: Sequence[tuple[TypedKey, bytes]]) -> None:
+        await self._write(values)
+
+    async def watch(self, prefix: str) -> AsyncGenerator[dict[str, Any], None]:
+        """Yield a ``put`` event for each change under a prefix that has no keys yet."""
+        watched = _key_of(TypedKey(Kind.KV, prefix))
+        keys = self._watches[watched] = asyncio.Queue()
+        try:
+            yield {"event": "present"}
+            while True:
+                yield {"event": "put", "key": prefix + (await keys.get()).removeprefix(watched).decode()}
+        finally:
+            del self._watches[watched]
+
+    async def _write(self, values: Sequence[tuple[TypedKey, bytes | None]]) -> list[Written]:
+        writes = [Write(_key_of(name), None if body is None else Value(body)) for name, body in values]
+        response = self._responses[self.replica.write(writes, self._now())] = self._loop.create_future()
+        self._perform_effects()
+        result, written = await response, []
+        assert isinstance(result, WriteOutcomes)
+        for outcome in result.per_change:
+            if isinstance(outcome, Rejected):
+                raise CommandError(f"{self.url}: {outcome.detail}")
+            assert isinstance(outcome, Written)
+            written.append(outcome)
+        return written
+
+    # -- the replica's other inputs, and its effects
+
+    def set_seeds(self, seeds: Sequence[Address]) -> None:
+        self.replica.handle_seeds(seeds, self._now())
+
+    def receive(self, sender: Address, frame: bytes) -> None:
+        self.replica.receive(sender, frame, self._now())
+        self._perform_effects()
+
+    def handle_connected(self, peer: Address) -> None:
+        self.replica.handle_connected(peer, self._now())
+        self._perform_effects()
+
+    def handle_send_failed(self, peer: Address) -> None:
+        self.replica.handle_send_failed(peer, self._now())
+        self._perform_effects()
+
+    def _handle_committed(self, batch: Batch, error: StoreError | None) -> None:
+        assert error is None
+        self.replica.handle_committed(batch, self._now())
+        self._perform_effects()
+        for prefix, keys in self._watches.items():
+            for change in batch.changes:
+                if change.key.startswith(prefix):
+                    keys.put_nowait(change.key)
+                    self._loop.wake()
+
+    def _handle_timer(self, due_us: int) -> None:
+        if due_us == self._timer_us:  # else an earlier timer has replaced it
+            self._timer_us, now = None, self._now()
+            if self._deadline_ms is not None and self._deadline_ms <= now.monotonic_ms:
+                self.replica.handle_timer(now)
+            self._perform_effects()
+
+    def _perform_effects(self) -> None:
+        for effect in self.replica.take_effects():
+            if isinstance(effect, Send):
+                self._network.send(self.address, effect)
+            elif isinstance(effect, Commit):
+                self._disk.commit(effect.batch, partial(self._handle_committed, effect.batch))
+            elif isinstance(effect, Done) and not (response := self._responses.pop(effect.ticket)).done():
+                response.set_result(effect.result)
+                self._loop.wake()
+        self._deadline_ms = self.replica.next_deadline_ms()
+        if self._deadline_ms is not None:
+            # Time must pass between two timers, or a replica that is always due would stop the clock.
+            due_us = max(self._deadline_ms * MS, self._scheduler.now_us + 1)
+            if self._timer_us is None or due_us < self._timer_us:
+                self._timer_us = due_us
+                self._scheduler.at(due_us, partial(self._handle_timer, due_us))
+
+    def _now(self) -> Now:
+        now_ms = self._scheduler.now_us // MS
+        return Now(now_ms, EPOCH_MS + now_ms)
+
+
+def _key_of(name: TypedKey) -> Key:
+    return make_key(name.kind, name.key.encode())

@@ -1,0 +1,105 @@
+"""``bench partition --simulate``: it is deterministic, obeys the link flags, and agrees with real nodes."""
+
+import asyncio
+import json
+import multiprocessing
+from typing import Any
+
+import pytest
+
+from kvgossip.cli.bench.clock import SimulatedLoop, now_s
+from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.measurements import ExperimentPlan
+from kvgossip.cli.bench.result import Figures, figures_of
+from kvgossip.cli.bench.simulated.nodes import SimulatedNode
+from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
+from kvgossip.cli.bench.workload import Digests, TypedKey
+from kvgossip.cli.main import main
+from kvgossip.config import Tuning
+from kvgossip.sim.world.scheduler import SECOND, Scheduler
+
+PLAN = ExperimentPlan(100, 100, 0.2)
+
+
+def figures(shape: LinkShape | None, seed: int = 1) -> Figures:
+    return figures_of(simulate(SimulatedTarget(2, shape, 2 if shape else 1, Tuning()), PLAN, seed))
+
+
+def benchmark(flags: str, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    assert main(["bench", "partition", *flags.split(), "-o", "json"]) == 0
+    document: dict[str, Any] = json.loads(capsys.readouterr().out)
+    return document
+
+
+def test_tasks_and_events_share_the_simulated_time() -> None:
+    scheduler = Scheduler()
+    loop = SimulatedLoop(scheduler)
+
+    async def wait() -> list[float]:
+        await asyncio.sleep(3_600)
+        slept_s, event = now_s(), asyncio.Event()
+        scheduler.after(SECOND // 4, event.set)
+        scheduler.after(SECOND // 4, loop.wake)
+        await event.wait()
+        return [slept_s, now_s()]
+
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        assert runner.run(wait()) == [3_600, 3_600.25]
+
+
+def test_simulated_run_verifies_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    read_all = SimulatedNode.read_all
+
+    async def lose_first_key(node: SimulatedNode, names: list[TypedKey]) -> list[Digests]:
+        found = await read_all(node, names)
+        return [frozenset({0}), *found[1:]] if node.url == "n2" else found
+
+    monkeypatch.setattr(SimulatedNode, "read_all", lose_first_key)
+    outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
+    assert (outcome.verification.key_count, outcome.verification.wrong_count) == (11, 1)
+
+
+@pytest.mark.long
+def test_run_depends_only_on_its_seed() -> None:
+    shape = LinkShape(0.05, 100_000, 0.05)
+    assert figures(shape) == figures(shape) != figures(shape, seed=2)
+
+
+@pytest.mark.long
+def test_link_delays_limits_compresses_and_loses() -> None:
+    assert figures(LinkShape(0.4))["converged_s"] > 0.2
+    narrow = figures(LinkShape(bytes_per_s=8_000))
+    assert narrow["converged_s"] > narrow["link_bytes"] / 2 / 8_000 / 2 > 0.1
+    assert narrow["sent_bytes"] < narrow["uncompressed_bytes"]
+    assert narrow["link_lost_segments"] == 0 < figures(LinkShape(0.05, None, 0.5))["link_lost_segments"]
+
+
+@pytest.mark.long
+def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.CaptureFixture[str]) -> None:
+    children = set(multiprocessing.active_children())
+    sweep = benchmark("--simulate --vary nodes=2,3 --runs 2 --keys 20 --duration 1s --fanout 1", capsys)
+    assert set(multiprocessing.active_children()) <= children
+    assert (sweep["source"], sweep["is_complete"], sweep["is_correct"]) == ("simulated", True, True)
+    for node_count, point in zip((2, 3), sweep["points"], strict=True):
+        assert (point["parameters"]["nodes"], point["parameters"]["tuning"]["fanout"]) == (node_count, 1)
+        assert "does not model CPU time" in point["parameters"]["note"]
+        assert [run["replication_writes"] for run in point["runs"]] == [10, 10]
+        assert not {"read_p50_ms", "write_p50_ms", "load_average"} & point["median"].keys()
+
+
+@pytest.mark.long
+def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: pytest.CaptureFixture[str]) -> None:
+    flags = "--nodes 2 --keys 400 --differences 200 --duration 500ms --runs 3 --mechanism anti-entropy"
+    flags += " --anti-entropy-interval 500ms"
+    real, simulated = (benchmark(each, capsys)["runs"] for each in (flags, f"{flags} --simulate"))
+    for one, other in zip(real, simulated, strict=True):
+        for name in ("differing_keys", "writes", "verified_keys", "missing_entries", "anti_entropy_entries"):
+            assert one[name] == other[name], name
+        # A write that wins on one cluster may lose on the other, and a delete is smaller than a put.
+        assert one["lacked_bytes"] == pytest.approx(other["lacked_bytes"], rel=0.1)
+
+    def bytes_per_arrival(run: Figures) -> float:
+        return run["anti_entropy_bytes"] / (run["missing_entries"] + run["superseded"] + run["duplicates"])
+
+    # Timing decides whether both nodes start an exchange. That only adds bytes, so compare the best runs.
+    assert min(map(bytes_per_arrival, real)) == pytest.approx(min(map(bytes_per_arrival, simulated)), rel=0.2)
