@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 from threading import Event, Thread
+from time import monotonic
 from typing import Any
 from urllib.parse import quote
 
@@ -35,12 +36,18 @@ class Client:
 
     def __init__(self, node: NodeProcess, timeout_s: float = DEADLINE_S) -> None:
         self._connection = HTTPConnection(node.api, timeout=timeout_s)
+        self.sending_s = 0.0
+        """How long the last call took to connect and to send its request."""
 
     def call(
         self, method: str, target: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Response:
+        began_s = monotonic()
         try:
-            self._connection.request(method, target, body, headers or {})
+            try:
+                self._connection.request(method, target, body, headers or {})
+            finally:
+                self.sending_s = monotonic() - began_s
             response = self._connection.getresponse()
             response_headers = {name.lower(): value for name, value in response.getheaders()}
             return Response(response.status, response_headers, response.read())

@@ -5,6 +5,7 @@ from http.client import HTTPException
 from random import Random
 from threading import Event, Thread
 
+from kvgossip.api.http_server.connection import FIRST_REQUEST_S
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Client, Response
 from tests.releases.visible_state import siblings
@@ -19,7 +20,8 @@ class FailoverLoad:
     """Writes ``kv`` keys, and updates ``mv`` keys with the context of their last read.
 
     A client fails over on a refused connection or a 503. Any other error is recorded in ``failed``. Like
-    common HTTP libraries, it retries a request if a keep-alive connection turns out to be closed.
+    common HTTP libraries, it retries a request if a keep-alive connection turns out to be closed. It also
+    retries if a busy host delayed its first request beyond the time for which a stopping node waits.
     """
 
     def __init__(self, nodes: Sequence[NodeProcess], *, threads: int = 3, pause_s: float = 0.03) -> None:
@@ -107,7 +109,7 @@ class FailoverLoad:
             except ConnectionRefusedError:
                 response = None
             except (OSError, HTTPException) as error:
-                if is_reused:
+                if is_reused or client.sending_s >= FIRST_REQUEST_S:
                     continue
                 self.failed.append(f"{method} {path} at {node.name}: {error!r}")
                 return None

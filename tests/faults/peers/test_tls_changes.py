@@ -8,10 +8,12 @@ from pathlib import Path
 from secrets import token_hex
 from socket import create_connection
 from threading import Event, Lock, Thread
+from time import monotonic
 from typing import Any
 
 import pytest
 
+from kvgossip.api.http_server.connection import FIRST_REQUEST_S
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.conftest import MakeCluster
 from tests.security.certificates import write_authority, write_certificate
@@ -124,14 +126,18 @@ class Load:
     def _request(self, first: int, method: str, key: str, body: bytes | None) -> None:
         for attempt in range(1_000):
             node = self._nodes[(first + attempt) % len(self._nodes)]
+            began_s, sent_s = monotonic(), None
             try:
                 connection = self._caller.open(node)
             except OSError:
                 continue
             try:
                 connection.request(method, f"/v1/kv/{key}", body)
+                sent_s = monotonic()
                 status = connection.getresponse().status
             except (OSError, HTTPException) as error:
+                if (sent_s or monotonic()) - began_s >= FIRST_REQUEST_S:
+                    continue  # a busy host delayed the request for longer than a stopping node waits
                 self.failed.append(f"{method} {key} at {node.name}: {error!r}")
                 return
             finally:

@@ -37,7 +37,13 @@ async function connectNodeRedis() {
 }
 
 async function main() {
-  const client = await (program === "ioredis" ? connectIoredis() : connectNodeRedis());
+  let client;
+  // On a busy host, even the first connection can exceed the short timeout.
+  while (!client) {
+    client = await (program === "ioredis" ? connectIoredis() : connectNodeRedis()).catch((error) => {
+      if (!timeout) throw error;
+    });
+  }
   for (let number = 0; ; number++) {
     try {
       await client.set(`${channel}:${number}`, `${number}`);
