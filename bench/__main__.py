@@ -11,6 +11,7 @@ COMMANDS = {
     "batch": "bench.serving.batch",
     "catch-up": "bench.replication.catch_up",
     "delays": "bench.serving.delays",
+    "emulated-loss": "bench.wide_area.emulated_loss",
     "endpoints": "bench.serving.endpoints",
     "redis-stalls": "bench.serving.redis_stalls",
     "exchange": "bench.replication.exchange",

@@ -24,8 +24,7 @@ from bench.wide_area.sites import TUN
 
 def main(arguments: list[str]) -> None:
     options = _parse(arguments)
-    if os.geteuid() != 0 or not (shutil.which("ip") and shutil.which("ss") and os.path.exists(TUN)):
-        sys.exit(f"this benchmark creates network namespaces: it needs root, iproute2 (ip, ss) and {TUN}")
+    check_can_create_sites()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the nodes, as after Ctrl-C
     try:
         for name in options.rows or ROWS:
@@ -35,6 +34,11 @@ def main(arguments: list[str]) -> None:
                 _measure(result_name(name, algorithm), row, algorithm, options)
     except KeyboardInterrupt:
         sys.exit(130)
+
+
+def check_can_create_sites() -> None:
+    if os.geteuid() != 0 or not (shutil.which("ip") and shutil.which("ss") and os.path.exists(TUN)):
+        sys.exit(f"this benchmark creates network namespaces: it needs root, iproute2 (ip, ss) and {TUN}")
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:
