@@ -1,9 +1,12 @@
 """A throwaway cluster on this host for one run of a benchmark, optionally with an emulated link."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
+from errno import EADDRINUSE
+from itertools import count
 
 from kvgossip.cli.bench.bound_node import bound_command
 from kvgossip.cli.bench.cluster_setup import HistoryPolicy, InjectedPartition
@@ -17,7 +20,10 @@ from kvgossip.cli.terminal.exit_code import CommandError
 
 PREFIX = "bench/"
 READY_TIMEOUT_S = 120.0
+START_ATTEMPTS = 5
+"""Another process can take a port between the moment it is chosen and the start of its node."""
 ZONES = ("left", "right")
+_PORT_TAKEN = os.strerror(EADDRINUSE).lower()
 
 
 @dataclass(frozen=True)
@@ -36,30 +42,44 @@ class LocalTarget:
     async def open(self, progress: Progress) -> AsyncIterator[Cluster]:
         """Start the nodes, and remove their processes and files at the end. Raises ``CommandError``."""
         progress.begin(f"Starting {self.node_count} local nodes")
+        for attempt in count(1):
+            has_started = False
+            try:
+                async with AsyncExitStack() as cleanup:
+                    cluster, processes = await self._start(cleanup)
+                    has_started = True
+                    try:
+                        yield cluster
+                    except CommandError:
+                        processes.check_alive()  # the log of a dead node explains more than a failed request
+                        raise
+                return
+            except ClusterError as error:
+                if has_started or attempt == START_ATTEMPTS or _PORT_TAKEN not in str(error).lower():
+                    raise CommandError(str(error)) from None
+                progress.begin("A port was taken; starting the nodes again on other ports")
+
+    async def _start(self, cleanup: AsyncExitStack) -> tuple[Cluster, LocalCluster]:
         side = range(self.node_count // 2)
-        try:
-            async with AsyncExitStack() as cleanup:
-                processes = LocalCluster(self.node_count, flags=("--allow-faults",), tuning=self.tuning)
-                cleanup.enter_context(processes)
-                cleanup.callback(processes.kill)  # a graceful stop would first try to hand over the data
-                if self.zone_count > 1:
-                    for index, node in enumerate(processes.nodes):
-                        node.command += ["--zone", ZONES[index not in side]]
-                link = await _link_sides(processes, side, self.shape, cleanup) if self.shape else None
-                partition = self.adapt(processes, cleanup)
-                processes.start()
-                await asyncio.to_thread(processes.wait_ready, READY_TIMEOUT_S)
-                nodes = clients_of(Nodes(",".join(node.url for node in processes.nodes), self.timeout_s))
-                cleanup.callback(close_all, nodes)
-                partition = partition or InjectedPartition(nodes)
-                pids = [node.process.pid for node in processes.nodes]
-                try:
-                    yield Cluster(nodes, side, partition, PREFIX, link, HistoryPolicy(nodes, PREFIX), pids)
-                except CommandError:
-                    processes.check_alive()  # the log of a dead node explains more than a failed request
-                    raise
-        except ClusterError as error:
-            raise CommandError(str(error)) from None
+        processes = LocalCluster(self.node_count, flags=("--allow-faults",), tuning=self.tuning)
+        cleanup.enter_context(processes)
+        cleanup.callback(processes.kill)  # a graceful stop would first try to hand over the data
+        if self.zone_count > 1:
+            for index, node in enumerate(processes.nodes):
+                node.command += ["--zone", ZONES[index not in side]]
+        link = await _link_sides(processes, side, self.shape, cleanup) if self.shape else None
+        partition = self.adapt(processes, cleanup)
+        processes.start()
+        await asyncio.to_thread(processes.wait_ready, READY_TIMEOUT_S)
+        nodes = clients_of(Nodes(",".join(node.url for node in processes.nodes), self.timeout_s))
+        cleanup.callback(close_all, nodes)
+        for client in nodes:
+            # Another cluster's node on this port would be ready too, long before ours fails to listen.
+            if (await client.json("GET", "/v1/status"))["cluster"] != processes.directory.name:
+                raise ClusterError(f"{client.url}: {_PORT_TAKEN}")
+        partition = partition or InjectedPartition(nodes)
+        pids = [node.process.pid for node in processes.nodes]
+        return Cluster(nodes, side, partition, PREFIX, link, HistoryPolicy(nodes, PREFIX), pids), processes
 
     def adapt(self, processes: LocalCluster, cleanup: AsyncExitStack) -> Partition | None:
         """Let a subclass change the nodes before they start, and return its own way to partition them."""

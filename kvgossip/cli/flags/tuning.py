@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 INTERVAL_MS_MIN = 10
 REPORTED_TUNING = ("mechanism", "fanout", "own_fanout", "exchange_interval_ms")
-MECHANISMS = ("default", "rumors", "anti-entropy")
+MECHANISMS = ("default", "log", "rumors", "anti-entropy")
 
 
 def add_tuning_flags(group: argparse._ArgumentGroup) -> None:
@@ -21,8 +21,8 @@ def add_tuning_flags(group: argparse._ArgumentGroup) -> None:
         dest="node_mechanism",
         metavar="NAME",
         type=_mechanism,
-        help="how entries travel: 'default' uses the replication log where it can, 'rumors' is rumor"
-        " mongering with anti-entropy, and 'anti-entropy' is Merkle tree repair alone",
+        help="how entries travel: 'default' or 'log' uses the replication log where it can, 'rumors' is"
+        " rumor mongering with anti-entropy, and 'anti-entropy' is Merkle tree repair alone",
     )
     group.add_argument(
         "--fanout",
@@ -69,7 +69,7 @@ def checked_tuning(values: Mapping[str, Any]) -> "Tuning":
 def _mechanism(text: str) -> str:
     if text not in MECHANISMS:
         raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(MECHANISMS)}")
-    return text
+    return "default" if text == "log" else text  # results call it by what delivers its entries
 
 
 def _interval_ms(text: str) -> int:

@@ -1,16 +1,21 @@
 """``kvgossip bench partition`` with nodes of its own, which leave nothing behind however it ends."""
 
+import asyncio
 import json
 import signal
+import socket
 from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.bench import partition
+from kvgossip.cli import local_cluster
+from kvgossip.cli.bench import local_nodes, partition
 from kvgossip.cli.bench.local_nodes import LocalTarget
+from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.main import main
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from tests.cli.bench.nodes import RunningCluster
 from tests.cli.processes import command, signal_and_wait
 from tests.cli.test_demo import check_nothing_is_left
 from tests.waiting import DEADLINE_S
@@ -68,6 +73,42 @@ def test_a_sweep_of_the_mechanism_changes_what_delivers_the_entries(tmp_path: Pa
     check_nothing_is_left(tmp_path)
 
 
+def start_on_a_taken_port(address: str, index: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Start one node, whose first attempt gets ``address`` for its API (0) or its peers (1).
+
+    Return the peer address and the URL of the node that was provided.
+    """
+    free_addresses, taken = local_cluster.free_addresses, [address]
+
+    def choose(count: int) -> list[str]:
+        addresses = free_addresses(count)
+        addresses[index] = taken.pop() if taken else addresses[index]
+        return addresses
+
+    async def start() -> list[str]:
+        async with LocalTarget(1, None, DEADLINE_S).open(Progress()) as cluster:
+            return [(await cluster.nodes[0].status()).peer, str(cluster.nodes[0].url)]
+
+    monkeypatch.setattr(local_cluster, "free_addresses", choose)
+    return asyncio.run(start())
+
+
+@pytest.mark.long
+def test_a_run_whose_port_was_taken_is_retried_a_limited_number_of_times(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        address = f"127.0.0.1:{other.getsockname()[1]}"
+        assert address not in start_on_a_taken_port(address, 1, monkeypatch)
+        monkeypatch.setattr(local_nodes, "START_ATTEMPTS", 1)
+        with pytest.raises(CommandError, match="already in use"):
+            start_on_a_taken_port(address, 1, monkeypatch)
+
+
+@pytest.mark.long
+def test_another_clusters_node_on_the_port_is_not_measured(cluster: RunningCluster, monkeypatch):
+    address = cluster.urls[0].removeprefix("http://")
+    assert address not in start_on_a_taken_port(address, 0, monkeypatch)[1]
+
+
 def scenarios_of(flags: str, monkeypatch: pytest.MonkeyPatch) -> list[partition.Scenario]:
     scenarios: list[partition.Scenario] = []
     monkeypatch.setattr(partition, "run_partition", lambda each, **_: scenarios.extend(each) or [])
@@ -79,6 +120,10 @@ def test_only_the_flag_selects_a_running_cluster(monkeypatch: pytest.MonkeyPatch
     """A variable that was set for other commands must not get a production cluster partitioned."""
     monkeypatch.setenv("KVGOSSIP_URL", "http://127.0.0.1:1")
     assert [scenario.target for scenario in scenarios_of("", monkeypatch)] == [LocalTarget(5, None, 30.0)]
+
+
+def test_the_default_mechanism_can_be_named_as_in_the_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert scenarios_of("--mechanism log", monkeypatch) == scenarios_of("--mechanism default", monkeypatch)
 
 
 def test_the_fanout_also_binds_the_writer_and_excludes_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
