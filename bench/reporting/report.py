@@ -22,6 +22,7 @@ from bench.reporting.soak_table import render_soak
 from bench.wide_area.tables import render_wan
 from kvgossip.cli.bench import plot
 from kvgossip.cli.bench.report import format_size
+from kvgossip.cli.bench.sweep_plot import Point, draw_sweep
 
 ROOT = Path(__file__).parents[2]
 PAGES = (ROOT / "README.md", ROOT / "docs/reference/benchmarks.md")
@@ -104,13 +105,13 @@ def draw_partitions(results: dict[str, Result], directory: Path) -> None:
         if "points" in result:
             sweeps[name] = _plotted_points(result)
             with plot.saved_figure(directory / f"{name}.png", title, plot.SWEEP_INCHES) as figure:
-                plot.draw_sweep(figure, sweeps[name])
+                draw_sweep(figure, sweeps[name])
         for suffix, series, legend, show in _CURVES if "series" in result else ():
             with plot.saved_figure(directory / f"{name}-{suffix}.png", title, plot.HEAL_INCHES) as figure:
                 times, values = zip(*result["series"][series], strict=True)
                 base = min(values)  # the counters of bytes include the load of the keys
                 plot.draw_layers(figure.subplots(), times, [[each - base for each in values]], show, [legend])
-                figure.legend(loc="outside lower center")
+                figure.legend(loc="upper center")
     pair = ("partition-divergence", "partition-nodes")
     if sweeps.keys() >= set(pair):
         width, height = plot.SWEEP_INCHES
@@ -118,10 +119,10 @@ def draw_partitions(results: dict[str, Result], directory: Path) -> None:
         with plot.saved_figure(directory / "healing.png", title, (2 * width, height)) as figure:
             grid = figure.add_gridspec(1, 2)
             for index, name in enumerate(pair):
-                plot.draw_sweep(figure.add_subfigure(grid[index]), sweeps[name])
+                draw_sweep(figure.add_subfigure(grid[index]), sweeps[name])
 
 
-def _plotted_points(result: Result) -> list[plot.Point]:
+def _plotted_points(result: Result) -> list[Point]:
     """Return the medians by the first varied parameter. Results of 0.5.0 have only ``payload_bytes``."""
     name = _varied(result)[0]
     return [

@@ -10,7 +10,8 @@ A relay recognizes the side of a caller by its source address, which is one of `
 TCP itself runs over loopback on both sides of a relay, so the link has no slow start and no congestion
 control, and packet headers use none of its bandwidth. A relay cannot drop packets either. Instead, it adds
 what an ideal fast retransmit would cost: a lost segment uses the bandwidth again, arrives one round trip
-later, and holds up the data behind it on the same connection.
+later, and holds up the data behind it on the same connection. That is close to BBR, which the nodes ask for
+on such links, and far faster than CUBIC (``REAL_TCP_SLOWDOWN``).
 """
 
 import asyncio
@@ -36,6 +37,11 @@ BACKLOG_S = 0.05
 That keeps the link busy when this process is scheduled late.
 """
 CHUNKS_IN_FLIGHT_MAX = 2_048
+REAL_TCP_SLOWDOWN = (
+    "To send 250 kB at 150 ms RTT, 10 Mbit/s and 1% to 10% loss, real TCP took 1.0 to 1.2 times as long as"
+    " this emulation with BBR, which nodes ask for, and 6 to 19 times as long with CUBIC."
+)
+"""Ratios of the medians of 15 transfers, from ``python -m bench emulated-loss`` on Linux 6.18."""
 
 
 @dataclass(frozen=True, slots=True)

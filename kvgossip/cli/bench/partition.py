@@ -4,11 +4,13 @@ A sweep runs all scenarios once before it repeats any, so that a change in the h
 instead of looking like the effect of a parameter.
 """
 
+import json
+import os
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import count, product
 from pathlib import Path
 from random import Random
 from typing import Protocol
@@ -59,10 +61,11 @@ def run_partition(
     Simulated runs use ``job_count`` processes, by default one for each core.
 
     Raises ``CommandError`` or ``KeyboardInterrupt``, in both cases after cleaning up. A sweep that ends in
-    this way first prints the runs that it has completed.
+    this way first prints the runs that it has completed, and saves their plot and JSON.
     """
     if plot is not None:
         check_can_plot(plot)
+    json_file = _json_file_beside(plot, output) if plot is not None and scenarios[0].varied else None
     outcomes: list[list[RunMeasurements]] = [[] for _ in scenarios]
     failure: BaseException | None = None
     simulated = [
@@ -95,15 +98,26 @@ def run_partition(
         if runs
     ]
     done_count, planned_count = sum(map(len, outcomes)), run_count * len(scenarios)
-    _print_results(results, output, is_complete=done_count == planned_count)
+    is_complete = done_count == planned_count
+    document = (
+        sweep_document(results, is_complete=is_complete) if results[0].varied else results[0].document()
+    )
+    if plot is not None and json_file is not None:
+        document["plot"] = plot.name
+    incomplete = ""
+    if results[0].varied and not is_complete:
+        incomplete = f"the sweep is incomplete: it stopped after {done_count} of {planned_count} runs"
+    _print_results(results, document, output)
+    if json_file is not None:
+        _save_json(document, json_file)
     if plot is not None:
-        save_plot(results, plot)
+        save_plot(results, plot, incomplete and f"WARNING: {incomplete}.")
         print_note(f"saved the plot as {plot}")
     for last in (result.outcomes[-1] for result in results):
         for example in (*last.verification.examples, *(last.conflicts.problems if last.conflicts else ())):
             print_note(example)
-    if done_count < planned_count and scenarios[0].varied:
-        print_note(f"the sweep is incomplete: it stopped after {done_count} of {planned_count} runs")
+    if incomplete:
+        print_note(incomplete)
     if failure is not None:
         raise failure
     return results
@@ -127,10 +141,38 @@ async def _measure(
             return
 
 
-def _print_results(results: Sequence[BenchmarkResult], output: str, *, is_complete: bool) -> None:
+def _json_file_beside(plot: Path, output: str) -> Path:
+    """Return ``NAME.json`` for the plot ``NAME.png``, or ``NAME-2.json`` and so on if that is another's file.
+
+    A plot that is replaced takes its JSON with it. An empty file is where ``-o json`` is being redirected.
+    """
+    path = plot.with_suffix(".json")
+    for number in count(2):
+        if not os.path.lexists(path):
+            break
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            if path.is_file():
+                text = path.read_text()
+                if (json.loads(text)["plot"] == plot.name and plot.exists()) if text else output == "json":
+                    break
+        path = plot.with_name(f"{plot.stem}-{number}.json")
+    return path
+
+
+def _save_json(document: Mapping[str, object], path: Path) -> None:
+    """Save what ``-o json`` prints. A failure is only noted, so that the plot is still saved."""
+    try:
+        path.write_text(json.dumps(document, indent=2) + "\n")
+    except OSError as error:
+        print_note(f"could not save the results as {path}: {error.strerror}")
+    else:
+        print_note(f"saved the results as {path}")
+
+
+def _print_results(results: Sequence[BenchmarkResult], document: Mapping[str, object], output: str) -> None:
     first = results[0]
     if output == "json":
-        print_json(sweep_document(results, is_complete=is_complete) if first.varied else first.document())
+        print_json(document)
     elif output == "plain":
         rows = [(*result.varied.values(), *row) for result in results for row in result.plain_rows()]
         print_rows(output, (), rows)

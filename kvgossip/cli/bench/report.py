@@ -7,6 +7,7 @@ from math import ceil
 from statistics import median
 from textwrap import wrap
 
+from kvgossip.cli.bench.link import REAL_TCP_SLOWDOWN
 from kvgossip.cli.bench.result import (
     SIMULATION_NOTE,
     BenchmarkResult,
@@ -126,6 +127,18 @@ def saturation_warning(results: Sequence[BenchmarkResult]) -> str:
         f"WARNING: this host was saturated{runs} ({', '.join(evidence)}), so the times and latencies are"
         f" probably too high. Stop other work or {remedy}, and run it again."
     )
+
+
+def link_note(results: Sequence[BenchmarkResult]) -> str:
+    """Say how the emulated link differs from a real one. Without such a link, return an empty string."""
+    shapes = [result.shape for result in results if result.shape is not None]
+    if not shapes:
+        return ""
+    shape = max(shapes, key=lambda each: each.loss)
+    loss = "Each lost segment is resent one round trip later. " if shape.loss else ""
+    outlook = "" if saturation_warning(results) else ", so expect a real link to be slower"
+    slowdown = f" {REAL_TCP_SLOWDOWN}" if shape.loss else ""
+    return f"{loss}The emulated link does not model {shape.not_modeled}{outlook}.{slowdown}"
 
 
 def format_size(size: float) -> str:
@@ -253,16 +266,13 @@ def _version_line(outcome: str, version: Version, width: int) -> str:
 
 
 def _notes(results: Sequence[BenchmarkResult]) -> Iterator[str]:
-    result = max(results, key=lambda each: each.shape.loss if each.shape else 0)
-    warning = saturation_warning(results)
+    result, warning = results[0], saturation_warning(results)
     if result.is_simulated:
         yield SIMULATION_NOTE
     if result.plan.reports_conflicts:
         yield HISTORY_OVERHEAD_NOTE
-    if result.shape is not None:
-        loss = "Each lost segment is resent one round trip later. " if result.shape.loss else ""
-        outlook = "" if warning else ", so expect a real link to be slower"
-        yield f"{loss}The emulated link does not model {result.shape.not_modeled}{outlook}."
+    if note := link_note(results):
+        yield note
     if not result.is_local:
         yield (
             "Bytes, entries and duplicates include the replication of other clients' writes, which can also"

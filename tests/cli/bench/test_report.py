@@ -88,7 +88,13 @@ def test_a_real_link_is_called_slower_only_on_a_quiet_host() -> None:
 
 def test_the_report_states_the_loss_model() -> None:
     text = report(LinkShape(0.15, loss=0.005), QUIET)
-    for part in ("150 ms RTT", "0.5% loss", "one round trip later", "not model retransmission timeouts"):
+    for part in (
+        "150 ms RTT",
+        "0.5% loss",
+        "one round trip later",
+        "not model retransmission timeouts",
+        "with CUBIC",
+    ):
         assert part in text
 
 

@@ -1,0 +1,97 @@
+"""The axes of a plot: where the values of a parameter lie, and when a scale is logarithmic."""
+
+from argparse import ArgumentTypeError
+from collections.abc import Callable, Collection, Mapping, Sequence
+from math import floor, log10
+from typing import TYPE_CHECKING
+
+from kvgossip.cli.flags.arguments import milliseconds
+from kvgossip.cli.flags.bandwidth import bytes_per_s
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+LOGARITHMIC_RATIO_MIN = 20
+"""A scale is logarithmic if its positive values differ by this factor."""
+DECADES_MAX = 4
+"""If a y-axis must also show zero, it is linear for values that are this many decades below the largest."""
+CHARACTERS_PER_AXIS = 35
+"""About how many characters of tick labels fit side by side under a panel."""
+_CATEGORIES = ("mechanism", "zones")
+_PARSERS: dict[str, Callable[[str], float]] = {
+    "duration": milliseconds,
+    "rtt": milliseconds,
+    "anti-entropy-interval": milliseconds,
+    "bandwidth": bytes_per_s,
+}
+
+
+def positions_of(name: str, texts: Collection[str]) -> dict[str, float] | None:
+    """Return the number that each value of a parameter stands for, ascending, or None for categories.
+
+    Shares and counts have no common scale, so a mixture of them counts as categories.
+    """
+    if name in _CATEGORIES or len({text.endswith("%") for text in texts}) > 1:
+        return None
+    parse = _PARSERS.get(name, lambda text: float(text.removesuffix("%").replace(",", "")))
+    try:
+        return {text: parse(text) for text in sorted(texts, key=parse)}
+    except (ValueError, ArgumentTypeError):
+        return None
+
+
+def scale_x(axes: "Axes", title: str, positions: Mapping[str, float]) -> None:
+    """Draw the x-axis to scale, with a tick at each measured value, and label those that have room."""
+    values = list(positions.values())
+    if _spans_decades(values) and values[0] > 0:
+        axes.set_xscale("log")
+        title += " (log scale)"
+    elif _spans_decades(values):
+        text, smallest = next(item for item in positions.items() if item[1] > 0)
+        axes.set_xscale("symlog", linthresh=smallest, linscale=0.5)
+        title += f" (log scale from {text})"
+    transform = axes.xaxis.get_transform()
+    places = transform.transform(values)
+    span = places[-1] - places[0] or 1.0
+    axes.set_xlim(*transform.inverted().transform([places[0] - 0.06 * span, places[-1] + 0.06 * span]))
+    columns = dict(zip(positions, (places - places[0]) / span * CHARACTERS_PER_AXIS, strict=True))
+    first, *others = positions
+    labeled = [first]
+    for text in others[-1:] + others[:-1]:  # the ends take precedence
+        if all(abs(columns[text] - columns[other]) >= (len(text) + len(other)) / 2 + 1 for other in labeled):
+            labeled.append(text)
+    axes.set_xticks(values, [text if text in labeled else "" for text in positions])
+    axes.set_xticks([], minor=True)
+    axes.set_xlabel(title)
+
+
+def scale_y(axes: "Axes", leading: Sequence[float], values: Sequence[float]) -> None:
+    """Make room for all ``values``, from zero or, if the ``leading`` ones span decades, logarithmically."""
+    from matplotlib.ticker import NullFormatter
+
+    highest = max(values)
+    if not _spans_decades(leading):
+        axes.set_ylim(0, highest * 1.08 or 1)
+        return
+    smallest = min(value for value in values if value > 0)
+    bottom = 10.0 ** floor(log10(max(smallest, min(highest / 10**DECADES_MAX, *filter(None, leading)))))
+    if min(values) >= bottom:
+        axes.set_yscale("log")
+        axes.set_ylim(bottom, max(highest * 1.5, bottom * 100))  # at least three labels
+    else:
+        axes.set_yscale("symlog", linthresh=bottom, linscale=0.5)
+        axes.set_ylim(0, highest * 1.5)
+    axes.yaxis.set_minor_formatter(NullFormatter())
+    axes.set_ylabel("log scale", fontsize="small")
+
+
+def label_values(axes: "Axes", show: Callable[[float], str]) -> None:
+    axes.yaxis.set_major_formatter(lambda value, _: show(value))
+    axes.grid(alpha=0.3)
+    axes.set_axisbelow(True)
+    axes.spines[["top", "right"]].set_visible(False)
+
+
+def _spans_decades(values: Sequence[float]) -> bool:
+    positive = [value for value in values if value > 0]
+    return bool(positive) and max(positive) >= LOGARITHMIC_RATIO_MIN * min(positive)

@@ -1,0 +1,66 @@
+"""Constructed results of a benchmark, for tests that need no nodes."""
+
+from collections import Counter
+from collections.abc import Mapping
+from itertools import product
+from random import Random
+
+from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
+from kvgossip.cli.bench.result import BenchmarkResult, Figures
+from kvgossip.cli.bench.workload import Workload, json_record
+
+TUNING = {"mechanism": "default", "fanout": 3, "own_fanout": 3, "exchange_interval_ms": 10_000}
+MECHANISMS = ("log", "rumors", "anti-entropy")
+
+
+def outcome() -> RunMeasurements:
+    """A heal that reconnects for 0.2 s, searches for 0.1 s and transfers for 0.3 s."""
+    samples = []
+    for step, count in enumerate((0, 0, 0, 0, 400, 900, 1_000)):
+        received: Counter[tuple[str, str]] = Counter()
+        for name, share in zip(MECHANISMS, (3, 0, 1), strict=True):
+            received[name, "entries"], received[name, "duplicates"] = count * share, count // 10
+            received[name, "bytes"] = count * share * 300
+        samples.append(HealSample(step / 10, received, is_reconnected=step > 2))
+    workload = Workload("bench/", 1, Random(0), json_record)
+    return RunMeasurements(
+        workload, ([0], [1]), ["n1", "n2"], [None] * 2, [TUNING] * 2, converged_s=0.6, samples=samples
+    )
+
+
+def figures(scale: float) -> Figures:
+    scaled = {
+        "converged_s": 0.6,
+        "reconnect_s": 0.2,
+        "search_s": 0.1,
+        "transfer_s": 0.3,
+        "uncompressed_bytes": 3e4,
+        "lacked_bytes": 2e4,
+        "log_entries": 300,
+        "replication_p50_ms": 2,
+        "replication_p99_ms": 9,
+        "duplicates_per_write": 0.5,
+    }
+    fixed = {"partition_s": 1, "full_copy_bytes": 5e6, "anti_entropy_entries": 100, "rumors_entries": 0}
+    return (
+        {name: value * scale for name, value in scaled.items()}
+        | fixed
+        | {"duplicates_per_missing_entry": 0.4}
+    )
+
+
+def sweep(varied: Mapping[str, str], shape: LinkShape | None = None) -> list[BenchmarkResult]:
+    """A point for each combination of the comma-separated values. Point n has n times the first's figures."""
+    combinations = product(*(texts.split(",") for texts in varied.values()))
+    return [
+        BenchmarkResult(
+            ExperimentPlan(2_000, 200 * number, 1.0),
+            shape,
+            True,
+            [outcome()] * 3,
+            [figures(number * factor) for factor in (0.9, 1.0, 1.3)],
+            dict(zip(varied, texts, strict=True)),
+        )
+        for number, texts in enumerate(combinations, start=1)
+    ]
