@@ -11,7 +11,7 @@ from kvgossip.cli.flags.bandwidth import bytes_per_s
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-LOGARITHMIC_RATIO_MIN = 20
+LOGARITHMIC_RATIO_MIN = 50
 """A scale is logarithmic if its positive values differ by this factor."""
 DECADES_MAX = 4
 """If a y-axis must also show zero, it is linear for values that are this many decades below the largest."""
@@ -41,7 +41,7 @@ def positions_of(name: str, texts: Collection[str]) -> dict[str, float] | None:
 
 
 def scale_x(axes: "Axes", title: str, positions: Mapping[str, float]) -> None:
-    """Draw the x-axis to scale, with a tick at each measured value, and label those that have room."""
+    """Draw the x-axis to scale, with a tick at each measured value, and label those that fit in two rows."""
     values = list(positions.values())
     if _spans_decades(values) and values[0] > 0:
         axes.set_xscale("log")
@@ -56,11 +56,14 @@ def scale_x(axes: "Axes", title: str, positions: Mapping[str, float]) -> None:
     axes.set_xlim(*transform.inverted().transform([places[0] - 0.06 * span, places[-1] + 0.06 * span]))
     columns = dict(zip(positions, (places - places[0]) / span * CHARACTERS_PER_AXIS, strict=True))
     first, *others = positions
-    labeled = [first]
+    rows, labels = ([first], list[str]()), {first: first}
     for text in others[-1:] + others[:-1]:  # the ends take precedence
-        if all(abs(columns[text] - columns[other]) >= (len(text) + len(other)) / 2 + 1 for other in labeled):
-            labeled.append(text)
-    axes.set_xticks(values, [text if text in labeled else "" for text in positions])
+        for number, row in enumerate(rows):
+            if all(abs(columns[text] - columns[other]) >= (len(text) + len(other)) / 2 + 1 for other in row):
+                row.append(text)
+                labels[text] = "\n" * number + text
+                break
+    axes.set_xticks(values, [labels.get(text, "") for text in positions])
     axes.set_xticks([], minor=True)
     axes.set_xlabel(title)
 

@@ -107,7 +107,8 @@ def test_of_two_parameters_the_numeric_one_gets_the_axis(monkeypatch: pytest.Mon
 def test_no_text_overlaps_and_the_link_is_described(varied, monkeypatch):
     figure = drawn(sweep(varied, LinkShape(0.13, loss=0.05)), monkeypatch)
     figure.draw_without_rendering()
-    ticks = [label for label in figure.axes[0].get_xticklabels() if label.get_text() and varied]
+    labels = figure.axes[0].get_xticklabels() if varied else []
+    ticks = [label for label in labels if label.get_text()[:1].strip()]  # the upper row
     boxes = [each.get_window_extent() for each in (*figure.texts, *figure.legends, *ticks, *figure.axes)]
     assert not any(one.overlaps(other) for one, other in combinations(boxes, 2))
     assert all(0 <= box.x0 < box.x1 <= figure.bbox.x1 for box in boxes)
