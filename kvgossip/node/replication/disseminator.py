@@ -287,7 +287,7 @@ class Disseminator:
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> bool:
         """Record a frame from ``sender``. Return True if gossip had been skipping it as unreachable."""
-        if self._rumors.delivery.has_missed_backups(sender):
+        if self._rumors.delivery.has_missed_many(sender):
             self._log.expect_other_replays(now_ms)
         was_silent = self._log.handle_peer_activity(sender, now_ms)
         was_silent |= self._cross_zone.handle_peer_activity(sender, now_ms)

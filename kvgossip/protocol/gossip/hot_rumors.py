@@ -23,14 +23,14 @@ class Rumor:
     digest: int
     """The hash of the entry. It identifies the version, but does not order versions."""
     known_by: set[Address]
-    """The peers that have sent or acknowledged this version."""
+    """The peers that have sent or acknowledged this version, or that were left to anti-entropy."""
     useless_count: int = 0
     pending_peers: set[Address] = field(default_factory=set)
     """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
     next_round_ms: int = 0
     is_backup: bool = False
-    """True if the origin sends it to every peer itself. ``known_by`` then includes peers given up on."""
+    """True if the origin sends it to every peer itself."""
     held_until_ms: int | None = None
     """When its first round is due, if it waits for the origin to reach every peer. None after that round.
 

@@ -1,9 +1,9 @@
 """Delivers rumors to the peers that ``rumor_mongering.py`` has chosen, and detects lost deliveries.
 
 Each peer has a queue of rumors, which is sent in pushes. A push that is not acknowledged in time fails. It is
-not retransmitted: its rumors get another round of gossip, possibly with other peers. The exception is a large
-number of backup rumors, whose origin sends them to every peer itself. On a busy link, an overdue push may
-merely be queued behind other traffic, so it gets more time and is followed by a probe.
+not retransmitted: its rumors get another round of gossip, possibly with other peers. A peer that has missed
+many rumors is left to anti-entropy instead, because it would gossip them to nodes that have them. On a busy
+link, an overdue push may merely be queued behind other traffic, so it gets more time and a probe follows it.
 
 A peer acknowledges a push only after fetching the entries that it offers. Entries of a full chunk or more
 take long to fetch, so they have their own queue and travel in separate, *bulky* pushes, where they delay no
@@ -68,9 +68,9 @@ class RumorSender:
         peer = self._peers.get(address)
         return peer is not None and peer.failure_count >= TIMEOUTS_MAX
 
-    def has_missed_backups(self, address: Address) -> bool:
+    def has_missed_many(self, address: Address) -> bool:
         peer = self._peers.get(address)
-        return peer is not None and peer.has_missed_backups
+        return peer is not None and peer.has_missed_many
 
     def next_deadline_ms(self) -> int | None:
         first_due = next(iter(self._pushes.values()), None)
@@ -224,7 +224,7 @@ class RumorSender:
         if peer is None or peer.failure_count == 0:
             return False
         was_unresponsive = peer.failure_count >= TIMEOUTS_MAX
-        peer.failure_count, peer.has_missed_backups = 0, False
+        peer.failure_count, peer.has_missed_many = 0, False
         return was_unresponsive
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
@@ -289,23 +289,27 @@ class RumorSender:
         peer = self._peers.get(push.to)
         if peer is not None:
             peer.failure_count += 1
-            if self._abandon_backups(push.to):
+            if self._abandon_missed(push.to):
                 peer.failure_count = max(peer.failure_count, TIMEOUTS_MAX)
-                peer.has_missed_backups = True
+                peer.has_missed_many = True
                 self._probe(push.to)
             if peer.failure_count >= TIMEOUTS_MAX:
                 self._cancel_queued(peer, now_ms)
         for rumor in push.rumors:
             self._hot.cancel_delivery(rumor, push.to, now_ms)
 
-    def _abandon_backups(self, address: Address) -> bool:
-        """Stop sending backup rumors to a peer that has missed many. Return True if there were that many.
+    def _abandon_missed(self, address: Address) -> bool:
+        """Stop sending a peer the rumors that it has missed, if they are many. Return True if they were.
 
-        Their origin resends them when the peer returns. In case it cannot, the caller marks the peer as
-        unresponsive, so that its next frame starts anti-entropy.
+        The caller then marks the peer as unresponsive, so that its next frame starts anti-entropy. A backup
+        counts even before a round has chosen this peer, because its origin sends it to every peer.
         """
+        if self._policy.uses_direct_mail:
+            return False  # mail is retained for the peer, which does not forward it
         missed = [
-            rumor for rumor in self._hot.by_key.values() if rumor.is_backup and address not in rumor.known_by
+            rumor
+            for rumor in self._hot.by_key.values()
+            if (rumor.is_backup or address in rumor.pending_peers) and address not in rumor.known_by
         ]
         if len(missed) <= self._tuning.hot_after_exchange_max:
             return False
@@ -339,8 +343,8 @@ class _PeerState:
     last_probe: int = 0
     failure_count: int = 0
     """How many pushes have failed, by a timeout or otherwise, since the last frame from this peer."""
-    has_missed_backups: bool = False
-    """True if backup rumors for this peer were abandoned since its last frame."""
+    has_missed_many: bool = False
+    """True if rumors for this peer were abandoned since its last frame."""
 
     def next_key(self, held_keys: Container[Key], *, is_bulky: bool) -> Key | None:
         """Return the first key of a queue that is not among ``held_keys``."""

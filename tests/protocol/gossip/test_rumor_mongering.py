@@ -613,3 +613,23 @@ def test_random_overwrites_leave_no_rumor_stuck(targets: RumorTargets) -> None:
                 assert deadline_ms < now_ms + 100_000, f"seed {seed}: no end"
                 driver.ack_all(driver.timer(max(deadline_ms, now_ms)), WAS_NEW, now_ms)
         assert driver.monger.hot_count == 0, f"seed {seed}"
+
+
+@pytest.mark.parametrize(
+    ("names", "targets", "is_resent"),
+    [
+        ("xy", RumorTargets.INFORMED, True),
+        ("xyz", RumorTargets.INFORMED, False),
+        ("xyz", RumorTargets.MAIL, True),
+    ],
+)
+def test_many_lost_rumors_are_left_to_anti_entropy(
+    names: str, targets: RumorTargets, is_resent: bool
+) -> None:
+    driver = GossipDriver(A, tuning=with_tuning(hot_after_exchange_max=2, rumor_targets=targets))
+    driver.make_hot(*names)
+    assert len(driver.timer(10)) == 1
+    driver.timer(10 + driver.tuning.rumor_timeout_ms)
+    needs_anti_entropy = driver.monger.handle_peer_activity(A, 1_050)
+    resent = [key for _, push in driver.timer(1_500) for key in keys_of(push)]
+    assert (resent, needs_anti_entropy) == ([*map(kv, names)] if is_resent else [], not is_resent)
