@@ -144,7 +144,7 @@ class Disseminator:
         )
 
     def is_replaying_log(self, now_ms: int) -> bool:
-        """True while a large log backlog is being replayed to or from this node."""
+        """True while a log backlog is being replayed to or from this node."""
         return self._incoming_replays.is_running(now_ms) or self._log.is_replaying(now_ms)
 
     def is_delivering(self, peer: Address, missing_count: int, now_ms: int) -> bool:

@@ -3,8 +3,8 @@
 The *backlog* is the latest version of each key that the peer has missed. One push is sent first. Once that is
 acknowledged, the rest follows with as many pushes in flight as a congestion window allows.
 
-When a node returns, every peer replays its own writes to it. A few duplicates do no harm, but a large backlog
-needs three measures, so that gossip and anti-entropy do not send it again (``ReplayMode``):
+When a node returns, every peer replays its own writes to it. Even small backlogs add up in a cluster with
+many writers, so three measures keep gossip and anti-entropy from sending them again:
 
 * Its pushes carry a *marker*, which tells the receiver not to gossip them.
 * A *wait hint* in the marker announces another push within ``wait_ms``, so that the receiver postpones
@@ -17,7 +17,6 @@ After ``TRIES_MAX`` consecutive attempts without an acknowledgment, the rest is 
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from enum import Enum, auto
 from itertools import chain
 from typing import NamedTuple
 
@@ -34,7 +33,7 @@ from kvgossip.wire.messages import REPLAY_MARKER, DeliveryConfirmation, InlineEn
 LOG_BYTES_MAX = 32 << 20
 """The size limit of the replication log, and of a replay to one peer."""
 SMALL_BACKLOG_BYTES_MAX = 256 << 10
-"""A backlog of more bytes is large, however few entries it has."""
+"""Under a bandwidth limit, a backlog of more bytes is not replayed, however few entries it has."""
 REPLAY_SEQUENCE_BASE = 1 << 63
 """Replay pushes are numbered from here up, which tells their acknowledgments from those of other pushes."""
 WINDOW_BYTES_MAX = 2 << 20
@@ -43,20 +42,6 @@ CONNECT_GRACE_MS = 1_500
 """How long anti-entropy waits for the first acknowledgment. Reconnects happen about once a second."""
 REPLAY_GRACE_MS = 200
 """How long anti-entropy waits after the last push was acknowledged."""
-
-
-class ReplayMode(Enum):
-    PLAIN = auto()
-    """A small backlog, which the receiver treats like any other writes."""
-    EXCLUSIVE = auto()
-    """A large backlog. It is not gossiped, and anti-entropy waits for it."""
-    DOUBTFUL = auto()
-    """A large backlog for a peer that acknowledged nothing after its previous return.
-
-    It is not gossiped, but anti-entropy keeps running. In an asymmetric partition, a peer may seem to return
-    again and again without ever acknowledging a push, which would keep postponing its repair. The first
-    acknowledgment switches the mode to ``EXCLUSIVE``.
-    """
 
 
 class _Push(NamedTuple):
@@ -95,7 +80,12 @@ class LogReplay:
         """The number of entries with which the current replay began."""
         self._small_backlog_max = tuning.hot_after_exchange_max
         """A backlog of more entries is large. Anti-entropy uses this setting for the same decision."""
-        self._mode = ReplayMode.PLAIN
+        self._is_doubtful = False
+        """True until the first acknowledgment from a peer that sent none after its previous return.
+
+        Anti-entropy keeps running meanwhile. In an asymmetric partition, a peer may seem to return again and
+        again without ever acknowledging a push, which would keep postponing its repair.
+        """
         self._tries_left = 0
         self._awaits_first_ack = False
         """True if the latest replay, running or abandoned, has had no acknowledgment yet."""
@@ -127,12 +117,8 @@ class LogReplay:
         if not backlog or self._exceeds_log_limits(backlog) or (is_large and is_limited):
             return  # anti-entropy repairs whatever is missing
 
-        if not is_large:
-            self._mode = ReplayMode.PLAIN
-        elif self._awaits_first_ack:  # the peer ignored the previous replay
-            self._mode = ReplayMode.DOUBTFUL
-        else:
-            self._mode = ReplayMode.EXCLUSIVE
+        self._is_doubtful = self._awaits_first_ack  # the peer ignored the previous replay
+        if not self._is_doubtful:
             self.busy_until_ms = now_ms + CONNECT_GRACE_MS
         self._initial_count = len(backlog)
         self._unsent = deque(backlog)
@@ -154,12 +140,9 @@ class LogReplay:
         delay_ms = now_ms - push.sent_ms
         self._window.handle_response(push.size, delay_ms=delay_ms, in_flight=in_flight, now_ms=now_ms)
         self._allowance.record_delivery(push.bytes_ahead + push.size, delay_ms=delay_ms, now_ms=now_ms)
-        self._awaits_first_ack = False
+        self._awaits_first_ack = self._is_doubtful = False
         self._tries_left = TRIES_MAX
-        if self._mode is ReplayMode.DOUBTFUL:
-            self._mode = ReplayMode.EXCLUSIVE
-        if self._mode is ReplayMode.EXCLUSIVE:
-            self.busy_until_ms = now_ms + REPLAY_GRACE_MS
+        self.busy_until_ms = now_ms + REPLAY_GRACE_MS
         self._timer.restart(now_ms)
         self._send(now_ms)
         return True
@@ -252,7 +235,9 @@ class LogReplay:
         return sum(push.size for push in self._pushes.values())
 
     def _postpone_anti_entropy(self) -> None:
-        if self._mode is ReplayMode.EXCLUSIVE and self._pushes:
+        # A peer that loses the first push may never get one, so retries do not extend the wait.
+        is_retrying = self._awaits_first_ack and self._tries_left < TRIES_MAX
+        if self._pushes and not self._is_doubtful and not is_retrying:
             self.busy_until_ms = max(self.busy_until_ms, self._timer.deadline_ms + REPLAY_GRACE_MS)
 
     def _requeue_unacked(self) -> None:
@@ -264,12 +249,10 @@ class LogReplay:
 
     @property
     def _uses_wait_hints(self) -> bool:
-        return self._supports_wait_hint and self._mode is ReplayMode.EXCLUSIVE
+        return self._supports_wait_hint and not self._is_doubtful
 
-    def _marker(self, size: int, *, is_last: bool) -> DeliveryConfirmation | None:
+    def _marker(self, size: int, *, is_last: bool) -> DeliveryConfirmation:
         """Return a push's marker. The last push has no wait hint, so that anti-entropy can follow it."""
-        if self._mode is ReplayMode.PLAIN:
-            return None
         if self._uses_wait_hints and not is_last:
             return self._marker_with_wait_hint(size)
         return REPLAY_MARKER

@@ -137,24 +137,20 @@ class LogSender:
         self._outbox.send(cursor.peer.address, RumorPush(cursor.sent, entries=(), offers=()))
 
     def rewind(self, cursor: "LogCursor", retry_at_ms: int) -> None:
-        """Retransmit a small backlog. Leave a large one to a replay, which the peer's next frame starts.
+        """Retransmit a small backlog once. Leave any other to a replay, which the peer's next frame starts.
 
         The peer would gossip retransmitted entries, and anti-entropy would not wait for them.
         """
         cursor.rewind(retry_at_ms)
-        if self._has_large_backlog(cursor):
+        if cursor.is_unresponsive or self._has_large_backlog(cursor):
             cursor.timeouts = TIMEOUTS_MAX
             self._keep_probing(cursor, retry_at_ms)
             self.probe(cursor)
         else:
             self.schedule_send(retry_at_ms)
 
-    def is_stalled(self, cursor: "LogCursor", now_ms: int) -> bool:
-        """True if the peer has stopped acknowledging, and will need a large replay if the pushes are lost."""
-        return self._has_large_backlog(cursor) and cursor.is_overdue(now_ms)
-
     def probe_stalled(self, now_ms: int) -> None:
-        stalled = [cursor for cursor in self._cursors if self.is_stalled(cursor, now_ms)]
+        stalled = [cursor for cursor in self._cursors if cursor.is_stalled(now_ms)]
         for cursor in stalled:
             self.probe(cursor)
         self._probes_left -= 1
@@ -302,7 +298,7 @@ class LogCursor:
         is_open = self.window.is_high_latency and len(self.pushes) < HIGH_LATENCY_BATCHES_MAX
         return is_open and self.bytes_in_flight < self.window.size
 
-    def is_overdue(self, now_ms: int) -> bool:
+    def is_stalled(self, now_ms: int) -> bool:
         """True if pushes were lost, or the oldest has waited much longer than acknowledgments usually do."""
         if self.timeouts:
             return True

@@ -159,12 +159,12 @@ class ReplicationLog:
         return self._buffer.has_key_from(room.backlog_start, key)
 
     def is_replaying(self, now_ms: int) -> bool:
-        """Return True while a large backlog is being replayed to some peer, or is likely to be soon."""
+        """Return True while a backlog is being replayed to some peer, or is likely to be soon."""
         if now_ms < self._replays_expected_ms + ORIGIN_GRACE_MS:
             return True
         is_healing = now_ms < self._healed_ms + CONNECT_GRACE_MS
         return any(
-            now_ms < cursor.replay.busy_until_ms or (is_healing and self._sender.is_stalled(cursor, now_ms))
+            now_ms < cursor.replay.busy_until_ms or (is_healing and cursor.is_stalled(now_ms))
             for cursor in self._cursors.values()
         )
 
@@ -266,7 +266,7 @@ class ReplicationLog:
         cursor = self._cursors.get(sender)
         if cursor is None:
             return False
-        if now_ms >= self._healed_ms + HEAL_INTERVAL_MS and self._sender.is_stalled(cursor, now_ms):
+        if now_ms >= self._healed_ms + HEAL_INTERVAL_MS and cursor.is_stalled(now_ms):
             # Start all replays together. Otherwise anti-entropy over the first link to recover would carry
             # the writes of third nodes, which those nodes then replay as well.
             self._healed_ms = now_ms

@@ -1,4 +1,4 @@
-"""After a partition that is too short for the members to be declared down, each entry crosses once."""
+"""After a partition, even one too short for the members to be declared down, each entry crosses once."""
 
 import pytest
 
@@ -19,6 +19,11 @@ def write_while_partitioned(harness, writers, duration_ms):
     return keys, heal
 
 
+def count_duplicates(harness):
+    statuses = [node.running.status() for node in harness.nodes]
+    return sum(received.duplicates for status in statuses for received in status.received.values())
+
+
 def have_all(harness, keys):
     return lambda: all(harness.has_key(node, key) for node in harness.nodes for key in keys)
 
@@ -35,6 +40,22 @@ def test_a_heal_sends_little_more_than_the_missing_entries(writers, duration_ms)
     harness.run(2_500)
     # Two nodes lack each write, which takes 135 bytes in a push.
     assert harness.network.byte_count - bytes_before < 1.3 * 2 * WRITE_COUNT * 135
+
+
+@pytest.mark.parametrize("duration_ms", [2_000, 20_000])
+def test_small_backlogs_of_many_writers_are_sent_once(duration_ms):
+    harness = Harness(6, seed=1)
+    heal = harness.partition(harness.nodes[:3], harness.nodes[3:])
+    keys = []
+    for number in range(60):
+        keys.append(harness.write(harness.nodes[number % 6], f"k{number}"))
+        harness.run(duration_ms // 60)
+    heal()
+    duplicates_before = count_duplicates(harness)
+    assert harness.wait(have_all(harness, keys), 2_000) is not None
+    harness.run(2_500)
+    missing_count = 3 * len(keys)
+    assert count_duplicates(harness) - duplicates_before < 0.5 * missing_count
 
 
 @pytest.mark.parametrize("duration_ms", [500, 1_500, 3_000])

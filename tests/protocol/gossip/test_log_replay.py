@@ -52,17 +52,18 @@ class ReplayDriver:
         return [push for _, push in self.outbox.take() if isinstance(push, RumorPush)]
 
 
-def test_small_backlog_is_sent_as_a_rumor_with_the_latest_version_of_each_key() -> None:
+def test_backlog_has_the_latest_version_of_each_key() -> None:
     driver = ReplayDriver()
     sent = driver.begin(entries("xyx") + entries("x", b"2"))
-    assert sent == [RumorPush(REPLAY_SEQUENCE_BASE, entries("x", b"2") + entries("y"), ())]
+    assert sent == [RumorPush(REPLAY_SEQUENCE_BASE, entries("x", b"2") + entries("y"), (), (), REPLAY_MARKER)]
     assert (driver.ack(sent[0], 5), driver.ack(sent[0], 6)) == (True, False)
-    assert (len(driver.replay), driver.replay.deadline_ms, driver.replay.busy_until_ms) == (0, None, 0)
+    assert (len(driver.replay), driver.replay.deadline_ms) == (0, None)
 
 
-def test_large_backlog_is_not_gossiped_and_postpones_anti_entropy() -> None:
+@pytest.mark.parametrize("names", ["x", "wxyz"])
+def test_backlog_of_any_size_is_not_gossiped_and_postpones_anti_entropy(names: str) -> None:
     driver = ReplayDriver()
-    (push,) = driver.begin(entries("wxyz"), 10)
+    (push,) = driver.begin(entries(names), 10)
     assert (push.confirmation, driver.replay.busy_until_ms) == (REPLAY_MARKER, 10 + CONNECT_GRACE_MS)
     driver.ack(push, 15)
     assert driver.replay.busy_until_ms == 15 + REPLAY_GRACE_MS

@@ -155,7 +155,8 @@ def test_peer_is_skipped_after_two_timeouts_until_it_sends_a_frame() -> None:
     driver = LogDriver(A, B)
     driver.ack(driver.send("x")[:1], 3)
     assert summarize(driver.timer(1_002)) == ["b:x"]
-    assert (driver.timer(2_002), driver.log.next_deadline_ms()) == ([], None)
+    [(to, probe)] = driver.timer(2_002)
+    assert (to, probe.entries, driver.log.next_deadline_ms()) == (B.address, (), None)
     sent = driver.send("y", 3_000)
     assert (summarize(sent), sent[0][1].confirmation) == (
         ["a:y"],
@@ -163,7 +164,7 @@ def test_peer_is_skipped_after_two_timeouts_until_it_sends_a_frame() -> None:
     )
     assert not driver.log.handle_peer_activity(A.address, 3_010)
     assert driver.log.handle_peer_activity(B.address, 3_010)
-    assert summarize(driver.take()) == ["b:xy"]
+    assert summarize(driver.take()) == ["b:", "b:xy"]  # the first is a probe
 
 
 def test_failed_send_is_retried_a_round_later() -> None:
