@@ -14,11 +14,14 @@ from kvgossip.cli.flags.tuning import REPORTED_TUNING
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.hlc import LOGICAL_BITS, Stamp
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.crdt.entry import live_values
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Address, Key, Kind, StartNumber, format_id, make_key
+from kvgossip.model.digest import entry_digest, key_hash
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.ids import Address, Key, Kind, ReplicaId, StartNumber, format_id, make_key
 from kvgossip.node.interface.effects import Commit, Done, Now, Send
 from kvgossip.node.interface.results import Rejected, Result, Ticket, WriteOutcomes, Written
 from kvgossip.node.replica import NodeProfile, Replica
@@ -27,10 +30,12 @@ from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.node import EPOCH_MS
 from kvgossip.sim.world.scheduler import MS
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 
 SECRET = ClusterSecret.derive("bench", b"the secret of a simulated cluster")
+LOADER = ReplicaId(1)
+"""The writer of the loaded keys."""
 
 
 class SimulatedNode:
@@ -40,6 +45,9 @@ class SimulatedNode:
         self.url = profile.name
         self.address = profile.peer
         self.frame_bytes_sent = 0
+        self.cluster: Sequence[SimulatedNode] = (self,)
+        self.is_committing = False
+        self._loaded_count = 0
         self._tuning = {name: getattr(profile.tuning, name) for name in REPORTED_TUNING}
         self._loop = loop
         self._scheduler = loop.scheduler
@@ -49,7 +57,7 @@ class SimulatedNode:
         """The keys that have become visible under each watched prefix."""
         self._timer_us: int | None = None
         self._deadline_ms: int | None = None
-        store = MemoryStore(SECRET.digest_seed)
+        store = self.store = MemoryStore(SECRET.digest_seed)
         self._disk = SimDisk(store, self._scheduler, Random(rng.random()), FaultCounts(), lambda _: None)
         self.replica = Replica(
             profile,
@@ -105,7 +113,22 @@ class SimulatedNode:
         await self._write([(TypedKey(Kind.KV, key), body)])
 
     async def put_all(self, values: Sequence[tuple[TypedKey, bytes]]) -> None:
-        await self._write(values)
+        """Store new keys on every disk at once. Gossiping them would cost more than the rest of a run."""
+        while any(node.is_committing for node in self.cluster):
+            await asyncio.sleep(0.001)
+        seed, stamp, changes = SECRET.digest_seed, Stamp((EPOCH_MS - 1) << LOGICAL_BITS), []
+        for name, body in values:
+            self._loaded_count += 1
+            key = _key_of(name)
+            data = encode_entry(LwwRegister(Dot(LOADER, self._loaded_count), stamp, Value(body)))
+            changes.append(
+                RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, old_digest=None)
+            )
+        for node in self.cluster:
+            batch = Batch(list(changes))
+            node.store.prepare(batch)
+            node.store.write(batch)
+            node.store.publish(batch)
 
     async def watch(self, prefix: str) -> AsyncGenerator[dict[str, Any], None]:
         """Yield a ``put`` event for each change under a prefix that has no keys yet."""
@@ -150,6 +173,7 @@ class SimulatedNode:
 
     def _handle_committed(self, batch: Batch, error: StoreError | None) -> None:
         assert error is None
+        self.is_committing = False
         self.replica.handle_committed(batch, self._now())
         self._perform_effects()
         for prefix, keys in self._watches.items():
@@ -170,6 +194,7 @@ class SimulatedNode:
             if isinstance(effect, Send):
                 self._network.send(self.address, effect)
             elif isinstance(effect, Commit):
+                self.is_committing = True
                 self._disk.commit(effect.batch, partial(self._handle_committed, effect.batch))
             elif isinstance(effect, Done) and not (response := self._responses.pop(effect.ticket)).done():
                 response.set_result(effect.result)

@@ -61,6 +61,8 @@ class SimulatedTarget:
             zone = ZONES[index not in side] if self.zone_count > 1 else ""
             profile = NodeProfile(f"n{index + 1}", address, f"node{index}:7700", seeds, self.tuning, zone)
             nodes.append(SimulatedNode(profile, loop, network, rng))
+        for node in nodes:
+            node.cluster = nodes
         network.attach(nodes, side)
         await _form_cluster(nodes, network)
         yield Cluster(nodes, side, network, PREFIX, link, heal_poll_s=HEAL_POLL_S)
