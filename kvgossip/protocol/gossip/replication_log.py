@@ -96,8 +96,8 @@ class ReplicationLog:
         self._sender = LogSender(tuning, outbox, self._buffer, self._pacer)
         self.peers_to_sync: list[Address] = []
         """Live peers that have skipped entries and need anti-entropy. Drained by ``take_peers_to_sync``."""
-        self.added_count = self.useful_count = 0
-        """Statistics: the entries appended, and the deliveries that were new to the receiving peer."""
+        self.useful_count = 0
+        """The number of deliveries that were new to the receiving peer."""
         self._replayed_to_former_peers = 0
         self._healed_ms = -HEAL_INTERVAL_MS
         """When a frame from a stalled peer last suggested that a partition has healed."""
@@ -210,7 +210,6 @@ class ReplicationLog:
     ) -> None:
         start = self._buffer.end
         self._buffer.append(entries, superseded)
-        self.added_count += len(entries)
         self._pacer.record_writes(len(entries), size=self._buffer.bytes_from(start), now_ms=now_ms)
         self._sender.schedule_round(now_ms)
         if self._buffer.is_oversized:
