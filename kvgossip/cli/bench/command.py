@@ -92,7 +92,8 @@ def add_command(commands: Commands) -> None:
         dest="plot_file",
         metavar="FILE",
         type=Path,
-        help="also save a plot as a .png, .svg or .pdf file; needs kvgossip[plots]",
+        help="also save a plot as a .png, .svg or .pdf file, and the JSON of a sweep beside it; needs"
+        " kvgossip[plots]",
     )
     _add_replication_options(parser)
     _add_link_options(parser)
