@@ -52,6 +52,7 @@ MUTANTS: tuple[Mutant, ...] = (
         'return xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         'return 0 if data[1] == 1 else xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         "NodeClockIsHonest",
+        first_seed=16,
     ),
     # -- durability, merging, clocks and identity
     # A read returns a staged write that is not durable yet.
