@@ -6,7 +6,7 @@ change, which alters who must answer.
 """
 
 from kvgossip.model.ids import Address, format_id
-from kvgossip.model.member import Member
+from kvgossip.model.member import Member, MemberState
 from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.lifecycle.bootstrap import Bootstrap
 from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
@@ -110,6 +110,10 @@ class PeerEventHandler:
             # This node corrects its wall clock by the majority of its live peers, which have just changed.
             self._peers.vote_on_clock(now)
         self._bootstrap.handle_members(now.monotonic_ms)
+        absent_count = sum(
+            peer.claim.state is not MemberState.ALIVE for peer in self._table.expected_members()
+        )
+        self._exchanges.handle_absent_count(absent_count, len(self._table.peers), now.monotonic_ms)
         for change in changes:  # ``member.peer`` is the member's address
             if change.kind == "alive":
                 self._exchanges.handle_peer_alive(change.member.peer, now.monotonic_ms)

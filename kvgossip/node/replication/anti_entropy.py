@@ -141,6 +141,14 @@ class ExchangeManager:
             now_ms
         )
 
+    def handle_absent_count(self, absent_count: int, peer_count: int, now_ms: int) -> None:
+        """Record how many peers are suspect or down.
+
+        If they are many, nearly every node is among those that sync with one of them when they return.
+        """
+        is_large = absent_count > max(JOIN_EXCHANGES_MAX, peer_count // 4)
+        self.merges.handle_partition(is_large=is_large, now_ms=now_ms)
+
     def handle_peer_alive(self, peer: Address, now_ms: int) -> None:
         """Schedule an exchange with a peer that has become live. The lower address initiates.
 

@@ -7,6 +7,8 @@ When all differences are repaired, the exchange delivers the peer's node clock, 
 ``admission`` refuses a merge, the exchange ends, and a later one repairs the rest.
 """
 
+from math import inf
+
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address
@@ -22,6 +24,9 @@ from kvgossip.protocol.cross_zone.router import ZoneRouter
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages
 from kvgossip.wire.messages import InlineEntry, Offer
+
+HEAL_MS = 2_000
+"""How long after a large partition repaired entries are still not gossiped."""
 
 
 class ExchangeMerges:
@@ -47,6 +52,11 @@ class ExchangeMerges:
         self._admission = admission
         self._outbox = outbox
         self._gossiped_entries_max = gossiped_entries_max
+        self._no_gossip_until_ms = -inf
+
+    def handle_partition(self, *, is_large: bool, now_ms: int) -> None:
+        """Record whether this node is cut off from so many members that every node will sync at the heal."""
+        self._no_gossip_until_ms = inf if is_large else min(self._no_gossip_until_ms, now_ms + HEAL_MS)
 
     # -- as initiator
 
@@ -164,8 +174,9 @@ class ExchangeMerges:
 
         A few entries are probably rumors that died out early. Many entries suggest that this node was away,
         and that its peers have them already. The router may schedule further exchanges to spread those.
+        After a large partition, even a few are not gossiped, because each peer fetches them itself.
         """
-        is_bulk = repaired_count > self._gossiped_entries_max
+        is_bulk = repaired_count > self._gossiped_entries_max or now_ms < self._no_gossip_until_ms
         if job.updates:
             self._zone_router.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
         return not is_bulk

@@ -2,6 +2,8 @@
 
 import pytest
 
+from kvgossip.config import Tuning
+from kvgossip.node.replication import anti_entropy
 from kvgossip.sim.experiments.harness import Harness
 
 pytestmark = pytest.mark.long
@@ -56,6 +58,20 @@ def test_small_backlogs_of_many_writers_are_sent_once(duration_ms):
     harness.run(2_500)
     missing_count = 3 * len(keys)
     assert count_duplicates(harness) - duplicates_before < 0.5 * missing_count
+
+
+def test_a_few_repaired_entries_are_not_gossiped_after_a_large_partition(monkeypatch):
+    """Scaled down from 64 nodes: the cluster is too large for the log, and every node syncs at the heal."""
+    monkeypatch.setattr(anti_entropy, "JOIN_EXCHANGES_MAX", 5)
+    harness = Harness(12, seed=1, tuning=Tuning(own_fanout=5))
+    heal = harness.partition(harness.nodes[:6], harness.nodes[6:])
+    keys = [harness.write(node, f"k{node.name}") for node in harness.nodes]
+    harness.run(15_000)
+    heal()
+    duplicates_before = count_duplicates(harness)
+    assert harness.wait(have_all(harness, keys), 2_000) is not None
+    harness.run(2_500)
+    assert count_duplicates(harness) - duplicates_before < 6 * len(keys)
 
 
 @pytest.mark.parametrize("duration_ms", [500, 1_500, 3_000])
