@@ -46,7 +46,8 @@ class NodeStatus:
     root: str
     clock: NodeClock
     counters: Mapping[str, int]
-    hot_rumor_count: int
+    queued_count: int
+    """The updates that the node is still sending, by rumors or by the replication log."""
     received: Mapping[str, Mapping[str, int]] | None
     """The totals of each mechanism. This and ``tuning`` are None for release 0.5.0 and earlier."""
     tuning: Mapping[str, object] | None
@@ -99,7 +100,7 @@ class NodeClient(SingleNodeClient):
             root,
             NodeClock(ranges),
             status["counters"],
-            status["hot_rumors"],
+            status["hot_rumors"] + status.get("log_queue", 0),
             status.get("received"),
             status.get("tuning"),
         )

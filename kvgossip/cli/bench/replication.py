@@ -77,7 +77,7 @@ async def measure_replication(
     after = await statuses_of(nodes)
     with suppress(TimeoutError):
         async with asyncio.timeout(COOLING_S_MAX):
-            while any(status.hot_rumor_count for status in after):
+            while any(status.queued_count for status in after):
                 await asyncio.sleep(COOLING_POLL_S)
                 after = await statuses_of(nodes)
     latencies_ms = [max(0.0, max(visible_at_s[key]) - acknowledged_at_s[key]) * 1_000 for key in keys]

@@ -80,7 +80,7 @@ class SimulatedNode:
             status.root,
             status.clock,
             {**status.counters, "frame_bytes_sent": self.frame_bytes_sent},
-            status.hot_rumor_count,
+            status.hot_rumor_count + status.log_queue_count,
             {mechanism: received._asdict() for mechanism, received in status.received.items()},
             self._tuning,
         )
