@@ -3,20 +3,24 @@
 import asyncio
 import json
 import multiprocessing
+from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from kvgossip.cli.bench.clock import SimulatedLoop, now_s
 from kvgossip.cli.bench.link import LinkShape
-from kvgossip.cli.bench.measurements import ExperimentPlan
+from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.result import Figures, figures_of
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
-from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
+from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate, simulate_all
+from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from tests.cli.bench.results import outcome
 
 PLAN = ExperimentPlan(100, 100, 0.2)
 
@@ -55,8 +59,30 @@ def test_simulated_run_verifies_every_key(monkeypatch: pytest.MonkeyPatch) -> No
         return [frozenset({0}), *found[1:]] if node.url == "n2" else found
 
     monkeypatch.setattr(SimulatedNode, "read_all", lose_first_key)
-    outcome = simulate(SimulatedTarget(2, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
-    assert (outcome.verification.key_count, outcome.verification.wrong_count) == (11, 1)
+    run = simulate(SimulatedTarget(2, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
+    assert (run.verification.key_count, run.verification.wrong_count) == (11, 1)
+
+
+def test_interrupted_sweep_keeps_runs_that_overtook_a_longer_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    unfinished: Future[RunMeasurements] = Future()
+    finished: Future[RunMeasurements] = Future()
+    finished.set_result(outcome())
+    pool = SimpleNamespace(
+        submit=lambda _, target, *__: unfinished if target.node_count == 3 else finished,
+        shutdown=unfinished.cancel,
+    )
+    monkeypatch.setattr("kvgossip.cli.bench.simulated.target.ProcessPoolExecutor", lambda *_, **__: pool)
+    scenarios = [(SimulatedTarget(count, None, 1, Tuning()), PLAN, {}) for count in (2, 3)]
+    outcomes: list[list[RunMeasurements]] = [[], []]
+
+    async def interrupt() -> None:
+        task = asyncio.create_task(simulate_all(scenarios, 1, outcomes, Progress()))
+        asyncio.get_running_loop().call_soon(task.cancel)
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    asyncio.run(interrupt())
+    assert outcomes == [[finished.result()], []]
 
 
 @pytest.mark.long

@@ -6,7 +6,7 @@ import multiprocessing
 import os
 import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
-from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from concurrent.futures import BrokenExecutor, Future, ProcessPoolExecutor
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from random import Random
@@ -94,7 +94,7 @@ async def simulate_all(
     """Add each run to the ``outcomes`` of its scenario, in the order of the seeds, until one is incorrect.
 
     A scenario is a target, a plan and the varied values. ``job_count`` defaults to the number of cores.
-    Raises ``CommandError``.
+    Raises ``CommandError``. After an error or a cancellation, ``outcomes`` has every run that had finished.
     """
     seeds = range(1, run_count + 1)
     runs = [(*each, seed, done) for each, done in zip(scenarios, outcomes, strict=True) for seed in seeds]
@@ -103,10 +103,11 @@ async def simulate_all(
     progress.begin(f"Simulating {pluralize(len(runs), 'run')} on {pluralize(job_count, 'core')}")
     children = set(multiprocessing.active_children())
     pool = ProcessPoolExecutor(job_count, initializer=_prepare_worker)
+    uncollected: dict[Future[RunMeasurements], list[RunMeasurements]] = {}
     try:
-        futures = [pool.submit(_run, target, plan, seed) for target, plan, _, seed, _ in runs]
+        uncollected = {pool.submit(_run, target, plan, seed): done for target, plan, _, seed, done in runs}
         for number, (future, (target, _, varied, seed, done)) in enumerate(
-            zip(futures, runs, strict=True), start=1
+            zip(list(uncollected), runs, strict=True), start=1
         ):
             values = varied or {"nodes": str(target.node_count)}
             name = ", ".join([*(f"{name}={value}" for name, value in values.items()), f"seed {seed}"])
@@ -115,11 +116,16 @@ async def simulate_all(
                 done.append(await asyncio.to_thread(future.result))
             except CommandError as error:
                 raise CommandError(f"in the simulation of {name}: {error}", error.code) from None
+            del uncollected[future]
             if not done[-1].is_correct:
+                uncollected.clear()  # the report of a wrong result does not depend on the workers' speed
                 return
     except BrokenExecutor:
         raise CommandError("a simulation was killed, probably for lack of memory; use fewer --keys") from None
     finally:
+        for future, done in uncollected.items():
+            if future.done() and future.exception() is None:
+                done.append(future.result())
         for worker in set(multiprocessing.active_children()) - children:
             worker.kill()
         pool.shutdown()
