@@ -15,6 +15,7 @@ from kvgossip.cli.bench.plot_scales import label_values
 from kvgossip.cli.bench.report import (
     MECHANISM_TITLES,
     describe_setup,
+    format_seconds,
     format_size,
     link_note,
     saturation_warning,
@@ -78,7 +79,7 @@ def save_plot(results: Sequence[BenchmarkResult], path: Path, warning: str = "")
     elif not first.varied:
         times = first.values("converged_s")
         setup = setup.replace("median and range of", "the median of")
-        setup += f", which took {min(times):.2f} to {max(times):.2f} s"
+        setup += f", which took {format_seconds(min(times))} to {format_seconds(max(times))}"
     with saved_figure(path, setup, inches, heading=heading, notes=notes, warnings=warnings) as figure:
         if first.varied:
             draw_sweep(figure, _points_of(results))
@@ -182,12 +183,12 @@ def _draw_heal(figure: "Figure", result: BenchmarkResult) -> None:
         axes.legend(loc="upper left", bbox_to_anchor=(0, -0.2), ncols=2, fontsize="small", frameon=False)
         strip = []
         for (start_s, end_s), (_, label, color) in zip(spans, PHASES, strict=True):
-            label += f": {end_s - start_s:.2f} s"
+            label += f": {format_seconds(end_s - start_s)}"
             strip.append(axes.axvspan(start_s, end_s, 0.96, 1, facecolor=color, label=label))
             axes.axvline(end_s, color="black", linestyle=":", linewidth=0.8)
         axes.set_xlim(0, run.converged_s * 1.02 or 1)
         axes.locator_params(axis="x", nbins=6)
         axes.locator_params(axis="y", integer=True)
         axes.set_title(title, fontsize="medium", fontweight="bold", loc="left")
-    title = f"Time to heal: {run.converged_s:.2f} s"
+    title = f"Time to heal: {format_seconds(run.converged_s)}"
     figure.legend(handles=strip, title=title, loc="upper center", ncols=3, frameon=False)

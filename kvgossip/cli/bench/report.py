@@ -64,10 +64,10 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
     link = [("ON THE LINK", "link_bytes", format_size)] if results[0].shape else []
     tables: dict[str, list[_Column]] = {
         "Time to heal": [
-            ("CONVERGE", "converged_s", _seconds),
-            ("RECONNECT", "reconnect_s", _seconds),
-            ("SEARCH", "search_s", _seconds),
-            ("TRANSFER", "transfer_s", _seconds),
+            ("CONVERGE", "converged_s", format_seconds),
+            ("RECONNECT", "reconnect_s", format_seconds),
+            ("SEARCH", "search_s", format_seconds),
+            ("TRANSFER", "transfer_s", format_seconds),
         ],
         "Traffic of the heal, before compression (a full copy for each node is computed)": [
             ("SENT", "uncompressed_bytes", format_size),
@@ -145,12 +145,19 @@ def format_size(size: float) -> str:
     return format_scaled(size, "B")
 
 
+def format_seconds(seconds: float) -> str:
+    """Show milliseconds below 0.1 s, where a phase may last only one polling interval."""
+    return f"{seconds:.3f} s" if seconds < 0.1 else f"{seconds:.2f} s"
+
+
 def _differing_setup_lines(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     """List what differs between the scenarios, unless the varied values already say all of it."""
     shared, names = shared_parameters(results), results[0].varied
     own = [[part for part in each.fixed_parameters().values() if part not in shared] for each in results]
     if any(own):
-        rows = [[*each.varied.values(), ", ".join(parts)] for each, parts in zip(results, own, strict=True)]
+        rows = [
+            [*each.varied.values(), ", ".join(parts) or "-"] for each, parts in zip(results, own, strict=True)
+        ]
         yield from ("", *table_lines([*map(str.upper, names), "SETUP"], rows, TABLE_WIDTH_MAX))
 
 
@@ -221,11 +228,11 @@ def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
         needed = ("Data that differed", "differing_bytes")
         sent = ("Sent over the link, on the wire", "link_bytes")
     rows: tuple[_Column, ...] = (
-        ("Time to converge", "converged_s", _seconds),
-        ("  to reconnect", "reconnect_s", _seconds),
-        ("  to find the differences", "search_s", _seconds),
-        ("  to transfer", "transfer_s", _seconds),
-        ("Time until all members are alive", "members_alive_s", _seconds),
+        ("Time to converge", "converged_s", format_seconds),
+        ("  to reconnect", "reconnect_s", format_seconds),
+        ("  to find the differences", "search_s", format_seconds),
+        ("  to transfer", "transfer_s", format_seconds),
+        ("Time until all members are alive", "members_alive_s", format_seconds),
         (*needed, format_size),
         (*sent, format_size),
         ("Entries missing, summed over all nodes", "missing_entries", _count),
@@ -313,10 +320,6 @@ def _verdict(results: Sequence[BenchmarkResult]) -> str:
     return f"OK: every key is correct on all {nodes}, and {request_summary}.{history}"
 
 
-def _seconds(seconds: float) -> str:
-    return f"{seconds:.2f} s"
-
-
 def _milliseconds(ms: float) -> str:
     return f"{ms:.1f} ms"
 
@@ -355,7 +358,7 @@ def chart_lines(points: Sequence[tuple[float, float]], width: int, *, is_ascii: 
     sampled = {min(columns - 1, ceil(at_s / end_s * columns - 0.5)) for at_s in times}
     marks = "".join(mark if column in sampled else line for column in range(columns))
     lines.append(f"{'0%':>{_MARGIN - 1}} {corner}{marks}")
-    first, middle, last = "0", f"{end_s / 2:.2f}", f"{end_s:.2f} s"
+    first, middle, last = "0", format_seconds(end_s / 2).removesuffix(" s"), format_seconds(end_s)
     left = first.ljust((columns - len(middle)) // 2) + middle
     lines.append(" " * (_MARGIN + 1) + left + last.rjust(columns - len(left)))
     lines.append(" " * (_MARGIN + 1) + f"{mark} {len(points)} samples")

@@ -6,6 +6,7 @@ apart. With two, they tell the values of the second parameter apart, so each met
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import pairwise
 from math import ceil
 from statistics import median
 from typing import TYPE_CHECKING, NamedTuple
@@ -193,7 +194,8 @@ def _draw_bars(axes: "Axes", series: Sequence[_Series], categories: Sequence[str
         color = "dimgray" if each.color == "black" else each.color  # the whiskers are black
         axes.bar(xs, list(map(median, runs)), width * 0.92, label=each.label, color=color)
         _draw_ranges(axes, xs, runs, "black")
-    is_crowded = len(categories) * (max(map(len, categories)) + 1) > CHARACTERS_PER_AXIS
+    spacing = CHARACTERS_PER_AXIS / len(categories)
+    is_crowded = any((len(left) + len(right)) / 2 + 1 > spacing for left, right in pairwise(categories))
     axes.set_xticks(range(len(categories)), categories, rotation=45 if is_crowded else 0)
     axes.set_xlim(-0.5, len(categories) - 0.5)
 

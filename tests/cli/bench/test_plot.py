@@ -85,6 +85,22 @@ def test_categories_get_bars_with_ranges(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.parametrize(
+    ("texts", "rotation"), [("log,rumors,anti-entropy", 0), ("log,rumors-and-log,anti-entropy", 45)]
+)
+def test_categories_are_rotated_only_if_neighbors_would_collide(texts, rotation, monkeypatch):
+    labels = panels(sweep({"mechanism": texts}), monkeypatch)["Time to heal"].get_xticklabels()
+    assert {label.get_rotation() for label in labels} == {rotation}
+
+
+def test_the_phases_of_a_short_heal_are_not_rounded_to_zero(monkeypatch: pytest.MonkeyPatch) -> None:
+    run = outcome()
+    run.converged_s, run.samples = 0.006, [each._replace(at_s=each.at_s / 100) for each in run.samples]
+    (legend,) = drawn([replace(sweep({})[0], outcomes=[run] * 3)], monkeypatch).legends
+    texts = [each.get_text() for each in (legend.get_title(), *legend.get_texts())]
+    assert texts == ["Time to heal: 0.006 s", "reconnect: 0.002 s", "search: 0.001 s", "transfer: 0.003 s"]
+
+
+@pytest.mark.parametrize(
     ("name", "is_shown"), [("write-rate", False), ("differences", False), ("nodes", True)]
 )
 def test_ordinary_writes_are_shown_only_if_the_parameter_affects_them(name, is_shown, monkeypatch):

@@ -18,6 +18,7 @@ from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.bench.nodes import RunningCluster
+from tests.cli.bench.results import outcome
 
 QUIET, BUSY = HostLoad(2, 1.0, 0.1), HostLoad(2, 20.0, 0.8)
 
@@ -115,11 +116,11 @@ def sweep(scale: int, **varied: str) -> list[str]:
     for mechanism in ("rumors", "anti-entropy"):
         tuning = {"mechanism": mechanism, "fanout": 3, "own_fanout": 3, "exchange_interval_ms": 1_000}
         workload = Workload("bench/", 1, Random(0), json_record)
-        outcome = RunMeasurements(
+        run = RunMeasurements(
             workload, ([0], [1]), ["n1", "n2"], [None] * 2, [tuning] * 2, samples=[HealSample(0, received)]
         )
         values = {"mechanism": mechanism, **varied}
-        results.append(BenchmarkResult(ExperimentPlan(1, 1, 1.0), None, True, [outcome] * 3, runs, values))
+        results.append(BenchmarkResult(ExperimentPlan(1, 1, 1.0), None, True, [run] * 3, runs, values))
     lines = list(sweep_lines(results, None))
     assert max(map(len, lines)) <= 100
     return [" ".join(line.split()) for line in lines]
@@ -130,7 +131,15 @@ def test_a_sweep_says_what_each_mechanism_delivered_and_with_which_tuning() -> N
     assert "MECHANISM HEALED BY NEW DUPLICATES BYTES" in lines
     assert "rumors anti-entropy 20 (10-30) 4 (2-6) 600 B (300-900)" in lines
     assert "rumors fan-out 3" in lines
+    assert "anti-entropy -" in lines
     assert "1 zone" in lines[0]
+
+
+def test_the_phases_of_a_short_heal_add_up_as_printed() -> None:
+    phases = {"converged_s": 0.02, "reconnect_s": 0.005, "search_s": 0.005, "transfer_s": 0.01}
+    plan, runs = ExperimentPlan(1, 1, 1.0), [{"partition_s": 1.0} | phases]
+    lines = sweep_lines([BenchmarkResult(plan, None, True, [outcome()], runs, {"nodes": "2"})], None)
+    assert "2 0.020 s 0.005 s 0.005 s 0.010 s" in [" ".join(line.split()) for line in lines]
 
 
 def test_a_table_that_would_be_too_wide_omits_its_ranges() -> None:
