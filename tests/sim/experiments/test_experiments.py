@@ -217,7 +217,7 @@ def test_failure_detection_experiment_detects_a_crash() -> None:
     assert 0 < metrics["first suspicion, s"] < metrics["down everywhere, s"] < 10
 
 
-@pytest.mark.parametrize("name", ["spread", "partition", "loss", "detect"])
+@pytest.mark.parametrize("name", ["spread", "loss", "detect"])
 def test_experiment_without_sizes_uses_the_documented_defaults(
     name: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +226,16 @@ def test_experiment_without_sizes_uses_the_documented_defaults(
 
     monkeypatch.setattr("kvgossip.sim.experiments.sweep.sweep", fake_sweep)
     assert main(["sim", name]) == 0
-    assert {"spread": "| 100,000 |", "partition": "| 24 |", "loss": "| 24 |", "detect": "| 300 |"}[name] in (
-        capsys.readouterr().out
-    )
+    assert {"spread": "| 100,000 |", "loss": "| 24 |", "detect": "| 300 |"}[name] in capsys.readouterr().out
+
+
+def test_partition_without_sizes_uses_the_documented_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[str] = []
+
+    def record_sizes(scenarios, **_):
+        sizes.extend(scenario.varied["nodes"] for scenario in scenarios)
+        return []
+
+    monkeypatch.setattr("kvgossip.cli.simulator.partition.run_partition", record_sizes)
+    assert main(["sim", "partition"]) == 0
+    assert sizes[-1] == "24"
