@@ -40,7 +40,10 @@ def test_nodes_partitioned_during_bootstrap_reject_the_clusters_sessions() -> No
 
 
 def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
-    """A session is valid in only one cluster, because GC horizons of two clusters are incomparable."""
+    """A session is valid in only one cluster, because GC horizons of two clusters are incomparable.
+
+    The two wiped nodes also took each other's writes for a complete copy, although their seed was silent.
+    """
     assert run_case(Case(634, windows=(10, 21, 23, 24))).violation is None
 
 

@@ -9,7 +9,8 @@ Suppose that B and C are copying keys 1 to 9 from A. When A loses its disk, B ha
 they would tell clients that key 7 does not exist. So a node keeps waiting for any of four reasons:
 
 1. Its introducer may still supply the data.
-2. It has restarted during the copy, and may have forgotten who its introducer was.
+2. It has restarted during the copy, and may have forgotten who its introducer was. Or it has no introducer,
+   because rows arrived by gossip, and a silent seed may have data. That ends after ``SOURCE_TIMEOUT_MS``.
 3. A node has announced data in its Hello, and gossip has not yet said whether its copy is complete.
 4. A member, even an unreachable one, is not known to be empty, bootstrapping or gone for good.
 
@@ -195,6 +196,8 @@ class CopyProgress:
             return True
         if self._is_resumed and self._may_have_unrecorded_introducer():
             return True
+        if introducer is None and not self.has_timed_out and self._has_silent_seed():
+            return True
         if self._peers.has_non_member_with_data():
             return True
         live_addresses = self._peers.live_addresses()
@@ -223,12 +226,16 @@ class CopyProgress:
         Releases up to 0.4.0 did not store the introducer, so it could have been any seed or member. This
         check dates from then. It makes no exception for a stored introducer, which errs toward waiting.
         """
-        known = {self._table.local_member.peer, *self._peers.hellos, *self._peers.member_addresses()}
-        if self._discovery.seeds_other_than(known):
-            return True  # it may have been a seed that has not responded and is not a member
+        if self._has_silent_seed():
+            return True  # it may have been that seed
         # It may have been a member that is still copying. Allow 30 seconds for such a member to finish.
         # Without a limit, nodes that restarted together would wait for each other forever.
         return not self.has_timed_out
+
+    def _has_silent_seed(self) -> bool:
+        """Return True if some seed has not responded, and is not a member."""
+        known = {self._table.local_member.peer, *self._peers.hellos, *self._peers.member_addresses()}
+        return bool(self._discovery.seeds_other_than(known))
 
     def _may_have_all_data(self, peer: TrackedMember, live_addresses: set[Address]) -> bool:
         if peer.is_forgotten or not reports_complete(peer):
