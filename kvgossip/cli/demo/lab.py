@@ -23,7 +23,7 @@ def run_lab() -> ExitCode:
         with LocalCluster(NODE_COUNT, flags=("--allow-faults",), tuning=TUNING) as cluster:
             print(f"Starting {NODE_COUNT} nodes. This can take half a minute.", flush=True)
             cluster.start()
-            cluster.wait_ready(timeout_s=180.0)
+            cluster.wait_ready(timeout_s=60.0)
             page = f"{cluster.nodes[0].url}/ui/lab"
             print(f"The lab is at {page}\nPress Ctrl-C to stop the nodes.", flush=True)
             if _has_desktop():
