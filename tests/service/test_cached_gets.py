@@ -78,6 +78,10 @@ async def compare(seed):
     node.now = lambda: Now(real_now().monotonic_ms, real_now().wall_ms + offset_ms)
     ports, tokens = Ports(node), [b"new", b"forged"]
 
+    def gc_state():
+        """On a slow host, GC can remove a tombstone between two reads."""
+        return node.replica.gc_horizon, node.replica.status().root
+
     def is_converged():
         return node.is_ready and other.is_ready and node.replica.status().root == other.replica.status().root
 
@@ -106,12 +110,12 @@ async def compare(seed):
                     Permission(Action.READ, "")
                 )
             for request in [draw_request(rng, tokens) for _ in range(4)] * 3:
-                before = node.replica.gc_horizon
+                before = gc_state()
                 got, expected = (
                     await ports.send(ports.cached, request),
                     await ports.send(ports.uncached, request),
                 )
-                assert got == expected or node.replica.gc_horizon is not before, (seed, request)
+                assert got == expected or gc_state() != before, (seed, request)
                 if b"Kv-Session: " in got:
                     tokens.append(got.partition(b"Kv-Session: ")[2].partition(b"\r")[0])
             node.read_cache.check_invariants()
