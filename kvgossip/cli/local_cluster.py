@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from errno import EADDRINUSE
 from functools import cache
 from itertools import cycle, islice
 from pathlib import Path
@@ -30,6 +31,9 @@ STOP_TIMEOUT_S = 10.0
 """How long ``LocalCluster.stop`` waits before it kills the remaining nodes."""
 HANG_TIMEOUT_S = 180.0
 """Ends the wait for a node that hangs. It is far longer than a graceful stop takes, even on a busy host."""
+START_ATTEMPTS = 5
+"""Another process can take a port between the moment it is chosen and the start of its node."""
+PORT_TAKEN = os.strerror(EADDRINUSE).lower()
 LOG_LINES_SHOWN = 3
 PORTS = range(20_000, 32_000)
 PORT_POOL_COUNT = 16
@@ -38,6 +42,10 @@ PORT_POOL_COUNT = 16
 
 class ClusterError(Exception):
     """A node died or did not start. The message is one line, and includes the end of a dead node's log."""
+
+    @property
+    def is_port_taken(self) -> bool:
+        return PORT_TAKEN in str(self).lower()
 
 
 @dataclass(slots=True)

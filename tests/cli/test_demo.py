@@ -16,10 +16,11 @@ from urllib.request import urlopen
 import pytest
 from rich.console import Console
 
-from kvgossip.cli.demo import scenario
+from kvgossip.cli.demo import lab, scenario
 from kvgossip.cli.demo.client import DemoClient
 from kvgossip.cli.demo.verification import ExpectedState, VerificationResult, compare_all, find_corpus
 from kvgossip.cli.demo.view import LiveView, StatusRow
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.client.http.request import HttpResponse
 from tests.api.server import RunningServer
 from tests.cli.processes import command, read_until, signal_and_wait
@@ -124,6 +125,19 @@ def test_the_lab_is_served_at_the_printed_address_and_leaves_nothing(tmp_path: P
             assert b'id="graph"' in response.read()
         assert signal_and_wait(process, signal.SIGINT) == 0
     check_nothing_is_left(tmp_path)
+
+
+def test_the_lab_starts_again_if_a_port_was_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+    errors = [None, ClusterError("n4 died: Address already in use")]
+
+    def wait_ready(*_: object, **__: object) -> None:
+        if error := errors.pop():
+            raise error
+
+    monkeypatch.setattr(LocalCluster, "start", lambda _: None)
+    monkeypatch.setattr(LocalCluster, "wait_ready", wait_ready)
+    with lab._running_cluster():
+        assert not errors
 
 
 def test_corpus_is_the_standard_library_without_site_packages() -> None:

@@ -1,11 +1,9 @@
 """A throwaway cluster on this host for one run of a benchmark, optionally with an emulated link."""
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
-from errno import EADDRINUSE
 from itertools import count
 
 from kvgossip.cli.bench.bound_node import bound_command
@@ -15,15 +13,12 @@ from kvgossip.cli.bench.link import SOURCE_HOSTS, EmulatedLink, LinkShape
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.local_cluster import ClusterError, LocalCluster
+from kvgossip.cli.local_cluster import PORT_TAKEN, START_ATTEMPTS, ClusterError, LocalCluster
 from kvgossip.cli.terminal.exit_code import CommandError
 
 PREFIX = "bench/"
 READY_TIMEOUT_S = 120.0
-START_ATTEMPTS = 5
-"""Another process can take a port between the moment it is chosen and the start of its node."""
 ZONES = ("left", "right")
-_PORT_TAKEN = os.strerror(EADDRINUSE).lower()
 
 
 @dataclass(frozen=True)
@@ -55,7 +50,7 @@ class LocalTarget:
                         raise
                 return
             except ClusterError as error:
-                if has_started or attempt == START_ATTEMPTS or _PORT_TAKEN not in str(error).lower():
+                if has_started or attempt == START_ATTEMPTS or not error.is_port_taken:
                     raise CommandError(str(error)) from None
                 progress.begin("A port was taken; starting the nodes again on other ports")
 
@@ -76,7 +71,7 @@ class LocalTarget:
         for client in nodes:
             # Another cluster's node on this port would be ready too, long before ours fails to listen.
             if (await client.json("GET", "/v1/status"))["cluster"] != processes.directory.name:
-                raise ClusterError(f"{client.url}: {_PORT_TAKEN}")
+                raise ClusterError(f"{client.url}: {PORT_TAKEN}")
         partition = partition or InjectedPartition(nodes)
         pids = [node.process.pid for node in processes.nodes]
         return Cluster(nodes, side, partition, PREFIX, link, HistoryPolicy(nodes, PREFIX), pids), processes

@@ -8,8 +8,11 @@ import os
 import signal
 import sys
 import webbrowser
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
 
-from kvgossip.cli.local_cluster import ClusterError, LocalCluster
+from kvgossip.cli.local_cluster import START_ATTEMPTS, ClusterError, LocalCluster
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 NODE_COUNT = 12
@@ -20,10 +23,8 @@ def run_lab() -> ExitCode:
     """Run until Ctrl-C or SIGTERM. It leaves no process and no file behind."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with LocalCluster(NODE_COUNT, flags=("--allow-faults",), tuning=TUNING) as cluster:
-            print(f"Starting {NODE_COUNT} nodes. This can take half a minute.", flush=True)
-            cluster.start()
-            cluster.wait_ready(timeout_s=60.0)
+        print(f"Starting {NODE_COUNT} nodes. This can take half a minute.", flush=True)
+        with _running_cluster() as cluster:
             page = f"{cluster.nodes[0].url}/ui/lab"
             print(f"The lab is at {page}\nPress Ctrl-C to stop the nodes.", flush=True)
             if _has_desktop():
@@ -34,6 +35,22 @@ def run_lab() -> ExitCode:
         raise CommandError(f"demo: {error}") from None
     except KeyboardInterrupt:
         return ExitCode.OK
+
+
+@contextmanager
+def _running_cluster() -> Iterator[LocalCluster]:
+    """Start the nodes, on other ports if one has been taken. Raises ``ClusterError``."""
+    for attempt in count(1):
+        with LocalCluster(NODE_COUNT, flags=("--allow-faults",), tuning=TUNING) as cluster:
+            try:
+                cluster.start()
+                cluster.wait_ready(timeout_s=60.0)
+            except ClusterError as error:
+                if error.is_port_taken and attempt < START_ATTEMPTS:
+                    continue
+                raise
+            yield cluster
+            return
 
 
 def _has_desktop() -> bool:
