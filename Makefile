@@ -16,7 +16,7 @@ PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 BRIEF := --brief -o console_output_style=classic
 # Three workers keep two cores busy, since many tests wait for a node.
 QUICK := -n 3 --dist worksteal $(BRIEF)
-# Pytest compiles the tests when it first collects them. Doing that once spares every worker from doing it.
+# Pytest compiles the tests and their imports when it first collects them. Doing that once spares every worker from doing it.
 COMPILE_TESTS := -m pytest --collect-only >/dev/null 2>&1 || true
 CORE := tests/model tests/wire tests/protocol tests/node
 JOBS ?= $(shell getconf _NPROCESSORS_ONLN)
@@ -44,7 +44,7 @@ $(VENV)/.installed: pyproject.toml $(VENV)/pyvenv.cfg
 $(VENV)/.ready: $(VENV)/.installed
 	@echo "Installing the development tools into $(VENV) ..."
 	@$(PIP_INSTALL) --upgrade 'pip>=25.1'
-	@PYTHONWARNINGS=ignore $(PIP_INSTALL) --group dev
+	@PYTHONWARNINGS=ignore $(PIP_INSTALL) --no-compile --group dev
 	@$(BIN)/python $(COMPILE_TESTS)
 	@touch $@
 

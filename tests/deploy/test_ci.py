@@ -19,7 +19,8 @@ def run_ci(
     calls = directory / "calls"
     calls.touch()
     make = f'{before}\necho "$1 $PYTEST_FLAGS" >> {calls}; [ "$1" != "{failing}" ] || exit 3'
-    for name, script in {"make": make, "git": "", "apt-get": "", "python3": ""}.items():
+    others = ("git", "apt-get", "python3", "docker", "debootstrap")
+    for name, script in {"make": make, **dict.fromkeys(others, "")}.items():
         (directory / name).write_text(f"#!/bin/sh\n{script}\n")
         (directory / name).chmod(0o755)
     environment = {"PATH": f"{directory}:{os.environ['PATH']}", "PYTHON": "python3"}
@@ -75,3 +76,11 @@ def test_a_failing_gate_stops_the_simulations(tmp_path: Path) -> None:
     os.set_blocking(reader, True)
     with open(reader) as pipe:
         assert pipe.read() == ""  # returns once the suite and its children have exited
+
+
+@pytest.mark.linux
+def test_other_suites_wait_for_the_containers_and_report_their_failure(tmp_path: Path) -> None:
+    result, calls = run_ci(tmp_path, "image", "core", failing="test-image")
+    assert result.returncode == 3
+    assert [call.split()[0] for call in calls] == ["setup", "test-image", "test-core"]
+    assert result.stdout.index("== image: FAILED in ") < result.stdout.index("== core: passed in ")
