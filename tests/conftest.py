@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.runtime.event_loop import freeze_startup_objects, gc_disabled
+from tests.forked_process import forked_nodes
 from tests.isolation import clear_settings, closed_default_ports
 from tests.suites import mark_unsampled_cases
 from tests.waiting import DEADLINE_S
@@ -70,7 +71,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     is_exempt = any(marker.name in SUITES_ON_DEFAULT_PORTS for marker in item.iter_markers())
-    with nullcontext() if is_exempt else closed_default_ports():
+    is_forked = item.get_closest_marker("long") and not is_exempt
+    with (
+        nullcontext() if is_exempt else closed_default_ports(),
+        forked_nodes() if is_forked else nullcontext(),
+    ):
         return (yield)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.forked_process import ForkedProcess
 from tests.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
@@ -15,7 +16,9 @@ ROOT = Path(__file__).parents[2]
 
 @contextmanager
 def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen[str]]:
-    process = subprocess.Popen(
+    """Run a command. A node is forked, unless ``env`` configures its interpreter."""
+    is_forked = argv[:1] == ("serve",) and not any(name.startswith("PYTHON") for name in env or {})
+    process = (ForkedProcess if is_forked else subprocess.Popen)(
         [sys.executable, "-m", "kvgossip", *map(str, argv)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
