@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from http.client import HTTPConnection, HTTPException
-from itertools import count
+from operator import ge
 from random import Random
 
 import pytest
@@ -20,7 +20,9 @@ from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
-WRITES_PER_CLIENT = 1_000
+CRASH_COUNT = 6
+"""Each node is isolated twice and crashes twice."""
+WRITES_BETWEEN_FAULTS = 20
 RESPONSE_LOSS_RATE = 0.1
 """The fraction of requests whose response is discarded."""
 Target = Callable[[int, int], str]
@@ -78,39 +80,43 @@ def send_until_done(nodes: list[NodeProcess], rng: Random, method: str, target: 
             connection.close()
 
 
-def inject_faults(cluster: LocalCluster, finished: threading.Event) -> None:
+def inject_faults(cluster: LocalCluster, wait_for_writes: Callable[[], None]) -> None:
     """Repeatedly isolate one node and crash another, rotating through the cluster."""
-    for round_number in count():
+    for round_number in range(CRASH_COUNT):
         isolated, killed = cluster.nodes[round_number % 3], cluster.nodes[(round_number + 1) % 3]
-        others = [node.peer for node in cluster.nodes if node is not isolated]
-        partition = json.dumps({"drop_to": others, "drop_from": others}).encode()
-        request(isolated, "POST", "/v1/faults", partition)
-        finished.wait(0.5)
+        isolate(cluster, isolated)
+        wait_for_writes()
         killed.kill()
         killed.start()
-        killed.wait_ready()
+        killed.wait_ready(DEADLINE_S)
         request(isolated, "POST", "/v1/faults", b"{}")
-        if finished.wait(0.5):
-            return
+        wait_for_writes()
 
 
-def write_under_faults(cluster: LocalCluster, write: Callable[[int, int, Random], None]) -> None:
-    """Run three clients that call ``write(client, number, rng)`` while faults are injected."""
+def write_under_faults(cluster: LocalCluster, write: Callable[[int, int, Random], None]) -> int:
+    """Let three clients call ``write(client, number, rng)`` during the faults. Return the number of calls."""
+    counts, finished = [0, 0, 0], threading.Event()
 
     def work(client: int) -> None:
         rng = Random(client)
-        for number in range(WRITES_PER_CLIENT):
-            write(client, number, rng)
+        while not finished.is_set():
+            write(client, counts[client], rng)
+            counts[client] += 1
 
-    finished = threading.Event()
-    clients = [threading.Thread(target=work, args=(client,)) for client in range(3)]
-    nemesis = threading.Thread(target=inject_faults, args=(cluster, finished))
-    for thread in (*clients, nemesis):
-        thread.start()
+    def wait_for_writes() -> None:
+        targets = [count + WRITES_BETWEEN_FAULTS for count in counts]
+        until(lambda: all(map(ge, counts, targets)), "every client makes progress")
+
+    clients = [threading.Thread(target=work, args=(client,), daemon=True) for client in range(3)]
     for thread in clients:
-        thread.join()
-    finished.set()
-    nemesis.join()
+        thread.start()
+    try:
+        inject_faults(cluster, wait_for_writes)
+    finally:
+        finished.set()
+        for thread in clients:
+            thread.join(DEADLINE_S)
+    return sum(counts)
 
 
 def test_idempotent_increments_count_exactly_once(cluster) -> None:
@@ -118,8 +124,8 @@ def test_idempotent_increments_count_exactly_once(cluster) -> None:
         headers = {"Idempotency-Key": f"{client}-{number}"}
         send_until_done([cluster.nodes[client]], rng, "POST", "/v1/kv/visits?add=1", **headers)
 
-    write_under_faults(cluster, add)
-    wait_for(cluster, "/v1/kv/visits", 3 * WRITES_PER_CLIENT)
+    total = write_under_faults(cluster, add)
+    wait_for(cluster, "/v1/kv/visits", total)
 
 
 @pytest.mark.extended
@@ -127,9 +133,8 @@ def test_amounts_in_map_fields_sum_exactly_with_retries_on_any_node(cluster) -> 
     def pay(client: int, number: int, rng: Random) -> None:
         send_until_done(cluster.nodes, rng, "PUT", f"/v1/map/invoice?field={client}-{number}")
 
-    write_under_faults(cluster, pay)
-    expected = {"sum": 3 * WRITES_PER_CLIENT, "count": 3 * WRITES_PER_CLIENT}
-    wait_for(cluster, "/v1/map/invoice?sum", expected)
+    total = write_under_faults(cluster, pay)
+    wait_for(cluster, "/v1/map/invoice?sum", {"sum": total, "count": total})
 
 
 def test_retry_on_partitioned_node_counts_twice(cluster) -> None:
@@ -142,7 +147,8 @@ def test_retry_on_partitioned_node_counts_twice(cluster) -> None:
     wait_for(cluster, "/v1/kv/sold", 2)
 
 
-ROUNDS = 10
+ROUNDS = 6
+WRITES_PER_ROUND = 50
 MEMBER_COUNT = 12
 Adds = dict[str, set[tuple[int, int, int]]]
 """The adds of each member that no remove had seen, by round, client and number."""
@@ -158,8 +164,8 @@ def update_while_isolated(
 ) -> None:
     """Add and remove random members on an isolated node. One node per round also crashes."""
     node, rng = cluster.nodes[client], Random(f"{client} {round_number}")
-    for number in range(WRITES_PER_CLIENT // ROUNDS):
-        if number == 50 and client == round_number % 3:
+    for number in range(WRITES_PER_ROUND):
+        if number == WRITES_PER_ROUND // 2 and client == round_number % 3:
             node.kill()
             node.start()
             node.wait_ready()

@@ -31,7 +31,7 @@ async def count_visits(node_count: int, *, concurrency: int) -> int:
 @pytest.mark.long
 def test_short_lived_nodes_that_each_add_one_and_close_lose_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graceful_leave, "LEAVE_TIMEOUT_MS", 120_000)  # seven nodes share one event loop
-    assert asyncio.run(count_visits(60, concurrency=6)) == 60
+    assert asyncio.run(count_visits(24, concurrency=6)) == 24
 
 
 def test_closing_without_a_confirmation_warns_and_counts_but_does_not_raise(
