@@ -60,5 +60,6 @@ def test_the_decoy_fails_a_command_that_talks_to_it(capfd: pytest.CaptureFixture
 def test_no_skips_fails_a_run_with_a_skipped_test(tmp_path: Path, flags: list[str], exit_code: int) -> None:
     (tmp_path / "test_skipped.py").write_text("import pytest\ndef test(): pytest.skip('needs a tool')\n")
     command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis", "-p", "tests.conftest"]
-    done = subprocess.run([*command, *flags, tmp_path], cwd=ROOT, capture_output=True, text=True)
+    folders = ["--rootdir", tmp_path, "--confcutdir", tmp_path, "--basetemp", tmp_path / "temp", tmp_path]
+    done = subprocess.run([*command, *flags, *folders], cwd=ROOT, capture_output=True, text=True)
     assert (done.returncode, "needs a tool" in done.stdout) == (exit_code, bool(flags)), done.stdout

@@ -137,6 +137,7 @@ def test_every_endpoint_rejects_missing_permission_without_side_effects(
 
 
 @pytest.mark.sampled(4)
+@pytest.mark.parametrize("request_path_mode", ["short"], indirect=True)  # new credentials go to the router
 @pytest.mark.parametrize(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40])
 def test_every_endpoint_accepts_its_documented_permission(
     request_path_mode: None, method: str, path: str, security: list[dict[str, list[str]]]

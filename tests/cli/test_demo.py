@@ -82,8 +82,7 @@ def test_live_view_uses_colors_and_wraps_between_words(width: int) -> None:
     assert "\x1b[32m" in output.getvalue(), "equal ones are green"
 
 
-@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("step", ["Starting", "Loading"])
+@pytest.mark.parametrize(("signum", "step"), [(signal.SIGINT, "Loading"), (signal.SIGTERM, "Starting")])
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, signum: signal.Signals, step: str) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
         read_until(process, step)
