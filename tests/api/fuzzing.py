@@ -11,7 +11,7 @@ event stream is checked. The node is a separate process with a data directory, a
 import argparse
 import json
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any
 
@@ -47,6 +47,7 @@ SHARED_KEY = "shared"
 LEAVE = "/v1/cluster/leave"
 """Left out of long runs, because it ends the process."""
 MODES = (GenerationMode.POSITIVE, GenerationMode.NEGATIVE)
+REQUEST_PARTS = ("path_parameters", "query", "headers", "cookies")
 TIMEOUT_S = 10.0
 
 Counts = Counter[tuple[str, int]]
@@ -65,6 +66,14 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
     """
     schema = schemathesis.openapi.from_url(f"{base_url}/openapi.json")
     counts: Counts = Counter()
+    get_cases: dict[tuple[str, GenerationMode], list[Case[Any]]] = defaultdict(list)
+
+    def check(case: Case[Any]) -> None:
+        response = call(case, base_url, session)
+        counts[f"{case.method} {case.path}", response.status_code] += 1
+        case.validate_response(response, checks=CHECKS)
+        check_headers(case, response)
+
     with requests.Session() as session:
         for result in schema.get_all_operations():
             assert isinstance(result, Ok), "the document is not OpenAPI"
@@ -73,21 +82,25 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
                 continue
             can_be_broken = bool(operation.definition.raw["parameters"] or operation.body)
             for mode in MODES if can_be_broken else MODES[:1]:
+                of_get = get_cases[operation.path, mode]
 
                 @seeded_examples(rng_seed, examples)
                 @given(case=operation.as_strategy(generation_mode=mode))
-                def check(case: Case[Any]) -> None:
+                def check_generated(of_get: list[Case[Any]], case: Case[Any]) -> None:
                     if "key" in case.path_parameters and len(str(case.path_parameters["key"])) % 2:
                         case.path_parameters["key"] = SHARED_KEY
                     shorten_wait(case)
-                    response = call(case, base_url, session)
-                    counts[f"{case.method} {case.path}", response.status_code] += 1
-                    case.validate_response(response, checks=CHECKS)
-                    check_headers(case, response)
+                    check(case)
+                    if case.method == "GET":
+                        of_get.append(case)
 
                 fill_shared_key(session, base_url, siblings=1 + MODES.index(mode))
                 try:
-                    check()
+                    if operation.method.upper() == "HEAD" and of_get:  # generating costs more than sending
+                        for case in of_get:
+                            check(operation.Case(**{part: getattr(case, part) for part in REQUEST_PARTS}))
+                    else:
+                        check_generated(of_get)
                 except Exception as error:
                     error.add_note(f"replay: --rng-seed {rng_seed} --rounds 1 --examples {examples}")
                     raise

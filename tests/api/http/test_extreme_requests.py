@@ -46,6 +46,11 @@ COMPANIONS = {
 """Parameters that are read only together with another one, if the route supports it."""
 
 
+@pytest.fixture(scope="module", autouse=True)
+def request_path_mode() -> None:
+    """Run only once: ``check`` repeats with the router just those requests that the fast path took."""
+
+
 @pytest.fixture(scope="module", params=[False, True], ids=["open", "accounts"])
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     accounts = None
@@ -76,9 +81,24 @@ def status_of(server: RunningServer, method: str, target: str, headers: dict[str
 def check(
     server: RunningServer, caplog: pytest.LogCaptureFixture, method: str, target: str, **headers: str
 ) -> None:
-    status = status_of(server, method, target, headers)
+    fast_begin, taken = FastPath.begin, []
+
+    def begin_once(*arguments: object) -> bool:
+        if taken:
+            return False
+        taken.append(True)  # before ``begin``, which may already respond
+        if fast_begin(*arguments):
+            return True
+        taken.clear()
+        return False
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FastPath, "begin", begin_once)
+        statuses = [status_of(server, method, target, headers)]
+        if taken:
+            statuses.append(status_of(server, method, target, headers))
     description = f"{method} {target[:80]} { ({name: text[:60] for name, text in headers.items()}) }"
-    assert status not in (0, 500), description
+    assert not {0, 500} & set(statuses), description
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR], description
 
 
