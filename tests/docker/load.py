@@ -9,6 +9,8 @@ from tests.docker.api import Api, NoResponse
 from tests.waiting import DEADLINE_S, until
 
 WRITERS = 4
+PAUSE_S = 0.02
+"""Without a pause between their writes, the writers take the CPU from the containers that are starting."""
 _TRIES_MAX = 100
 """How often a client tries the nodes in turn before the request counts as an error."""
 
@@ -39,12 +41,14 @@ class Load:
 
 
 @contextmanager
-def load(apis: Sequence[Api], prefix: str, *, retries: bool = True) -> Iterator[Load]:
+def load(
+    apis: Sequence[Api], prefix: str, *, retries: bool = True, pause_s: float = PAUSE_S
+) -> Iterator[Load]:
     """Write to the nodes in turn while the block runs. With ``retries``, fail over to another node."""
     state = Load()
     threads = [
         threading.Thread(
-            target=_write, args=(state, apis, f"{prefix}/{number}", number, retries), daemon=True
+            target=_write, args=(state, apis, f"{prefix}/{number}", number, retries, pause_s), daemon=True
         )
         for number in range(WRITERS)
     ]
@@ -58,9 +62,9 @@ def load(apis: Sequence[Api], prefix: str, *, retries: bool = True) -> Iterator[
             thread.join(DEADLINE_S)
 
 
-def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool) -> None:
+def _write(state: Load, apis: Sequence[Api], prefix: str, number: int, retries: bool, pause_s: float) -> None:
     count = 0
-    while not state.stop.is_set():
+    while not state.stop.wait(pause_s):
         key, value = f"{prefix}/{count % 200}", f"v{count}"
         begin = (count + number) % len(apis)
         if _put(state, [*apis[begin:], *apis[:begin]], key, value, retries):

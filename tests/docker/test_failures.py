@@ -15,7 +15,7 @@ def test_a_killed_container_comes_back_with_all_it_had_acknowledged(cluster: Clu
     """All writes go to n2 while it is partitioned, so no peer can restore data that it lost."""
     victim = cluster.container("n2")
     cluster.partition("cut", "n2")
-    with load([cluster.api("n2")], "killed", retries=False) as written:
+    with load([cluster.api("n2")], "killed", retries=False, pause_s=0) as written:
         written.wait_writes(WRITES)
         run("docker", "kill", victim)
     assert written.errors  # the requests in flight at the kill

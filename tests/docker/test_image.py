@@ -52,7 +52,7 @@ def test_the_image_can_import_from_redis(image: str) -> None:
 
 def test_a_hardened_container_runs_lua_scripts(start: Start) -> None:
     container = start("--env", "KVGOSSIP_REDIS_LISTEN=127.0.0.1:6379")
-    until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers", pause_s=0.5)
     program = "import redis; print(redis.Redis('127.0.0.1').eval('return 6 * 7', 0))"
     assert run("docker", "exec", container, "python", "-c", program).strip() == "42"
 
@@ -76,7 +76,7 @@ def test_image_metadata_is_complete(image: str) -> None:
 
 def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> None:
     container = start()
-    until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers", pause_s=0.5)
     status = run("docker", "exec", container, "cat", "/proc/1/status")
     assert "Uid:\t10001\t10001\t10001\t10001" in status
     assert "CapEff:\t0000000000000000" in status
@@ -87,7 +87,7 @@ def test_node_runs_unprivileged_and_writes_only_to_its_volume(start: Start) -> N
 
 def test_the_health_check_turns_healthy_and_imports_nothing_heavy(start: Start) -> None:
     container = start("--health-interval", "1s")
-    until(lambda: _health(container) == "healthy", "the health check says healthy")
+    until(lambda: _health(container) == "healthy", "the health check says healthy", pause_s=0.5)
     assert _is_up(container)
     imported = run(
         *("docker", "exec", container, "python", "-X", "importtime", "-c"),
@@ -99,20 +99,20 @@ def test_the_health_check_turns_healthy_and_imports_nothing_heavy(start: Start) 
 
 def test_the_health_check_fails_for_a_node_that_is_frozen(start: Start) -> None:
     container = start("--health-interval", "1s", "--health-retries", "1")
-    until(lambda: _health(container) == "healthy", "the health check says healthy")
+    until(lambda: _health(container) == "healthy", "the health check says healthy", pause_s=0.5)
     run("kill", "-STOP", run("docker", "inspect", "--format", "{{.State.Pid}}", container).strip())
-    until(lambda: _health(container) == "unhealthy", "the health check says unhealthy")
+    until(lambda: _health(container) == "unhealthy", "the health check says unhealthy", pause_s=0.5)
 
 
 def test_an_idle_container_holds_at_most_70_mib(start: Start) -> None:
     container = start()
-    until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers", pause_s=0.5)
     assert memory_mib(container) <= IDLE_MIB_MAX
 
 
 def test_sigterm_stops_a_node_gracefully(start: Start) -> None:
     container = start()
-    until(lambda: _is_up(container), "the node answers")
+    until(lambda: _is_up(container), "the node answers", pause_s=0.5)
     run("docker", "stop", "--time", "30", container)
     state = inspect(container)["State"]
     assert isinstance(state, dict)

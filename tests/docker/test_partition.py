@@ -57,9 +57,9 @@ def test_both_sides_of_a_partition_serve_and_converge_after_healing(cluster: Clu
             "n5: drops packets from n1 n2",
         ]
         assert all("(0 packets" not in line for line in status_lines), status_lines
+        until(lambda: len(written.acknowledged) > 100, "the writers have written enough keys")
         cluster.partition("heal")
     assert not written.errors
-    assert len(written.acknowledged) > 100
     cluster.wait_converged()
     for api in apis.values():
         assert api.value("cut/left") == "written on the left"
@@ -80,7 +80,7 @@ def test_one_way_partition_does_not_stop_replication(cluster: Cluster) -> None:
         cluster.api("n2").put(f"one-way/back/{number}", "to n1")
     wait_value(cluster.api("n2"), "one-way/19", "to n2")
     wait_value(cluster.api("n1"), "one-way/back/19", "to n1")
-    until(lambda: "(0 packets" not in cluster.partition("status"), "packets were dropped")
+    until(lambda: "(0 packets" not in cluster.partition("status"), "packets were dropped", pause_s=0.5)
     (dropping,) = (line for line in cluster.partition("status").splitlines() if "drops packets from" in line)
     assert dropping.startswith("n2: drops packets from n1 (")
 
