@@ -5,9 +5,11 @@ These tests build it and install it with pip, which asks a package index: ``make
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
+import venv
 import zipfile
 from email import message_from_bytes
 from pathlib import Path
@@ -31,6 +33,11 @@ def run(*command: object, cwd: Path | None = None) -> str:
     result = subprocess.run(words, capture_output=True, text=True, env=ENVIRONMENT, cwd=cwd)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
+
+
+def pip(environment: Path, *arguments: object) -> str:
+    """Run the project's pip for a virtual environment, which saves installing a pip into each one."""
+    return run(sys.executable, "-m", "pip", "--python", environment / "bin/python", *arguments)
 
 
 def repository_files(*folders: str) -> set[str]:
@@ -59,6 +66,34 @@ def wheel(dist: Path) -> Path:
     return found
 
 
+@pytest.fixture(scope="module")
+def client_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The wheel that ``pip install ./client`` builds."""
+    directory = tmp_path_factory.mktemp("client")
+    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, ROOT / "client")
+    (found,) = directory.glob("*.whl")
+    return found
+
+
+@pytest.fixture(scope="module")
+def dependencies(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with everything that pip installs along with the wheel, but without kvgossip itself."""
+    directory = tmp_path_factory.mktemp("dependencies")
+    run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", directory, wheel)
+    for path in list(directory.glob("kvgossip*")):
+        shutil.rmtree(path)
+    return directory
+
+
+@pytest.fixture
+def environment(dependencies: Path, tmp_path: Path) -> Path:
+    """A new virtual environment that has only the declared dependencies."""
+    venv.create(tmp_path / "venv", symlinks=True)
+    (packages,) = (tmp_path / "venv").glob("lib/*/site-packages")
+    (packages / "dependencies.pth").write_text(f"{dependencies}\n")
+    return tmp_path / "venv"
+
+
 def test_the_source_distribution_has_what_the_repository_has(sdist: Path) -> None:
     with tarfile.open(sdist) as packed:
         names = {member.name.partition("/")[2] for member in packed if member.isfile()}
@@ -85,12 +120,11 @@ def test_every_link_of_the_description_leads_somewhere_on_a_package_index(wheel:
 
 @pytest.mark.parametrize("form", [pytest.param("checkout", marks=pytest.mark.extended), "sdist", "wheel"])
 def test_a_node_serves_where_it_was_installed(
-    form: str, request: pytest.FixtureRequest, tmp_path: Path
+    form: str, request: pytest.FixtureRequest, environment: Path, tmp_path: Path
 ) -> None:
     source = ROOT if form == "checkout" else request.getfixturevalue(form)
-    run(sys.executable, "-m", "venv", tmp_path / "venv")
-    run(tmp_path / "venv/bin/pip", "install", "--no-compile", source)
-    kvgossip = tmp_path / "venv/bin/kvgossip"
+    pip(environment, "install", "--no-compile", source)
+    kvgossip = environment / "bin/kvgossip"
     api, peer = free_addresses(2)
     serve = [*("env", "-u", "PYTHONPATH", str(kvgossip), "serve"), *("--listen", api, "--peer-listen", peer)]
     node = NodeProcess("n1", api, peer, tmp_path / "data", tmp_path / "log", serve)
@@ -105,15 +139,13 @@ def test_a_node_serves_where_it_was_installed(
         node.kill()
 
 
-def test_client_package_is_small_and_has_no_dependencies(tmp_path: Path) -> None:
+def test_client_package_is_small_and_has_no_dependencies(client_wheel: Path, tmp_path: Path) -> None:
     """Below 2 MB, without compiled parts, and with the same import."""
     python = tmp_path / "venv/bin/python"
-    run(sys.executable, "-m", "venv", tmp_path / "venv")
-    run(python, "-m", "pip", "install", ROOT / "client")
-    listed = run(python, "-m", "pip", "list", "--format", "freeze")
-    assert {line.partition("=")[0] for line in listed.splitlines()} - {"pip", "setuptools"} == {
-        "kvgossip-client"
-    }
+    venv.create(tmp_path / "venv", symlinks=True)
+    pip(tmp_path / "venv", "install", "--no-compile", client_wheel)
+    listed = pip(tmp_path / "venv", "list", "--format", "freeze")
+    assert {line.partition("=")[0] for line in listed.splitlines()} == {"kvgossip-client"}
     (package,) = (tmp_path / "venv").glob("lib/*/site-packages/kvgossip")
     files = [path for path in package.rglob("*") if path.is_file() and path.suffix != ".pyc"]
     assert {path.suffix for path in files} == {".py", ".typed"}
@@ -130,9 +162,10 @@ def test_client_package_is_small_and_has_no_dependencies(tmp_path: Path) -> None
     assert result.returncode == 1
 
 
-def test_the_client_beside_the_whole_package_works(tmp_path: Path) -> None:
-    python = tmp_path / "venv/bin/python"
-    run(sys.executable, "-m", "venv", tmp_path / "venv")
-    run(python, "-m", "pip", "install", "--no-compile", ROOT, ROOT / "client")
+def test_the_client_beside_the_whole_package_works(
+    wheel: Path, client_wheel: Path, environment: Path, tmp_path: Path
+) -> None:
+    python = environment / "bin/python"
+    pip(environment, "install", "--no-compile", wheel, client_wheel)
     run(python, "-c", "from kvgossip import Client, Node; Client(); Node()", cwd=tmp_path)
-    assert run(tmp_path / "venv/bin/kvgossip", "--version").startswith("kvgossip 0.")
+    assert run(environment / "bin/kvgossip", "--version").startswith("kvgossip 0.")
