@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tests.faults.forked_nodes import Launch, run_command
 from tests.faults.virtual_hosts import Machine
 from tests.waiting import DEADLINE_S, until
 
@@ -40,29 +41,16 @@ class BackgroundCommand:
 
 def run(machine: Machine, line: str) -> subprocess.CompletedProcess[str]:
     """Run a command line to completion."""
-    return subprocess.run(
-        _argv(machine, line),
-        cwd=machine.directory,
-        env=machine.environment,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-    )
+    return run_command(_argv(machine, line), machine.environment, machine.directory)
 
 
 def start(machine: Machine, line: str, *, under: Sequence[str] = ()) -> BackgroundCommand:
     """Start a command in the background, optionally ``under`` a wrapper. It is killed after the test."""
     machine.kill()
     log = machine.directory / f"{len(list(machine.directory.glob('*.log')))}.log"
-    with log.open("wb") as output:
-        machine.process = subprocess.Popen(
-            _argv(replace(machine, program=[*under, *machine.program]), line),
-            cwd=machine.directory,
-            env={**machine.environment, "PYTHONDONTWRITEBYTECODE": "1"},
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.STDOUT,
-        )
+    command = _argv(replace(machine, program=[*under, *machine.program]), line)
+    environment = {**machine.environment, "PYTHONDONTWRITEBYTECODE": "1"}
+    machine.process = Launch(command, log, environment, machine.directory).start()
     return BackgroundCommand(machine.process, log)
 
 

@@ -38,15 +38,9 @@ def traced(output: Path) -> list[str]:
     ]
 
 
-def injected(fault: str) -> list[str]:
-    """Return a command prefix that injects a system call fault, such as ``write:error=EIO``."""
-    calls = fault.partition(":")[0]
-    return ["strace", "-D", "-f", "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={fault}"]
-
-
 @contextmanager
 def injecting(node: NodeProcess, fault: str) -> Iterator[Callable[[], bool]]:
-    """Inject a fault into the system calls of a running node until the end of the block.
+    """Inject a system call fault, such as ``write:error=EIO``, into a running node until the block ends.
 
     Yields a function that returns True once the node has entered one of these calls.
     """

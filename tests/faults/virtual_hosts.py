@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -16,9 +15,9 @@ from pathlib import Path
 
 from kvgossip.cli.local_cluster import _environment
 from tests.faults.conftest import cannot_run, need
-from tests.waiting import DEADLINE_S, until
+from tests.faults.forked_nodes import PROGRAM, Launch, run_command, with_host_name
+from tests.waiting import until
 
-_HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
 HOME_NAT = ("192.168.1.10",) * 3
 """Behind consumer routers, different machines often have the same private address."""
 CLOUD_NAT = ("10.1.0.10", "10.2.0.10", "10.3.0.10")
@@ -34,7 +33,7 @@ class Machine:
     address: str
     """The address at which other machines reach this one."""
     address_v6: str
-    program: Sequence[str] = (sys.executable, "-m", "kvgossip")
+    program: Sequence[str] = PROGRAM
     environment: Mapping[str, str] = field(default_factory=_environment)
     process: subprocess.Popen[bytes] | None = None
 
@@ -44,19 +43,13 @@ class Machine:
 
     def command(self, *arguments: str) -> list[str]:
         """The command that runs ``kvgossip`` here."""
-        own_name = ("unshare", "--uts", sys.executable, "-c", _HOST_NAME, self.host_name)
+        own_name = with_host_name(self.host_name)
         return ["ip", "netns", "exec", self.namespace, *own_name, *self.program, *arguments]
 
     def serve(self, *arguments: str) -> None:
         """Start ``kvgossip serve --data-dir DIR`` with these arguments."""
-        with (self.directory / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                self.command("serve", "--data-dir", str(self.data_dir), *arguments),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=self.environment,
-            )
+        command = self.command("serve", "--data-dir", str(self.data_dir), *arguments)
+        self.process = Launch(command, self.directory / "log", self.environment).start()
 
     def kill(self) -> None:
         """SIGKILL, as a crash would. Safe to call twice."""
@@ -66,9 +59,7 @@ class Machine:
 
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run a command here, as a person on this machine would."""
-        return subprocess.run(
-            self.command(*arguments), capture_output=True, text=True, env=self.environment, timeout=DEADLINE_S
-        )
+        return run_command(self.command(*arguments), self.environment)
 
     def events(self, name: str) -> list[dict[str, str]]:
         """Return the node's log events with this name."""

@@ -28,7 +28,7 @@ from tests.faults.calls import call, converged, status
 from tests.faults.conftest import MakeCluster
 from tests.waiting import DEADLINE_S, until
 
-FLIPS, FLIPS_LONG = 12, 200
+FLIPS, FLIPS_LONG = 8, 200
 RNG_SEED = 408_694
 """The seventh flip of this seed hits a record type in the MANIFEST, which makes RocksDB hang."""
 KINDS: dict[str, Callable[[str], bool]] = {

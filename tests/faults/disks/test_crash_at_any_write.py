@@ -7,7 +7,8 @@ import pytest
 from kvgossip.cli.local_cluster import ClusterError, NodeProcess
 from tests.faults.calls import WriteLoad, check_writes_survive, status
 from tests.faults.conftest import MakeCluster
-from tests.faults.strace import injected, need_strace
+from tests.faults.forked_nodes import ForkedNode
+from tests.faults.strace import injecting, need_strace
 from tests.waiting import DEADLINE_S
 
 CALLS_MAX = 200
@@ -29,18 +30,19 @@ def crash_at(make_cluster: MakeCluster, numbers: Sequence[int]) -> None:
     """Crash a node again and again on one directory. After each crash a plain start must find everything."""
     need_strace()
     node = make_cluster(1).nodes[0]
-    plain = node.command
+    assert isinstance(node, ForkedNode)
     acknowledged: dict[str, str] = {}
     replicas: set[str] = set()
     under_load = 0
     for number in numbers:
-        node.command = [*injected(f"write,pwrite64:signal=SIGKILL:when={number}"), *plain]
+        node.waits_for_tracer = True
         node.start()
-        fresh = load_until_killed(node, f"crash{number}")
-        assert node.process.wait(DEADLINE_S) == -9, f"N={number}: the kill did not take effect"
+        with injecting(node, f"write,pwrite64:signal=SIGKILL:when={number}"):
+            fresh = load_until_killed(node, f"crash{number}")
+            assert node.process.wait(DEADLINE_S) == -9, f"N={number}: the kill did not take effect"
         under_load += bool(fresh)
         acknowledged |= fresh
-        node.command = plain
+        node.waits_for_tracer = False
         node.start()
         node.wait_ready(DEADLINE_S)  # no crash loop
         check_writes_survive(node, acknowledged)

@@ -74,7 +74,6 @@ def three_nodes(local: LocalCluster) -> Iterator[Cluster]:
     with ExitStack() as cleanup, network(local.nodes) as net:
         nodes = [node for node in local.nodes if isinstance(node, ForkedNode)]
         for node in nodes:
-            _, _, _, node.namespace, *node.command = node.command  # ip netns exec NAME
             node.command += ["--redis-listen", f"{host(node)}:{REDIS_PORT}"]
             # On a busy host, a node must not give up catching up before all observers have seen it.
             node.tuning = {"catch_up_ms_max": _LONG_MS}

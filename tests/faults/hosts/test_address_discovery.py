@@ -8,13 +8,12 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import WriteLoad, check_writes_survive, converged, has_key, members, put
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.forked_nodes import with_host_name
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
-
-HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
 
 
 def on_machine(node: NodeProcess, host_name: str) -> str:
@@ -23,16 +22,7 @@ def on_machine(node: NodeProcess, host_name: str) -> str:
     moved = {node.api: "0.0.0.0:7700", node.peer: "[::]:7701"}
     command = [moved.get(argument, argument) for argument in node.command]
     at = command.index(sys.executable)
-    node.command = [
-        *command[:at],
-        "unshare",
-        "--uts",
-        sys.executable,
-        "-c",
-        HOST_NAME,
-        host_name,
-        *command[at:],
-    ]
+    node.command = [*command[:at], *with_host_name(host_name), *command[at:]]
     node.api, node.peer = f"{address}:7700", f"{address}:7701"
     return address
 
@@ -63,7 +53,7 @@ def test_cluster_stays_connected_without_its_seed(
             cluster.start()
             cluster.wait_ready(DEADLINE_S)
             until(lambda: all(len(members(node)) == 3 for node in nodes), "all know each other")
-            with WriteLoad(second, "second", 2, pause_s=0.01) as load:
+            with WriteLoad(second, "second", 2, pause_s=0.05) as load:
                 until(lambda: is_linked(second, "n3") and is_linked(third, "n2"), "they have met")
                 seed.kill()
                 until(lambda: members(third)["n1"]["state"] == "down", "the seed is down")

@@ -20,10 +20,13 @@ def test_hanging_dns_lookups_delay_neither_joining_nor_stopping(
         host, port = first.peer.split(":")
         dead = [f"dead{number}.test:7701" for number in range(4)]
         second.command += ["--seeds", ",".join([*dead, f"first.test:{port}"])]
+        second.command.insert(
+            0, "env"
+        )  # not forked, since only a whole interpreter shows what delays its exit
         with name_server(net, {"first.test": host}, is_patient=True):
             first.start()
             first.wait_ready(DEADLINE_S)
-            with WriteLoad(first, "names", 2, pause_s=0.005) as load:
+            with WriteLoad(first, "names", 2, pause_s=0.03) as load:
                 second.start()
                 second.wait_ready(DEADLINE_S)
                 until(lambda: len(members(second)) == 2, "it has joined by the last seed")

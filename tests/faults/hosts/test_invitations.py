@@ -88,7 +88,11 @@ def test_three_machines_form_an_encrypted_cluster_with_three_commands(tmp_path: 
         converged(members)
 
         outsider = start(n4, f"{SERVE} --seeds n1")
-        until(lambda: run(n4, "kvgossip status").returncode == 5, "the stranger says that nobody takes it in")
+        until(
+            lambda: run(n4, "kvgossip status").returncode == 5,
+            "the stranger says that nobody takes it in",
+            pause_s=0.5,
+        )
         assert WRITTEN not in run(n4, "kvgossip get greeting").stdout
         converged(members)
         outsider.terminate()

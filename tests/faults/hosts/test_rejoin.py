@@ -67,8 +67,8 @@ def test_both_sides_of_a_packet_filter_write_and_converge_after_the_heal(make_cl
         left, right = cluster.nodes[0], cluster.nodes[4]
         net.partition([1, 2])
         with (
-            WriteLoad(left, "near", 2, pause_s=0.02) as load_a,
-            WriteLoad(right, "far", 2, pause_s=0.02) as load_b,
+            WriteLoad(left, "near", 2, pause_s=0.05) as load_a,
+            WriteLoad(right, "far", 2, pause_s=0.05) as load_b,
         ):
             near, far = cluster.nodes[:2], cluster.nodes[2:]
             until(

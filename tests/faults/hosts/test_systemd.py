@@ -58,7 +58,7 @@ def wait_converged(machines: list[SystemdHost]) -> None:
     def has_converged() -> bool:
         return output_matches(CHECK.expected, machines[0].run(CHECK.command, directory=CHECKOUT).stdout)
 
-    until(has_converged, str(CHECK.expected))
+    until(has_converged, str(CHECK.expected), pause_s=0.5)
 
 
 def state(machine: SystemdHost) -> dict[str, str]:

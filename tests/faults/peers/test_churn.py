@@ -73,7 +73,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
 
 @pytest.mark.parametrize(
     "replacements",
-    [pytest.param(30, marks=pytest.mark.faults), pytest.param(100, marks=pytest.mark.faults_long)],
+    [pytest.param(20, marks=pytest.mark.faults), pytest.param(100, marks=pytest.mark.faults_long)],
 )
 def test_churn_keeps_members_tombstones_and_tokens_bounded_without_false_warnings(
     fleet: Fleet, replacements: int

@@ -32,13 +32,13 @@ def test_rolling_restart_loses_nothing_despite_a_dead_seed_an_unknown_host_and_a
             (nodes[1].data_dir / "core.4711").write_bytes(b"a stray file")
             acknowledged: dict[str, str] = {}
             for number, node in enumerate(nodes):
-                with WriteLoad(nodes[number - 1], f"beside-{node.name}", 2, pause_s=0.005) as load:
+                with WriteLoad(nodes[number - 1], f"beside-{node.name}", 2, pause_s=0.03) as load:
+                    until(lambda: load.acknowledged, "the load has begun")
                     assert node.stop() == 0
                     node.start()
                     node.wait_ready(DEADLINE_S)
                     others = [other for other in nodes if other is not node]
                     until(partial(is_alive_at, node.name, others), f"{node.name} is back")
-                assert load.acknowledged
                 assert not load.rejected
                 acknowledged |= load.acknowledged
             until(lambda: converged(nodes), "all hold the same")

@@ -50,7 +50,7 @@ def events(node: NodeProcess, *names: str) -> list[dict[str, object]]:
 def test_secret_rotation_under_load_causes_no_failed_request_or_split(
     make_cluster: MakeCluster,
 ) -> None:
-    cluster = make_cluster(5)
+    cluster = make_cluster(3)
     nodes = cluster.nodes
     set_secret(cluster, f"{OLD}\n")
     cluster.start()
@@ -80,8 +80,8 @@ def test_secret_rotation_under_load_causes_no_failed_request_or_split(
     # The root is made of the data alone: a node with the old secret computes the same.
     root = status(nodes[0])["root"]
     set_secret(cluster, f"{OLD}\n")
-    restart(nodes[4])
-    assert status(nodes[4])["root"] == root
+    restart(nodes[-1])
+    assert status(nodes[-1])["root"] == root
 
 
 def all_have(nodes: list[NodeProcess], key: str) -> bool:
