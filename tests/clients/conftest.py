@@ -8,6 +8,7 @@ import pytest
 
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.faults.conftest import MakeCluster
+from tests.faults.forked_nodes import ForkedNode
 
 
 @pytest.fixture
@@ -16,6 +17,7 @@ def make_cluster() -> Iterator[MakeCluster]:
 
     def make(count: int, **options: Any) -> LocalCluster:
         cluster = cleanup.enter_context(LocalCluster(count, **options))
+        cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
         cleanup.callback(cluster.kill)
         return cluster
 

@@ -14,6 +14,7 @@ from tests.clients.lab import TOUR, press
 from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import put
 from tests.faults.conftest import need
+from tests.faults.forked_nodes import ForkedNode
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.clients
@@ -36,6 +37,7 @@ def tab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
 @contextmanager
 def open_lab(tab: Tab, count: int, *, width: int = 1280) -> Iterator[list[NodeProcess]]:
     with LocalCluster(count, flags=("--allow-faults",), tuning=TUNING) as cluster:
+        cluster.nodes = [ForkedNode.like(node) for node in cluster.nodes]
         cluster.start()
         cluster.wait_ready(DEADLINE_S)
         page = f"{cluster.nodes[0].url}/ui/lab"

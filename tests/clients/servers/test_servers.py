@@ -72,6 +72,7 @@ def environment(tmp_path_factory):
     packages = ("uwsgi", "gunicorn[gevent]", "eventlet", "uvicorn")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CFLAGS", "-O0")  # optimizing takes most of the time of the build
+        patch.setenv("UWSGI_PROFILE_OVERRIDE", "embedded_plugins=python")  # the default has dozens more
         return build_environment(
             tmp_path_factory.mktemp("servers"), *packages, pip_options=["--no-cache-dir"]
         )
