@@ -1,6 +1,6 @@
 """Mutation testing: runs the simulator against deliberate bugs, each of which it must catch.
 
-For each mutant, the package is copied to a temporary directory with one piece of source replaced. A
+For each mutant, the package is mirrored in a temporary directory with one piece of source replaced. A
 subprocess then runs seeds against the copy until a checker reports a violation. The search starts at the
 mutant's ``first_seed``, so it normally takes a single run.
 """
@@ -8,7 +8,6 @@ mutant's ``first_seed``, so it normally takes a single run.
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -30,6 +29,10 @@ SEEDS_MAX = 200
 MUTANT_S_MAX = 7_200
 _PROGRAMMING_ERROR = re.compile(
     r"(Name|UnboundLocal|Attribute|Type|Import|ModuleNotFound|Syntax|Indentation)Error: "
+)
+# Modules are never garbage, and scanning them for cycles would take a quarter of a subprocess's start.
+_IMPORT_RUNNER = (
+    "import gc; gc.disable(); from kvgossip.sim.mutant_runner import search_seeds; gc.freeze(); gc.enable()"
 )
 
 
@@ -88,12 +91,16 @@ def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
     """Create a mutated copy of the package, and yield the directory and environment to run it."""
     source = mutant.source()
     with tempfile.TemporaryDirectory(prefix="kvgossip-mutant-") as directory:
-        copy = Path(directory) / PACKAGE.name
-        # The cached bytecode of the other modules stays valid, because the copy keeps modification times.
-        shutil.copytree(
-            PACKAGE, copy, ignore=shutil.ignore_patterns(f"{Path(mutant.path).stem}.*.pyc*", "*.pyc.*")
-        )
-        (copy / mutant.path).write_text(source)
+        # Only the directories that lead to the mutated file are real. All else links to the original,
+        # including the cached bytecode, which Python ignores for a file with another modification time.
+        original, copy = PACKAGE, Path(directory) / PACKAGE.name
+        for name in Path(mutant.path).parts:
+            copy.mkdir()
+            for sibling in original.iterdir():
+                if sibling.name != name:
+                    (copy / sibling.name).symlink_to(sibling)
+            original, copy = original / name, copy / name
+        copy.write_text(source)
         path = os.pathsep.join(filter(None, [directory, os.environ.get("PYTHONPATH")]))
         yield directory, {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
 
@@ -102,7 +109,7 @@ def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> MutantResult:
     """Run a mutant until it is caught, or ``seeds`` seeds have passed. Raises ``MutantError``."""
     started_s = time.monotonic()
     call = f"search_seeds({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
-    command = [sys.executable, "-c", f"from kvgossip.sim.mutant_runner import search_seeds; {call}"]
+    command = [sys.executable, "-c", f"{_IMPORT_RUNNER}; {call}"]
     with mutated_package(mutant) as (directory, environment):
         try:
             process = subprocess.run(
