@@ -7,7 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from kvgossip.sim import bootstrap, counter_resets, history_scenarios, progress, replication_scenarios
+from kvgossip.sim import (
+    bootstrap,
+    counter_resets,
+    fault_scenarios,
+    history_scenarios,
+    progress,
+    replication_scenarios,
+)
 from kvgossip.sim.datatypes import (
     late_updates,
     partition_cases,
@@ -52,11 +59,18 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "resets": counter_resets.run,
     "history_gap": partial(history_scenarios.run, history_scenarios.gap),
     "history_repeats": partial(history_scenarios.run, history_scenarios.repeats),
+    "history_conflict": partial(history_scenarios.run, history_scenarios.conflict),
+    "history_purge": partial(history_scenarios.run, history_scenarios.purge),
     "rejected_fetch": replication_scenarios.rejected_fetch,
     "refused_commit": replication_scenarios.refused_commit,
     "quick_overwrite": replication_scenarios.quick_overwrite,
     "roaming_session": replication_scenarios.roaming_session,
     "collected_delete": replication_scenarios.collected_delete,
+    "isolated_writer": fault_scenarios.isolated_writer,
+    "cloned_node": fault_scenarios.cloned_node,
+    "leaving_pair": fault_scenarios.leaving_pair,
+    "fast_clock": fault_scenarios.fast_clock,
+    "blocked_branches": fault_scenarios.blocked_branches,
 }
 BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
     "new_site": partial(bootstrap.run, bootstrap.new_site),

@@ -1,6 +1,6 @@
-"""Version histories of one key that the random workload of ``sim check --history`` seldom produces.
+"""Version histories of one key that ``sim check --history`` seldom produces, or judges only at its end.
 
-Each request is replicated before the next one starts, so no write is ever lost to a conflict.
+Each request is replicated before the next one starts, so only a partition makes a write lose a conflict.
 """
 
 from collections.abc import Callable
@@ -8,9 +8,9 @@ from collections.abc import Callable
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.write_path.operations import SetPolicy
+from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.sim.experiments.harness import Harness
-from kvgossip.sim.history.cleanup import HistoryIsBounded
+from kvgossip.sim.history.cleanup import HistoryIsBounded, PurgedValuesStayGone
 from kvgossip.sim.history.client import DAY_MS, WALK_INTERVAL_MS, check_history
 from kvgossip.sim.history.conflicts import ConflictsAreExact
 from kvgossip.sim.history.lineage import Lineage
@@ -19,12 +19,14 @@ KEY = make_key(Kind.KV, b"k")
 NODE_COUNT = 3
 REPLICATION_MS = 100
 """Enough time for a write to reach every node."""
+REPAIR_MS = 20_000
+"""Enough time for the nodes to converge after a short partition."""
 
 
 def run(scenario: Callable[[Harness], None], seed: int) -> None:
     """Run ``scenario``, and check the history on every node. Raises ``Violation``."""
     tuning = Tuning(history_walk_interval_ms=WALK_INTERVAL_MS)
-    harness = Harness(NODE_COUNT, seed, tuning, checkers=[HistoryIsBounded])
+    harness = Harness(NODE_COUNT, seed, tuning, checkers=[HistoryIsBounded, PurgedValuesStayGone])
     cluster, lineage = harness.cluster, Lineage()
     cluster.requests.submit = lineage.write
     cluster.checkers.append(ConflictsAreExact(cluster.history, cluster.oracle, lineage))
@@ -56,6 +58,29 @@ def repeats(harness: Harness) -> None:
     for number in range(harness.rng.randrange(1, 6)):
         for _ in range(3 * versions_max):
             _put(harness, b"value %d" % number)
+
+
+def conflict(harness: Harness) -> None:
+    """A delete and a write lose to a later write, because no node reaches another."""
+    _set_policy(harness, SetPolicy(KEY, DAY_MS, 100))
+    _put(harness, b"before the partition")
+    nodes = harness.rng.sample(harness.nodes, NODE_COUNT)
+    heals = [harness.partition([node], nodes[index + 1 :]) for index, node in enumerate(nodes)]
+    for node, value in zip(nodes, (None, Value(b"loser"), Value(b"winner")), strict=True):
+        harness.cluster.requests.write(node, KEY, value, None, lambda _: None)
+        harness.run(REPLICATION_MS)
+    for heal in heals:
+        heal()
+    harness.run(REPAIR_MS)
+
+
+def purge(harness: Harness) -> None:
+    """A key is purged after several writes."""
+    _set_policy(harness, SetPolicy(KEY, DAY_MS, 100))
+    for number in range(harness.rng.randrange(2, 5)):
+        _put(harness, b"secret %d" % number)
+    harness.cluster.requests.change(harness.rng.choice(harness.nodes), Purge(KEY), lambda _: None)
+    harness.run(REPLICATION_MS)
 
 
 def _set_policy(harness: Harness, policy: SetPolicy) -> None:

@@ -173,7 +173,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "if len(transfer.chunks) < len(transfer.offsets):",
         "if not transfer.chunks:",
         "Convergence",
-        first_seed=3,
+        experiment="isolated_writer",
     ),
     # The writes of a failed commit are reported to their clients as successful.
     Mutant(
@@ -193,7 +193,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        for ticket, result in pending.results if self._exchanges.scheduler._targets else ():\n"
         "            self._effects.add(Done(ticket, result))\n",
         "AvailableAlone",
-        first_seed=2,
+        experiment="isolated_writer",
     ),
     # A multi-value merge rebuilds the version vector from the surviving siblings, and forgets replaced ones.
     Mutant(
@@ -276,6 +276,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        self._local_member.replace_replica_id",
         "        if True:\n            return False\n        self._local_member.replace_replica_id",
         "OneIdentityEach",
+        experiment="cloned_node",
     ),
     # A precondition is checked against the committed version, and misses a staged write to the same key.
     Mutant(
@@ -307,7 +308,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "if self._is_skewed(median_ms):",
         "if False:",
         "WrongClocksAreCorrected",
-        first_seed=1,
+        experiment="fast_clock",
     ),
     # A node drops its clock correction whenever one of the voting peers is no longer live.
     Mutant(
@@ -317,7 +318,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            del self._offsets_ms[replica]\n"
         "            if isinstance(self._state, Corrected | Jumped): self._state = Unchecked()\n",
         "WrongClocksAreCorrected",
-        first_seed=1,
+        experiment="fast_clock",
     ),
     # A node skips the admission rules for a peer from another cluster, such as one at a reused address.
     Mutant(
@@ -477,7 +478,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        median_ms = self._median_time_ms(now)\n",
         "        return now.wall_ms\n        median_ms = self._median_time_ms(now)\n",
         "LiveValuesStay",
-        first_seed=2,
+        experiment="fast_clock",
     ),
     # A scan also removes values that have not expired yet, without leaving tombstones.
     Mutant(
@@ -587,7 +588,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if not response.stays:\n            leave.leaving.add(instance)\n",
         "        if not response.stays:\n            leave.peer_clocks[instance] = leave.to_hand_over\n",
         "LeavingHandsOver",
-        first_seed=5,
+        experiment="leaving_pair",
     ),
     # -- zones
     # Gossip picks its targets from all zones, so a write crosses between zones many times.
@@ -615,7 +616,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "if helpers and len(helpers) < self._table.present_count - 2:",
         "if False:",
         "HubConnectsBranches",
-        first_seed=34,
+        experiment="blocked_branches",
     ),
     # -- notifications between components
     # A commit does not trigger the acknowledgments that peers are waiting for.

@@ -17,6 +17,7 @@ from kvgossip.sim.world.cluster import Cluster, Trace
 from kvgossip.sim.world.fault import FaultCounts
 from kvgossip.sim.world.network import WanLink, links_between
 from kvgossip.sim.world.node import SimClock, SimNode, address_of
+from kvgossip.sim.world.oracle.disk_view import DiskView
 from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 
 SEED_COUNT = 2
@@ -104,10 +105,18 @@ class Harness:
 
     def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
         """Add a node with an empty disk, without starting it."""
+        node = self.make_node(number, seeds, zone)
+        self.cluster.add(node)
+        return node
+
+    def make_node(
+        self, number: int, seeds: Sequence[Address], zone: str = "", view: DiskView | None = None
+    ) -> SimNode:
+        """Create a node without adding it. ``view`` is the initial content of its disk in the oracle."""
         name = f"n{number}"
-        disk = self.cluster.make_disk(name, self._secret.digest_seed, self._make_rng(f"disk {number}"))
+        disk = self.cluster.make_disk(name, self._secret.digest_seed, self._make_rng(f"disk {number}"), view)
         rng = self._make_rng(f"node {number}")
-        node = SimNode(
+        return SimNode(
             name,
             address_of(number),
             tuple(seeds),
@@ -118,8 +127,6 @@ class Harness:
             rng,
             zone=zone,
         )
-        self.cluster.add(node)
-        return node
 
     # -- internals
 

@@ -81,7 +81,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "return VersionState.REPLACED if loser.value is winner.value else VersionState.LOST",
         "return VersionState.REPLACED",
         "ConflictsAreExact",
-        first_seed=2,
+        experiment="history_conflict",
     ),
     _mutant(
         "losing-write-never-expires",
@@ -89,7 +89,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "return register.dot != version.dot and (is_seen or (register.stamp, register.dot) > version)",
         "return False",
         "HistoryIsBounded",
-        first_seed=2,
+        experiment="history_conflict",
     ),
     _mutant(
         "purge-not-applied-on-the-disk",
@@ -97,7 +97,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "return STAMP_ZERO if marker is None else marker.stamp",
         "return STAMP_ZERO",
         "PurgedValuesStayGone",
-        first_seed=1,
+        experiment="history_purge",
     ),
     _mutant(
         "purge-not-applied-to-reads",

@@ -1,0 +1,94 @@
+"""Scenarios with a single fault, which ``sim check`` also injects, but judges only after a long run.
+
+They apply the same checkers in a fraction of the time, which keeps the replay of their mutants short. Each
+raises ``Violation``.
+"""
+
+from kvgossip.config import CHUNK_BYTES, Tuning
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.ids import Kind, make_key
+from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
+from kvgossip.sim.checkers.deletes import LiveValuesStay
+from kvgossip.sim.checkers.durability import LeavingHandsOver
+from kvgossip.sim.checkers.identity import OneIdentityEach
+from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
+from kvgossip.sim.clients.hub_writes import HubConnectsBranches
+from kvgossip.sim.experiments.harness import Harness
+from kvgossip.sim.faults.operator import Operator
+from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.network import BRANCHES, HUB, WanLink
+from kvgossip.sim.world.scheduler import MS
+
+NODE_COUNT = 3
+KEY = make_key(Kind.KV, b"k")
+SETTLE_MS = 30_000
+"""Enough time to declare an unreachable node down, or to repair one that has returned."""
+HOUR_MS = 3_600_000
+
+
+def isolated_writer(seed: int) -> None:
+    """A node that has declared all others down accepts a value of several chunks, and then rejoins."""
+    harness = Harness(NODE_COUNT, seed, checkers=[AvailableAlone, Convergence])
+    isolated, *others = harness.rng.sample(harness.nodes, NODE_COUNT)
+    heal = harness.partition([isolated], others)
+    harness.run(SETTLE_MS)
+    value = Value(harness.rng.randbytes(3 * CHUNK_BYTES))
+    harness.cluster.requests.write(isolated, KEY, value, None, lambda _: None)
+    harness.run(1_000)
+    heal()
+    _settle(harness)
+
+
+def cloned_node(seed: int) -> None:
+    """A second node starts from a copy of a running node's data directory."""
+    harness = Harness(NODE_COUNT, seed, checkers=[OneIdentityEach])
+    _operator(harness).clone(harness.rng.choice(harness.nodes))
+    _settle(harness)
+
+
+def leaving_pair(seed: int) -> None:
+    """Two nodes that reach only each other accept a write, and leave at the same time."""
+    harness = Harness(NODE_COUNT, seed, checkers=[LeavingHandsOver])
+    staying, *pair = harness.rng.sample(harness.nodes, NODE_COUNT)
+    harness.partition([staying], pair)
+    harness.write(pair[0], "k")
+    harness.run(500)
+    for node in pair:
+        _operator(harness).leave(node, lambda: None)
+    if harness.wait(lambda: not any(node.is_up for node in pair), 4 * SETTLE_MS) is None:
+        raise Violation("Shape", "the nodes did not leave")
+
+
+def fast_clock(seed: int) -> None:
+    """A wall clock jumps past the expiry of a value. Its node later loses the peers that corrected it."""
+    tuning = Tuning(expired_kept_ms=1_000, frontier_interval_ms=2_000)
+    harness = Harness(NODE_COUNT, seed, tuning, checkers=[WrongClocksAreCorrected, LiveValuesStay])
+    cluster = harness.cluster
+    fast, *others = harness.rng.sample(harness.nodes, NODE_COUNT)
+    value = Value(b"v", expires_ms=cluster.history.wall_ms() + HOUR_MS)
+    cluster.requests.write(fast, KEY, value, None, lambda _: None)
+    harness.run(500)
+    fast.clock.wall_offset_ms += 24 * HOUR_MS
+    cluster.check_clocks()
+    _settle(harness)
+    harness.partition([fast], others)
+    _settle(harness)
+
+
+def blocked_branches(seed: int) -> None:
+    """The links between the branches fail, so that they reach each other only through the hub."""
+    zones = (HUB, *BRANCHES)
+    harness = Harness(len(zones), seed, zones=zones, wan_link=WanLink(20 * MS, 10_000_000))
+    HubConnectsBranches(harness.cluster).run([KEY], harness.rng)
+
+
+def _operator(harness: Harness) -> Operator:
+    seeds = [node.address for node in harness.nodes]
+    return Operator(harness.cluster, lambda view: harness.make_node(len(harness.nodes), seeds, view=view))
+
+
+def _settle(harness: Harness) -> None:
+    harness.run(SETTLE_MS)
+    harness.cluster.check_invariants()
+    for checker in harness.cluster.checkers:
+        checker.on_settled(harness.cluster.states())
