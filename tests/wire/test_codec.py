@@ -60,12 +60,25 @@ def test_every_message_has_a_number_and_is_in_this_suite() -> None:
 @types
 @FEW_EXAMPLES
 @given(data=st.data())
-def test_message_round_trips(message_type: type, data: st.DataObject) -> None:
+def test_message_round_trips_and_may_be_extended_but_not_truncated(
+    message_type: type, data: st.DataObject
+) -> None:
+    """The checks share their examples, because drawing a message costs far more than decoding it."""
     message = data.draw(MESSAGES[message_type])
-    decoded = codec.decode(codec.encode(message))
+    encoded, fields = codec.encode(message), raw_fields(message)
+    decoded = codec.decode(encoded)
     assert decoded == message
     assert type(decoded) is message_type
-    assert codec.encode(decoded) == codec.encode(message)
+    assert codec.encode(decoded) == encoded
+
+    fields_of_a_later_version = [{"a": [1, 2.5]}, [[None]], msgpack.ExtType(5, b"x")]
+    assert codec.decode(frame(*fields, *fields_of_a_later_version)) == message
+
+    cut = data.draw(st.integers(0, len(encoded) - 1))
+    with pytest.raises(EncodingError):
+        codec.decode(encoded[:cut])
+    with pytest.raises(EncodingError, match=r"fields instead of|begins with its type"):
+        codec.decode(frame(*fields[: codec._REQUIRED_COUNTS[fields[0]]]))
 
 
 @pytest.mark.long
@@ -85,27 +98,6 @@ def test_decoding_is_total(raw: bytes) -> None:
     assert codec.decode(codec.encode(message)) == message
 
 
-@pytest.mark.sampled(5)
-@types
-@FEW_EXAMPLES
-@given(data=st.data())
-def test_every_truncation_is_rejected(message_type: type, data: st.DataObject) -> None:
-    encoded = codec.encode(data.draw(MESSAGES[message_type]))
-    cut = data.draw(st.integers(0, len(encoded) - 1))
-    with pytest.raises(EncodingError):
-        codec.decode(encoded[:cut])
-
-
-@pytest.mark.sampled(9)
-@types
-@FEW_EXAMPLES
-@given(data=st.data())
-def test_fields_that_a_later_version_appends_are_ignored(message_type: type, data: st.DataObject) -> None:
-    message = data.draw(MESSAGES[message_type])
-    later = [*raw_fields(message), {"a": [1, 2.5]}, [[None]], msgpack.ExtType(5, b"x")]
-    assert codec.decode(frame(*later)) == message
-
-
 def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
     known = m.ReplicaInfo(ReplicaId(1), Generation(2), StartNumber(3), 4)
     cluster = bytes(range(16))
@@ -113,16 +105,6 @@ def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
     assert hello == m.Hello(known, known, True, StartNumber(3), cluster)
     carried = codec.decode(frame(20, 7, [(KEY, b"data", [1])], []))
     assert carried == m.RumorPush(7, (m.InlineEntry(KEY, b"data"),), ())
-
-
-@pytest.mark.sampled(8)
-@types
-@FEW_EXAMPLES
-@given(data=st.data())
-def test_message_with_a_field_too_few_is_rejected(message_type: type, data: st.DataObject) -> None:
-    fields = raw_fields(data.draw(MESSAGES[message_type]))
-    with pytest.raises(EncodingError, match=r"fields instead of|begins with its type"):
-        codec.decode(frame(*fields[: codec._REQUIRED_COUNTS[fields[0]]]))
 
 
 def test_a_field_that_an_earlier_release_does_not_send_is_empty() -> None:

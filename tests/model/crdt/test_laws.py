@@ -32,55 +32,24 @@ def test_every_kind_is_in_the_law_suite() -> None:
 @kinds
 @LAWS
 @given(data=st.data())
-def test_merge_is_commutative(kind: Kind, data: st.DataObject) -> None:
-    a, b = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
-    assert merge_entries(a, b) == merge_entries(b, a)
-
-
-@kinds
-@LAWS
-@given(data=st.data())
-def test_merge_is_associative(kind: Kind, data: st.DataObject) -> None:
+def test_merge_is_a_semilattice_join_with_a_canonical_encoding(kind: Kind, data: st.DataObject) -> None:
+    """The laws share their examples, because drawing an entry costs far more than checking it."""
     a, b, c = (data.draw(ENTRIES[kind]) for _ in range(3))
-    assert merge_entries(merge_entries(a, b), c) == merge_entries(a, merge_entries(b, c))
+    merged, swapped = merge_entries(a, b), merge_entries(b, a)
+    assert merged == swapped, "not commutative"
+    assert merge_entries(merged, c) == merge_entries(a, merge_entries(b, c)), "not associative"
 
+    decoded = decode_entry(KEYS[kind], encode_entry(a))
+    assert decoded == a, "no round trip"
+    assert (a == b) == (encode_entry(a) == encode_entry(b)), "not canonical"
+    assert encode_entry(merged) == encode_entry(swapped), "not canonical"
 
-@kinds
-@LAWS
-@given(data=st.data())
-def test_merge_is_idempotent(kind: Kind, data: st.DataObject) -> None:
-    a, b = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
-    merged = merge_entries(a, b)
-    assert merge_entries(a, decode_entry(KEYS[kind], encode_entry(a))) is a
+    # A merge is idempotent, and returns the local object if and only if nothing changed.
+    assert merge_entries(a, decoded) is a
     assert merge_entries(merged, a) is merged
     assert merge_entries(merged, b) is merged
-
-
-@kinds
-@LAWS
-@given(data=st.data())
-def test_merge_returns_the_same_object_only_if_nothing_changed(kind: Kind, data: st.DataObject) -> None:
-    local, remote = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
-    merged = merge_entries(local, remote)
-    assert (merged is local) == (encode_entry(merged) == encode_entry(local))
-    assert merge_entries(None, remote) is remote
-
-
-@kinds
-@LAWS
-@given(data=st.data())
-def test_equal_states_give_equal_bytes_and_others_do_not(kind: Kind, data: st.DataObject) -> None:
-    a, b = data.draw(ENTRIES[kind]), data.draw(ENTRIES[kind])
-    assert (a == b) == (encode_entry(a) == encode_entry(b))
-    assert encode_entry(merge_entries(a, b)) == encode_entry(merge_entries(b, a))
-
-
-@kinds
-@LAWS
-@given(data=st.data())
-def test_entry_round_trips(kind: Kind, data: st.DataObject) -> None:
-    entry = data.draw(ENTRIES[kind])
-    assert decode_entry(KEYS[kind], encode_entry(entry)) == entry
+    assert (merged is a) == (encode_entry(merged) == encode_entry(a))
+    assert merge_entries(None, b) is b
 
 
 @kinds
