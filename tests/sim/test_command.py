@@ -7,10 +7,12 @@ from kvgossip.cli.main import main
 pytestmark = pytest.mark.long
 
 
-def test_a_seed_is_reported_with_the_faults_that_took_effect(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "check", "--first", "20", "--seeds", "1", "--writes", "20"]) == 0
+def test_a_seed_is_reported_with_its_trace_and_faults(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sim", "check", "--first", "20", "--seeds", "1", "--writes", "10", "--trace"]) == 0
     out = capsys.readouterr().out
-    assert out.startswith("seed 20 ok ")
+    assert " n0 start 1\n" in out
+    assert " send RumorPush to " in out
+    assert "\nseed 20 ok " in out
     assert "injected, in how many seeds: " in out
     assert " simulated hours, " in out
     assert "1 of 1 seeds passed every check" in out
@@ -26,14 +28,6 @@ def test_violation_is_reported_with_its_replay_command(
     assert "DurableBeforeSeen is broken: operation" in out
     assert "again: kvgossip sim check --first 0 --seeds 1 --trace" in out
     assert "small: kvgossip sim check --first 0 --seeds 1 --windows none --clients " in out
-
-
-def test_a_trace_shows_every_event(capsys: pytest.CaptureFixture[str]) -> None:
-    options = ["--windows", "none", "--clients", "0", "--writes", "10", "--trace"]
-    assert main(["sim", "check", "--first", "20", "--seeds", "1", *options]) == 0
-    out = capsys.readouterr().out
-    assert " n0 start 1\n" in out
-    assert " send RumorPush to " in out
 
 
 def test_unknown_mutant_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:

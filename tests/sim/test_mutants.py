@@ -41,7 +41,7 @@ def test_surviving_mutant_is_reported() -> None:
         "class LwwRegister",
         "class  LwwRegister",
         "Convergence",
-        first_seed=20,  # a short one
+        experiment="resets",  # a short one
     )
     result = try_mutant(harmless, seeds=1)
     assert result.invariant is None

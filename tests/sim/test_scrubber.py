@@ -7,7 +7,8 @@ import pytest
 from kvgossip.model.ids import Key
 from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.sim.run import run_seed
+from kvgossip.sim.case import Case
+from kvgossip.sim.run import run_case, run_seed
 from kvgossip.sim.world.cluster import Cluster
 
 
@@ -34,5 +35,5 @@ def test_scrubber_runs_and_finds_nothing_in_a_correct_run(monkeypatch: pytest.Mo
         scrubbers.append(scrubber)
 
     monkeypatch.setattr(Scrubber, "__init__", tracking_init)
-    assert run_seed(20).violation is None
+    assert run_case(Case(20, windows=(), clients=(0,), writes_each=20)).violation is None
     assert sum(scrubber.completed_count for scrubber in scrubbers) > 0

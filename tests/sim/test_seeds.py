@@ -1,107 +1,106 @@
-"""Full cluster simulations with faults, for 28 seeds. ``kvgossip sim check`` runs more."""
+"""Full cluster simulations with faults. ``kvgossip sim check`` runs more.
+
+A run takes seconds, so the cases that once failed also serve as the witnesses of each kind of fault.
+"""
 
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
-from random import Random
 
 import pytest
 
-from kvgossip.sim.case import Case, Report
-from kvgossip.sim.faults.plan import draw_cluster_fault, draw_gc_fault, draw_kinds
-from kvgossip.sim.run import run_case, run_seed
+from kvgossip.sim.case import Case
+from kvgossip.sim.run import run_case
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.network import draw_hub_layout
-from tests.suites import long
+from tests.sim.regression_cases import REGRESSION_CASES
 
-SEEDS = range(28)
-QUICK = (16,)
+QUICK = Case(16)
 """The one that `make test` runs. It is short, and has zones."""
-WITNESSES: dict[Fault, int] = {
-    Fault.LOSS: 7,
-    Fault.DELAY: 15,
-    Fault.DUPLICATION: 21,
-    Fault.REORDER: 21,
-    Fault.PARTITION: 8,
-    Fault.ONE_WAY: 8,
-    Fault.BRIDGE: 23,
-    Fault.HUB: 27,
-    Fault.FLAP: 15,
-    Fault.CRASH: 18,
-    Fault.POWER_LOSS: 19,
-    Fault.COMMIT_REFUSED: 12,
-    Fault.DISK_FULL: 15,
-    Fault.OUTCOME_UNKNOWN: 0,
-    Fault.SLOW_DISK: 23,
-    Fault.CLOCK_JUMP: 2,
-    Fault.FREEZE: 10,
-    Fault.ISOLATE: 23,
-    Fault.REPLAY: 19,
-    Fault.NARROW_LINK: 19,
-    Fault.FUTURE_VERSION: 12,
-    Fault.POISON: 8,
-    Fault.CLOCK_FAR: 9,
-    Fault.CLOCK_DRIFT: 0,
-    Fault.MASS_RESTART: 21,
-    Fault.WIPE: 0,
-    Fault.RESTORE: 3,
-    Fault.CLONE: 0,
-    Fault.DAMAGE: 14,
-    Fault.FORGET: 10,
-    Fault.LEAVE: 4,
-    Fault.ADDRESS_TAKEOVER: 16,
-    Fault.JOIN: 17,
-    Fault.PARTIAL_HEAL: 12,
-    Fault.BETWEEN_CLUSTERS: 17,
-}
-"""For each kind of fault a seed in which it takes effect: a fault that does nothing proves nothing.
-
-If a seed no longer injects its fault, take another one from the output of ``kvgossip sim check``.
-"""
-LONG = [sorted(set(WITNESSES.values()).difference(QUICK))[first::6] for first in range(6)]
-"""The other witnesses, in groups that can run in parallel."""
-REST = [seed for seed in SEEDS if seed not in (*QUICK, *WITNESSES.values())]
+LONG = (*REGRESSION_CASES, Case(17), Case(20), Case(1112))
+"""Those that `make test-sim` runs. The last three are short, and have faults that the others lack."""
+REST = (
+    *(Case(seed) for seed in range(28) if Case(seed) not in (QUICK, *LONG)),
+    *(Case(seed, has_history=True) for seed in (0, 1, 2, 3, 6, 10)),
+)
 """Those that only `make seeds` runs."""
+WITNESSES: dict[Case, set[Fault]] = {
+    QUICK: {Fault.ADDRESS_TAKEOVER},
+    Case(17): {Fault.LEAVE, Fault.BETWEEN_CLUSTERS},
+    Case(20): {Fault.CLONE, Fault.CLOCK_DRIFT},
+    Case(53, zones=0): {
+        Fault.LOSS,
+        Fault.ONE_WAY,
+        Fault.CRASH,
+        Fault.COMMIT_REFUSED,
+        Fault.OUTCOME_UNKNOWN,
+        Fault.REPLAY,
+    },
+    Case(57, zones=0): {
+        Fault.DELAY,
+        Fault.ISOLATE,
+        Fault.BRIDGE,
+        Fault.FREEZE,
+        Fault.CLOCK_FAR,
+        Fault.FORGET,
+        Fault.JOIN,
+    },
+    Case(266): {Fault.DUPLICATION, Fault.NARROW_LINK, Fault.MASS_RESTART, Fault.FUTURE_VERSION, Fault.DAMAGE},
+    Case(1112): {Fault.HUB, Fault.RESTORE},
+    Case(3100, has_history=True): {Fault.FLAP, Fault.SLOW_DISK, Fault.CLOCK_JUMP, Fault.POISON},
+    Case(3370): {
+        Fault.PARTITION,
+        Fault.REORDER,
+        Fault.POWER_LOSS,
+        Fault.DISK_FULL,
+        Fault.WIPE,
+        Fault.PARTIAL_HEAL,
+    },
+}
+"""For each kind of fault a case in which it takes effect: a fault that does nothing proves nothing.
+
+If a case no longer injects its fault, take another one from the output of ``kvgossip sim check``.
+"""
+HISTORY_WITNESS = Case(3100, has_history=True)
+"""A case in which the version history has many writes to record, and lost ones to report."""
 
 
-def check_seed(seed: int) -> Report:
-    """Run a seed, and check what every seed must do."""
-    report = run_seed(seed)
-    replay_hint = f"again: {command(report.case)}"
-    assert report.violation is None, f"{report.violation}\n{replay_hint}"
-    assert 3 <= report.node_count <= 15
-    assert report.operation_count >= 500
-    assert report.key_count <= 50
-    assert report.simulated_s >= 300
-    assert report.hot_version_count >= 4
-    assert len(report.injected) >= 3, replay_hint
-    for fault, witness in WITNESSES.items():
-        assert witness != seed or report.injected.get(fault), f"{fault} was not injected; {replay_hint}"
-    return report
+def case_id(case: Case) -> str:
+    return f"{case.seed}{'-reduced' * (case.windows is not None)}{'-history' * case.has_history}"
 
 
 @pytest.mark.parametrize(
-    "seeds",
-    [QUICK, *map(long, LONG), *(pytest.param([seed], marks=pytest.mark.seeds) for seed in REST)],
-    ids=lambda seeds: "-".join(map(str, seeds)),
+    "case",
+    [
+        QUICK,
+        *(pytest.param(case, marks=[pytest.mark.long, pytest.mark.seeds]) for case in LONG),
+        *(pytest.param(case, marks=pytest.mark.seeds) for case in REST),
+    ],
+    ids=case_id,
 )
-def test_all_invariants_hold_under_faults_and_after_the_heal(seeds: Sequence[int]) -> None:
-    """By chance, a seed may have no concurrent writes or no delete of a live value. One in a group may."""
-    reports = [check_seed(seed) for seed in seeds]
-    allowed_count = 0 if seeds == QUICK else 1
-    assert sum(report.concurrent_count == 0 for report in reports) <= allowed_count
-    assert sum(report.covering_delete_count == 0 for report in reports) <= allowed_count
+def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None:
+    report = run_case(case)
+    replay_hint = f"again: {command(case)}"
+    assert report.violation is None, f"{report.violation}\n{replay_hint}"
+    assert 3 <= report.node_count <= 15
+    assert report.key_count <= 50
+    assert report.simulated_s >= 300
+    assert report.hot_version_count >= 4
+    if case.windows is None:
+        assert report.operation_count >= 500
+        assert len(report.injected) >= 3, replay_hint
+    if case in WITNESSES:
+        assert WITNESSES[case] <= set(report.injected), replay_hint
+        assert report.concurrent_count > 0
+        assert report.covering_delete_count > 0
+    if case == HISTORY_WITNESS:
+        assert report.recorded_count > 300
+        assert report.lost_count > 0
 
 
-def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:
-    drawn = {kind for seed in SEEDS for kind in draw_kinds(Random(f"{seed} kinds"))}
-    drawn |= {kind for seed in SEEDS for kind in draw_gc_fault(Random(f"{seed} memory"))}
-    drawn |= {kind for seed in SEEDS for kind in draw_cluster_fault(Random(f"{seed} clusters"))}
-    drawn |= {Fault.HUB for seed in SEEDS if draw_hub_layout(Random(f"{seed} spokes"))}
-    assert drawn | {Fault.PARTIAL_HEAL} == set(Fault) == set(WITNESSES)
-    assert set(WITNESSES.values()) <= set(SEEDS)
+def test_every_kind_of_fault_has_a_witness_that_ci_runs() -> None:
+    assert {fault for faults in WITNESSES.values() for fault in faults} == set(Fault)
+    assert {*WITNESSES, HISTORY_WITNESS} <= {QUICK, *LONG}
 
 
 @pytest.mark.long
