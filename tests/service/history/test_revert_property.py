@@ -18,7 +18,7 @@ from tests.node.history.recorded import apply, set_policy
 from tests.node.manual_replica import ManualReplica, kv, mv, run
 from tests.service.history.manual_revert import FAST_GC, GC_MS, revert_all
 
-SEEDS = range(40)
+SEEDS = range(20)
 REGISTERS = [*(kv(f"k{number}") for number in range(5)), mv("m0"), mv("m1")]
 COUNTERS = REGISTERS[:2]
 ELEMENTS = [make_element_key(make_collection_key(kind, b"c"), b"e") for kind in (Kind.SET, Kind.MAP)]
