@@ -20,6 +20,7 @@ from kvgossip.config import FEATURES
 from kvgossip.errors import EncodingError
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, Generation, ReplicaId
+from kvgossip.model.redis_offer import RedisOffer
 
 NODE_NAME_CHARS_MAX = 64
 ADDRESS_CHARS_MAX = 262
@@ -170,6 +171,8 @@ class Member:
     account_mode: AccountMode = AccountMode.UNKNOWN
     accounts_digest: int = 0
     """Equal on members that accept the same credentials with the same permissions."""
+    redis: RedisOffer | None = None
+    """None without a Redis port, and in a copy that was stored, or passed on by release 0.6.0."""
 
     @property
     def is_fit(self) -> bool:
@@ -177,8 +180,16 @@ class Member:
         return not self.troubles
 
     def merge(self, other: "Member") -> "Member":
-        """Return the newer record, or ``self`` on a tie."""
-        return other if other._rank() > self._rank() else self
+        """Return the newer record, or ``self`` on a tie.
+
+        Within a generation, ``redis`` merges separately, so that a copy without it never removes it.
+        """
+        newer, older = (other, self) if other._rank() > self._rank() else (self, other)
+        if older.redis is None or older.generation != newer.generation:
+            return newer
+        return (
+            replace(newer, redis=older.redis) if newer.redis is None or older.redis > newer.redis else newer
+        )
 
     def is_restart_of(self, old: "Member") -> bool:
         return self.generation > old.generation
@@ -210,6 +221,8 @@ class Member:
             raise EncodingError(
                 f"a node's name, addresses, tags and other metadata total more than {bytes_max:,} bytes"
             )
+        if self.redis is not None and not self.redis.fits:
+            raise EncodingError("a member's Redis addresses are too long")
         if not (0 < self.replica < 1 << 64 and 0 < self.generation < 1 << 32):
             raise EncodingError("a member's replica id or generation is out of range")
         if not (0 <= self.version <= VERSION_MAX and 0 <= self.features < 1 << 16):

@@ -202,6 +202,8 @@ class InboundDispatcher:
                 self._components.gc_coordinator.receive(sender, message, self._clock.corrected(now))
             case messages.ChannelPush() | messages.ChannelProbe() | messages.ChannelAck():
                 pass  # pub/sub runs beside the replica (``runtime/pubsub.py``)
+            case messages.SentinelReferral():
+                self._effects.notify(message)
             case messages.Hello():
                 raise AssertionError("received before")  # ``_receive`` handles every Hello itself
             case _:

@@ -117,6 +117,7 @@ class PeerEventHandler:
         for change in changes:  # ``member.peer`` is the member's address
             if change.kind == "alive":
                 self._exchanges.handle_peer_alive(change.member.peer, now.monotonic_ms)
+                self._peers.membership.send_redis_offer([change.member])
             elif change.kind == "left" and self._owns_address(change.member):
                 self._exchanges.handle_left(change.member.peer)
 

@@ -26,6 +26,7 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import AccountMode
+from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.commit_handler import CommitAnnouncer, CommitFailure, CommitHandler
 from kvgossip.node.component_hooks import build_registry
@@ -56,7 +57,7 @@ from kvgossip.node.write_path.operations import Change
 from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.store.interface import Batch, Store
-from kvgossip.wire.messages import Message
+from kvgossip.wire.messages import Message, SentinelReferral
 
 __all__ = ["NodeProfile", "Replica"]
 
@@ -290,6 +291,23 @@ class Replica(ReplicaQueries):
         if local != table.local_member:
             table.set_local_member(local)
         self._react(now)
+
+    def offer_redis(self, offer: RedisOffer) -> None:
+        """Announce this node's Redis port and its role. The offer's version is assigned here.
+
+        Like ``refer``, this is allowed during a transaction, and must be followed by ``flush``.
+        """
+        membership = self._peers.membership
+        local = membership.table.local_member
+        membership.table.set_local_member(replace(local, redis=offer._replace(version=local.version + 1)))
+        membership.send_redis_offer(peer.member for peer in membership.table.live())
+
+    def refer(self, to: Address, referral: SentinelReferral) -> None:
+        self._outbox.send(to, referral)
+
+    def flush(self, now: Now) -> None:
+        if self._admission.is_started:
+            self._react(now)
 
     def move(self, peer: Address, api: str, now: Now) -> None:
         """Advertise new addresses until the next restart. The caller must reopen the peer links.

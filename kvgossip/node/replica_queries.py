@@ -18,6 +18,7 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import AccountMode
+from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.session_token import Session
 from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken
 from kvgossip.node.components import Components
@@ -300,6 +301,10 @@ class ReplicaQueries:
     def account_mode(self) -> AccountMode:
         """The mode of ``set_accounts``, or at least ``SUSPENDED`` once a peer has required accounts."""
         return self._local_member.account_mode
+
+    @property
+    def redis_offer(self) -> RedisOffer | None:
+        return self._peers.membership.table.local_member.redis
 
     def members(self, now: Now) -> list[MemberStatus]:
         """Return the status of this node, followed by the other members sorted by name."""

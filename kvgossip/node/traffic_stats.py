@@ -23,6 +23,7 @@ KINDS: dict[type, str] = {
     messages.MemberAck: "member",
     messages.MemberAck2: "member",
     messages.MemberNews: "member",
+    messages.SentinelReferral: "member",
     messages.RumorPush: "rumor",
     messages.RumorAnswer: "rumor",
     messages.RumorPull: "rumor",

@@ -12,7 +12,7 @@ In reading order: ``server`` accepts clients, ``connection`` reads their command
 ``command_reader``, and ``pipeline`` executes them with the handlers in ``commands``, which work on
 ``client_state``. ``replies`` and ``reply_encoder`` encode the results, and ``reply_buffer`` sends them.
 ``memory_budget`` bounds what all connections hold, ``cached_replies`` uses the read cache, ``broker``
-delivers pub/sub messages, and ``scripting`` hosts Lua.
+delivers pub/sub messages, ``failover`` steers Sentinel clients, and ``scripting`` hosts Lua.
 
 Source: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """

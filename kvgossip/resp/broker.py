@@ -20,6 +20,7 @@ from typing import NamedTuple, Protocol
 
 from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind, WriteRange
 from kvgossip.resp.arguments import compile_glob
+from kvgossip.resp.failover.announcements import SENTINEL_CHANNELS
 from kvgossip.resp.replies import CommandError, encode
 from kvgossip.runtime.node import Node
 
@@ -126,6 +127,8 @@ class Broker:
         return self._received_bytes < self._limits.received_bytes
 
     def receive(self, origin: ProcessId, publication: Publication) -> None:
+        if publication.channel.name in SENTINEL_CHANNELS:  # release 0.6.0 lets its clients publish there
+            return
         if origin not in self._received:
             self._received[origin] = deque()
             self._spawn(self._deliver_received(origin))

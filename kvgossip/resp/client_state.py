@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from enum import Enum
 from time import monotonic
 from types import GeneratorType
@@ -13,6 +13,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.model.pubsub import Topic, TopicKind
 from kvgossip.resp.arguments import is_integer
 from kvgossip.resp.broker import Broker, Delivery
+from kvgossip.resp.failover.coordinator import FailoverCoordinator
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.resp.scripting.cache import ScriptCache
 from kvgossip.resp.scripting.interpreter import Interpreter
@@ -130,6 +131,9 @@ class ClientOutput(Protocol):
     def close_gracefully(self, error: str = "") -> None:
         """Close the connection, after the replies that are ready and this error."""
 
+    def divert(self) -> None:
+        """Close the connection of a Sentinel client, so that it discovers again."""
+
 
 class TornReads:
     """Detects a long read that may have seen only a part of a transaction. Clients are identified by ID.
@@ -184,11 +188,9 @@ class ServerState:
     subscribers_max: int
     zone: bytes
     """The setting ``availability-zone``, by which some clients choose a nearby server."""
+    listener: InitVar[Endpoint]
     clients: dict["RedisClient", None] = field(default_factory=dict)
-    advertised: dict[bytes, Endpoint] = field(default_factory=dict)
-    """The addresses for Sentinel clients by service name. The empty name stands for all others."""
-    discovered_s_by_host: dict[str, float] = field(default_factory=dict)
-    """When each client host was last given this node's address by SENTINEL."""
+    failover: FailoverCoordinator = field(init=False)
     torn_reads: TornReads = field(default_factory=TornReads)
     subscriber_count: int = 0
     blocked_count: int = 0
@@ -204,7 +206,8 @@ class ServerState:
     expired_count: int = 0
     """Keys that a command has deleted by giving them an expiry time in the past."""
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, listener: Endpoint) -> None:
+        self.failover = FailoverCoordinator(self.service.node, listener, self.clients)
         is_on = self.service.node.settings.redis_wildcard_events
         self.wildcard_flags = self.notification_flags if is_on else b""
 
@@ -236,6 +239,12 @@ class RedisClient:
         self.connected_s = self.active_s = monotonic()
         self.is_disconnected = False
         self.uses_sentinel = False
+        """True if the connection was opened right after its host was sent to this node."""
+        self.may_use_sentinel = False
+        """True if it was opened while this node was the shared master, whose address any pool may keep."""
+        self.is_sentinel_connection = False
+        self.last_discovery: tuple[bytes, Endpoint] | None = None
+        """The service that was last asked for on this connection, and the response."""
         self.is_half_closed = False
         """True once the client has closed its side. It may still read, but it is not kept waiting long."""
         self.keyspace = Keyspace(
@@ -271,6 +280,11 @@ class RedisClient:
         is_in_multi = self.queue is not None
         suppresses_replies = self.are_replies_off or self.skipped_replies > 0
         return not (self.needs_auth or is_in_multi or suppresses_replies or self.subscription_count > 0)
+
+    def become_sentinel_connection(self) -> None:
+        """Keep the connection open when Sentinel clients are moved, so that it learns where they go."""
+        self.is_sentinel_connection = True
+        self.uses_sentinel = self.may_use_sentinel = False
 
     def subscribe(self, topic: Topic) -> None:
         if topic.name in self.topics[topic.kind]:

@@ -44,8 +44,6 @@ class ConnectionOwner(Protocol):
 
     def on_closed(self, connection: "RedisConnection") -> None: ...
 
-    def divert_sentinel_clients(self) -> None: ...
-
 
 class RedisConnection(asyncio.Protocol):
     """A connection closes in three stages. ``abort`` and a lost socket skip the waiting and stage 3.
@@ -99,7 +97,7 @@ class RedisConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.client.uses_sentinel and self._accepts_commands:
-            self._owner.divert_sentinel_clients()  # the client can then repeat this command at another node
+            self.client.server.failover.check_fitness()  # the client can then repeat this command elsewhere
         if self._can_use_cache and not self.writer.is_blocked and len(data) <= REQUEST_BYTES_MAX:
             replies = find_replies(self.client, data)
             if replies is not None:
@@ -341,6 +339,11 @@ class RedisConnection(asyncio.Protocol):
             self._task.cancel()
         if self._pending_step is not NextStep.TRANSACTION:  # otherwise ``_after_transaction`` closes
             self._flush_and_linger()
+
+    def divert(self) -> None:
+        # An abandoned connection ends by itself, once its writes are rejected and counted.
+        if not self.origin.is_abandoned:
+            self.close_gracefully()
 
     def abort(self) -> None:
         """Close immediately, and discard unsent replies."""

@@ -370,9 +370,13 @@ class CommandPipeline:
             await self._execute_blocking()
             self._deadline_s = monotonic() + RUN_S
             self._load_next_command()
+        client = self._client
+        if client.is_sentinel_connection:
+            client.server.failover.handle_subscription(client)
+        is_urgent = client.uses_sentinel or client.is_sentinel_connection
         with suppress(TimeoutError):
-            async with asyncio.timeout(SENTINEL_ANNOUNCE_S if self._client.uses_sentinel else None):
-                await self._client.node.pubsub.wait_until_announced()
+            async with asyncio.timeout(SENTINEL_ANNOUNCE_S if is_urgent else None):
+                await client.node.pubsub.wait_until_announced()
         self.is_subscribing = False
 
     @property
@@ -461,7 +465,7 @@ class Committer:
         waiting = self._pipeline.current
         if (
             is_stopping
-            and client.uses_sentinel
+            and (client.uses_sentinel or client.may_use_sentinel)
             and waiting is not None
             and waiting.steps is None
             and step is None

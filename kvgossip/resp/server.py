@@ -13,11 +13,11 @@ from time import monotonic
 
 from kvgossip.resp.broker import Broker
 from kvgossip.resp.client_state import ServerState
-from kvgossip.resp.commands.sentinel import uses_sentinel, why_declining
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.resp.connection import RedisConnection
 from kvgossip.resp.memory_budget import MemoryBudget
 from kvgossip.resp.replies import encode_error
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
 from kvgossip.runtime.listeners.listener import (
     CONNECTIONS_MAX,
@@ -77,11 +77,11 @@ class _Activity:
 class RedisConnections:
     """The protocol factory of the Redis listener, which tracks all its connections."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, listener: Endpoint) -> None:
         self.server = ServerState(
-            Service(node), Broker(node), COMMANDS, watches_max(), node.settings.zone.encode()
+            Service(node), Broker(node), COMMANDS, watches_max(), node.settings.zone.encode(), listener
         )
-        self.server.advertised = {name.encode(): at for name, at in node.settings.redis_addresses.items()}
+        self.server.failover.start()
         self._counts = node.measures.redis_connections
         self._idle_timeout_s = node.settings.tuning.redis_idle_ms / 1_000 or inf
         self._login_timeout_s = node.settings.tuning.connection_idle_ms / 1_000
@@ -115,7 +115,7 @@ class RedisConnections:
         self._counts["accepted"] += 1
         self._activity[connection] = _Activity(last_input_s=monotonic(), command_start_s=monotonic())
         self.server.clients[connection.client] = None
-        connection.client.uses_sentinel = uses_sentinel(connection.client)
+        self.server.failover.admit(connection.client)
         if self._timer is None:
             self._schedule_sweep()
         return True
@@ -137,20 +137,9 @@ class RedisConnections:
         if self._activity.pop(connection, None) is not None:
             self._counts["closed"] += 1
 
-    def divert_sentinel_clients(self) -> None:
-        """If the node cannot serve, close the connections of Sentinel clients, so that they ask again.
-
-        No error would do: most clients pass even ``READONLY`` on to the application, and subscribers send no
-        commands. An ordinary client that was mistaken for one can return after ``DISCOVERY_WINDOW_S``.
-        """
-        if self.server.discovered_s_by_host and why_declining(self.server.service.node):
-            for connection in list(self._activity):
-                # An abandoned connection ends by itself, once its writes are rejected and counted.
-                if connection.client.uses_sentinel and not connection.origin.is_abandoned:
-                    connection.close_gracefully()
-
     def begin_shutdown(self) -> None:
-        """Do nothing, because RESP cannot announce a shutdown. A stopping node replies with ``LOADING``."""
+        """Send Sentinel clients on. RESP cannot announce a shutdown to the others, which get ``LOADING``."""
+        self.server.failover.update()
 
     async def close_when_idle(self) -> None:
         while self.server.clients:
@@ -212,7 +201,6 @@ class RedisConnections:
                 self._schedule_sweep()
 
     def _close_overdue(self, now_s: float) -> None:
-        self.divert_sentinel_clients()
         for connection, activity in list(self._activity.items()):
             if not connection.is_lingering:
                 activity.update(connection, now_s)
@@ -239,7 +227,10 @@ async def start_redis(node: Node, listening: socket.socket) -> ClientListener:
     """Serve ``node`` on a socket that listens already. The socket is closed with the listener."""
     _enable_keepalive(listening)
     return await listen(
-        listening, RedisConnections(node), node.client_tls, tls_required_response=_TLS_REQUIRED_REPLY
+        listening,
+        RedisConnections(node, Endpoint.from_socket(listening)),
+        node.client_tls,
+        tls_required_response=_TLS_REQUIRED_REPLY,
     )
 
 

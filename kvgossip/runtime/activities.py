@@ -32,6 +32,7 @@ class Activity(StrEnum):
     COMPACTION = "compacting"
     DATA_FILES = "checking-data-files"
     DISK_SPACE = "measuring-disk-space"
+    FAILOVER = "choosing-redis-master"
     LAG = "measuring-lag"
     LOG = "logging"
     PEER_CERTIFICATE = "reloading-peer-certificate"

@@ -29,6 +29,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import AccountMode
+from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Commit, Done, Effect, Event, Notify, Send
@@ -60,6 +61,7 @@ from kvgossip.runtime.write_batcher import (
     WriteBatcher,
 )
 from kvgossip.store.interface import Batch, RowChange, Store
+from kvgossip.wire.messages import SentinelReferral
 
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
@@ -101,6 +103,7 @@ class Engine:
         """Receives the rows of each commit, before any client or peer learns that they are durable."""
         self.on_accounts_required: Callable[[], None] = lambda: None
         """Called when a peer's Hello changes the account mode."""
+        self.on_referral: Callable[[SentinelReferral], None] = lambda referral: None
         self.internal_errors = 0
         self.nx_conflicts = NxConflicts(log.write)
         self.replaced_collections = ReplacedCollections(
@@ -255,6 +258,20 @@ class Engine:
 
     def set_accounts(self, mode: AccountMode, digest: int) -> None:
         self._feed(self._replica.set_accounts, mode, digest, read_now())
+
+    def offer_redis(self, offer: RedisOffer) -> None:
+        current = self._replica.redis_offer
+        if current is None or current != offer._replace(version=current.version):
+            self._replica.offer_redis(offer)
+            self._flush_soon()
+
+    def refer(self, to: Address, referral: SentinelReferral) -> None:
+        self._replica.refer(to, referral)
+        self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        """Send what was queued by a Redis command, which may be running inside a transaction."""
+        self._loop.call_soon(lambda: self._feed(self._replica.flush, read_now()))
 
     def change_address(self, peer: Address, api: str) -> None:
         """Change the advertised addresses. Raises ``EncodingError`` with state unchanged."""
@@ -505,6 +522,8 @@ class Engine:
                     self._writer.submit(batch)
                 if self._on_commit is not None:
                     self._on_commit(len(batch.changes))
+            case Notify(SentinelReferral() as referral):
+                self.on_referral(referral)
             case Notify():
                 self._reporter.report(effect)
 

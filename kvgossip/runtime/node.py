@@ -14,6 +14,7 @@ from random import SystemRandom
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.node.interface.effects import Event, Now
 from kvgossip.node.interface.results import Rejected
 from kvgossip.node.interface.status import ConvergenceReport, MemberStatus
@@ -65,6 +66,7 @@ from kvgossip.runtime.watch_feed import WatchFeed
 from kvgossip.security.tls.contexts import ReloadableTls
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
+from kvgossip.wire.messages import SentinelReferral
 
 WRITER_TIMEOUT_S = 3.0
 """How long shutdown waits for the last commit and for closing the store, which take two fsyncs."""
@@ -199,6 +201,16 @@ class Node(ClientWrites):
     def set_tags(self, tags: tuple[tuple[str, str], ...]) -> None:
         """Replace the tags until the next restart. They must be sorted by key. Raises ``EncodingError``."""
         self._require_engine().set_tags(tags)
+
+    def offer_redis(self, offer: RedisOffer) -> None:
+        """Announce the Redis port and its role, unless they are unchanged."""
+        self._require_engine().offer_redis(offer)
+
+    def refer(self, to: Address, referral: SentinelReferral) -> None:
+        self._require_engine().refer(to, referral)
+
+    def on_referral(self, hook: Callable[[SentinelReferral], None]) -> None:
+        self._require_engine().on_referral = hook
 
     def forget(self, replica: ReplicaId) -> bool:
         """Remove a departed member from the cluster. Return False if it is still present or unknown."""

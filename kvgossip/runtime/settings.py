@@ -142,8 +142,11 @@ class Settings:
     """Sends keyspace notifications also to Redis patterns that do not contain ``__key``, such as ``*``."""
     advertise_redis: tuple[str, ...] = ()
     """The address that the node gives to Sentinel clients, such as a published port or the name in its
-    certificate. By default, it is the IP address and port at which the request arrived. With ``SERVICE=``,
-    it applies only to the clients that ask for that service name."""
+    certificate. By default, it is that of ``--redis-listen``, with this node's host for a wildcard. With
+    ``SERVICE=``, it applies only to the clients that ask for that service name."""
+    redis_master: str = "self"
+    """The master that the node names to Sentinel clients: itself while it is healthy (``self``), or the same
+    node as the rest of its zone (``shared``), so that the clients' locks exclude each other."""
 
     def __post_init__(self) -> None:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)
@@ -188,6 +191,7 @@ class Settings:
         _check_choice("peer-compression", self.peer_compression, ("auto", "always", "never"))
         _check_choice("peer-congestion-control", self.peer_congestion_control, ("auto", "system"))
         _check_choice("redis-scripts", self.redis_scripts, ("auto", "always", "never"))
+        _check_choice("redis-master", self.redis_master, ("self", "shared"))
         self._check_tls()
         _check_tuning(self.tuning)
 

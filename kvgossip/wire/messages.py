@@ -874,6 +874,18 @@ class ChannelAck:
     via: tuple[ProcessId, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class SentinelReferral:
+    """Reports that a Sentinel client at ``host`` has asked the sender for the master of ``service``.
+
+    ``is_named`` is True if it was sent to the receiver. Only members that gossip a Redis port get this.
+    """
+
+    host: str
+    service: bytes
+    is_named: bool
+
+
 MemberMessage = Ping | Ack | PingReq | Nack | MemberSyn | MemberAck | MemberAck2 | MemberNews
 ChannelMessage = ChannelPush | ChannelProbe | ChannelAck
 GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
@@ -906,4 +918,5 @@ Message = (
     | AggregatePush
     | AggregateAnswer
     | ChannelMessage
+    | SentinelReferral
 )

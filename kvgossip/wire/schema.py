@@ -36,6 +36,15 @@ from kvgossip.model.member import (
     MemberState,
 )
 from kvgossip.model.pubsub import TOPIC_BYTES_MAX, ProcessId, Topic, TopicKind, WriteRange
+from kvgossip.model.redis_offer import (
+    ADDRESSES_BYTES_MAX,
+    LISTENER_CHARS_MAX,
+    SERVICE_BYTES_MAX,
+    TERM_MAX,
+    RedisOffer,
+    RedisRole,
+    ServiceAddress,
+)
 from kvgossip.wire import messages
 from kvgossip.wire.fields import (
     Field,
@@ -128,8 +137,8 @@ def _make_member_record(*fields: Any) -> messages.Record:
     The wire order is ``_MEMBER_FIELDS``, the claim, and then the fields that later releases appended. That is
     why the last attributes of ``Member`` are separated from the others.
     """
-    *member_fields, incarnation, state, entries, staleness_ms, gone_ms, mode, digest = fields
-    attributes = (*member_fields, entries, staleness_ms, mode, digest)
+    *member_fields, incarnation, state, entries, staleness_ms, gone_ms, mode, digest, redis = fields
+    attributes = (*member_fields, entries, staleness_ms, mode, digest, redis)
     member = Member(*attributes)
     member.check()
     return messages.Record(member, MemberClaim(member.generation, incarnation, state), gone_ms)
@@ -139,7 +148,8 @@ def _write_member_record(record: messages.Record) -> tuple[Any, ...]:
     member, claim = record.member, record.claim
     fields = (*_write_member(member), claim.incarnation, claim.state)
     later = (member.entries, member.staleness_ms, record.gone_ms, member.account_mode, member.accounts_digest)
-    return trim_empty_fields((*fields, *later), len(fields))
+    redis = () if member.redis is None else _write_redis_offer(member.redis)
+    return trim_empty_fields((*fields, *later, redis), len(fields))
 
 
 # The field types of the messages. A blob with a ``multiple`` is a packed list of items of that many bytes.
@@ -190,6 +200,17 @@ _zones = list_of(_zone)
 _tags = list_of(_tag, items_max=TAGS_MAX)
 _health_problems = list_of(text(HEALTH_PROBLEM_CHARS_MAX), items_max=HEALTH_PROBLEMS_MAX)
 _load = struct_of(Load, (_metric,) * 5)
+_service_address = struct_of(ServiceAddress, (blob(ADDRESSES_BYTES_MAX), _address))
+_REDIS_OFFER_FIELDS = (
+    _u64,  # version
+    enum_of(RedisRole, "a Redis role"),
+    uint(TERM_MAX),
+    flag,  # is_shared
+    text(LISTENER_CHARS_MAX),
+    list_of(_service_address, items_max=ADDRESSES_BYTES_MAX),
+    flag,  # is_truncated
+)
+_write_redis_offer = attribute_writer(RedisOffer.__match_args__, _REDIS_OFFER_FIELDS)
 _MEMBER_FIELDS = (
     _replica,  # replica
     _u32,  # generation
@@ -218,6 +239,7 @@ _member_record = array_of(
         appended(_metric, 0),  # gone_ms
         appended(enum_of(AccountMode, "an account mode"), AccountMode.UNKNOWN),
         appended(_u64, 0),  # accounts_digest
+        appended(optional_struct_of(RedisOffer, _REDIS_OFFER_FIELDS), None),
     ),
     _write_member_record,
 )
@@ -457,4 +479,6 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     ),
     _message(91, messages.ChannelProbe, stream=_stream, next_sequence=_u64, attempt=_u64, via=_via),
     _message(92, messages.ChannelAck, stream=_stream, next_sequence=_u64, failed_attempt=_u64, via=_via),
+    # Redis Sentinel
+    _message(95, messages.SentinelReferral, host=_address, service=blob(SERVICE_BYTES_MAX), is_named=flag),
 )

@@ -9,7 +9,7 @@ import pytest
 
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.member import AccountMode
-from kvgossip.resp.commands import sentinel
+from kvgossip.resp.failover import discoveries
 from kvgossip.runtime.settings import Settings, SettingsError
 from tests.resp.port import Client, encode, redis_port
 from tests.runtime.disk.test_stall import NO_TIMEOUT, hung_disk, recover
@@ -20,7 +20,7 @@ WITH_SERVICE = ("get-master-addr-by-name", "master", "sentinels", "replicas", "s
 
 @pytest.fixture
 def port(monkeypatch):
-    monkeypatch.setattr(sentinel, "DISCOVERY_WINDOW_S", 1e6)
+    monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
     with redis_port(tuning=NO_TIMEOUT) as port:
         yield port
 
@@ -35,7 +35,7 @@ def discover(port):
 
 
 def end_window(port):
-    port.listener._connections.server.discovered_s_by_host["127.0.0.1"] = -inf
+    port.listener._connections.server.failover.discoveries.hosts_sent_here.times_s["127.0.0.1"] = -inf
 
 
 def assert_declines(port):

@@ -9,6 +9,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
 from kvgossip.resp.server import RedisConnections
 from kvgossip.runtime import write_batcher
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http.test_cost import count_calls
 from tests.api.server import memory_node
@@ -41,7 +42,7 @@ async def count_overwrite(command: bytes, *, has_set: bool = False) -> float:
     try:
         if has_set:
             await node.put(Key(bytes([Kind.SET]) + b"other\0member"), Value(b""))
-        connect = RedisConnections(node)
+        connect = RedisConnections(node, Endpoint("127.0.0.1", 6379))
         transports = {connect(): FakeTransport() for _ in range(CONNECTIONS)}
         for connection, transport in transports.items():
             connection.connection_made(transport)

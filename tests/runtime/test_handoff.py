@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from kvgossip.resp.commands import sentinel
+from kvgossip.resp.failover import discoveries
 from kvgossip.runtime import node as runtime_node
 from tests.api.server import read_to_end
 from tests.resp.port import cluster, encode
@@ -27,7 +27,7 @@ def may_leave(monkeypatch):
 
 
 def test_clients_get_no_error_and_no_close_before_the_handoff(may_leave, monkeypatch):
-    monkeypatch.setattr(sentinel, "DISCOVERY_WINDOW_S", 1e6)
+    monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", 1e6)
     with cluster(2) as (port, other):
         plain = port.connect()
         assert plain("incr visits") == 1

@@ -21,6 +21,7 @@ from kvgossip.resp import pipeline
 from kvgossip.resp.cached_replies import CACHEABLE_COMMANDS
 from kvgossip.resp.pipeline import Execution
 from kvgossip.resp.server import RedisConnections
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
 from tests.api.fake_authenticator import TrustingAuthenticator
@@ -48,7 +49,7 @@ class FrontEnds:
     def __init__(self, node):
         self.node, self.start_ms = node, node.now().wall_ms
         self.wall_ms = self.start_ms
-        self._http, self._redis = Connections(node), RedisConnections(node)
+        self._http, self._redis = Connections(node), RedisConnections(node, Endpoint("127.0.0.1", 6379))
         real_now = node.now
         node.now = lambda: Now(real_now().monotonic_ms, self.wall_ms)
 

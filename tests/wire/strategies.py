@@ -219,6 +219,9 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.GatewayAsk: st.builds(m.GatewayAsk, st.text(max_size=8), u32),
     m.GatewayAnswer: st.builds(m.GatewayAnswer, st.text(max_size=8), st.sampled_from(m.GatewayOutcome)),
     m.RouteAsk: st.builds(m.RouteAsk, st.text(max_size=8)),
+    m.SentinelReferral: st.builds(
+        m.SentinelReferral, st.text(max_size=8), st.binary(max_size=8), st.booleans()
+    ),
     m.RouteAnswer: st.builds(m.RouteAnswer, st.text(max_size=8), st.booleans()),
     m.ChannelPush: st.builds(
         m.ChannelPush,

@@ -105,6 +105,7 @@ MESSAGES: dict[str, messages.Message] = {
     "GatewayAsk": messages.GatewayAsk("eu", 250),
     "GatewayAnswer": messages.GatewayAnswer("eu", messages.GatewayOutcome.FAILED),
     "RouteAsk": messages.RouteAsk("eu"),
+    "SentinelReferral": messages.SentinelReferral("::1", b"a", is_named=True),
     "RouteAnswer": messages.RouteAnswer("eu", is_reachable=True),
     "RumorPush to relay": messages.RumorPush(7, (), (), relay_to=("eu",)),
     "ChannelPush": messages.ChannelPush(
@@ -196,6 +197,7 @@ GOLDEN: dict[str, str] = {
     "GatewayAsk": "019354a26575ccfa",
     "GatewayAnswer": "019355a2657502",
     "RouteAsk": "019257a26575",
+    "SentinelReferral": "01945fa33a3a31c40161c3",
     "RouteAnswer": "019358a26575c3",
     "RumorPush to relay": "019714079090909091a26575",
     "ChannelPush": "01965a93920102920304050691929200c4016307c391949200c40163c4016dc393010809",

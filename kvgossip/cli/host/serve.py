@@ -214,7 +214,7 @@ def add_command(commands: Commands) -> None:
         type=comma_separated,
         action=Extend,
         help="the address to give to Redis Sentinel clients; may be repeated for different service names"
-        " (default: the address at which they arrive)",
+        " (default: the address of the Redis port)",
     )
     add(
         "--allow-origin",
@@ -233,6 +233,12 @@ def add_command(commands: Commands) -> None:
         "--redis-wildcard-events",
         action="store_true",
         help="send keyspace notifications also to Redis patterns that do not contain __key, such as *",
+    )
+    add(
+        "--redis-master",
+        choices=("self", "shared"),
+        help="the master to name to Redis Sentinel clients: this node, or the same one in the whole zone"
+        " (default: self)",
     )
     add(
         "--redis-scripts",

@@ -11,6 +11,7 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member, MemberClaim
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.store.interface import Batch
+from kvgossip.wire.messages import SentinelReferral
 
 
 class Now(NamedTuple):
@@ -126,7 +127,7 @@ class MemberEvent(Event):
 class Notify:
     """Pass ``event`` to the driver, for logs, metrics or traces."""
 
-    event: Event | Visible | Replicated | Arrived
+    event: Event | Visible | Replicated | Arrived | SentinelReferral
 
 
 Effect = Commit | Done | Send | Notify
@@ -145,7 +146,7 @@ class EffectQueue:
     def add(self, effect: Effect) -> None:
         self._effects.append(effect)
 
-    def notify(self, event: Event | Visible | Replicated | Arrived) -> None:
+    def notify(self, event: Event | Visible | Replicated | Arrived | SentinelReferral) -> None:
         self._effects.append(Notify(event))
 
     def log(self, name: str, **fields: str | int) -> None:

@@ -146,4 +146,5 @@ def record_bytes(member: Member) -> int:
     """Return an upper bound on the encoded size of a record, allowing 3 bytes of header per string."""
     texts = (member.name, member.peer, member.api, member.software, member.zone, *member.troubles)
     tags = [text for tag in member.tags for text in tag]
-    return RECORD_FIXED_BYTES + sum(len(text.encode()) + 3 for text in (*texts, *tags))
+    redis_bytes = 0 if member.redis is None else member.redis.size_bytes
+    return RECORD_FIXED_BYTES + redis_bytes + sum(len(text.encode()) + 3 for text in (*texts, *tags))

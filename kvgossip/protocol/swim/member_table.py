@@ -270,8 +270,12 @@ class MemberTable(MemberRows):
             self._merge_suspicion(peer, claim, NO_REPLICA, now_ms)
 
     def _apply_newer_record(self, peer: TrackedMember, member: Member) -> None:
-        # Report and gossip only changes to persisted fields or health problems, not to load metrics.
-        is_notable = member.differs_durably(peer.member) or member.troubles != peer.member.troubles
+        # Report and gossip only changes to persisted fields, health or the Redis port, not to load metrics.
+        old = peer.member
+        is_notable = member.differs_durably(old) or (member.troubles, member.redis) != (
+            old.troubles,
+            old.redis,
+        )
         if member.is_restart_of(peer.member):
             # The new process starts as alive, with an empty heartbeat history for the phi accrual detector.
             peer.is_confirmed = True

@@ -98,6 +98,19 @@ class Membership:
         for address in self.live_addresses():
             self._outbox.send(address, message)
 
+    def send_redis_offer(self, peers: Iterable[Member]) -> None:
+        """Send this node's record directly to those of ``peers`` that are in its zone, if it has an offer.
+
+        Gossip and state sync do not suffice, because they take a copy without the offer for the full record
+        of the same version. Such copies come from the disk, and from release 0.6.0.
+        """
+        local = self.table.local_member
+        if local.redis is not None:
+            news = messages.MemberNews(records=(messages.Record(local, self.table.claim),), claims=())
+            for peer in peers:
+                if peer.zone == local.zone:
+                    self._outbox.send(peer.peer, news)
+
     def reset(self) -> None:
         """Discard all members before joining another cluster, so that the two clusters do not merge."""
         self.table.clear()
@@ -151,6 +164,7 @@ class Membership:
         match message:
             case messages.Ping():
                 self.failure_detector.handle_ping(sender, message)
+                self._repeat_redis_offer(sender)
             case messages.Ack():
                 self.failure_detector.handle_ack(sender, message, now_ms)
                 if message.table != self.table.fingerprint:
@@ -260,6 +274,13 @@ class Membership:
         self.updates.add(update)
         if isinstance(update, messages.Claim) and update.claim.state is MemberState.SUSPECT:
             self.failure_detector.order.prioritize(update.replica)
+
+    def _repeat_redis_offer(self, to: Address) -> None:
+        """Make up for a lost message, as long as some member may be passing on records without offers."""
+        if self.table.local_member.redis is not None:
+            live = [peer.member for peer in self.table.live()]
+            if any(member.redis is None for member in live):
+                self.send_redis_offer(member for member in live if member.peer == to)
 
     def _jittered(self, interval_ms: int) -> int:
         return interval_ms * 3 // 4 + self._rng.randrange(interval_ms // 2 + 1)

@@ -27,9 +27,15 @@ _MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1_024
 
 
 @COMMANDS.add("role", 1, CommandMode.NO_DATA)
-def role(_: RedisClient) -> Reply:
-    """Return the role, the replication offset and the replicas."""
-    return [b"master", 0, []]
+def role(client: RedisClient) -> Reply:
+    """Claim to be a replica if that makes a Sentinel client discover again, and a master otherwise."""
+    failover = client.server.failover
+    if not failover.is_misplaced(client):
+        return [b"master", 0, []]  # the replication offset and the replicas
+    master = failover.named and failover.address_of(failover.named, client, b"")
+    if not master:
+        return [b"slave", b"", 0, b"connect", -1]
+    return [b"slave", master.host.encode(), master.port, b"connected", 0]
 
 
 @COMMANDS.add("info", -1, CommandMode.NO_DATA)

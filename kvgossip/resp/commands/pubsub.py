@@ -21,6 +21,7 @@ from kvgossip.model.pubsub import PAYLOAD_BYTES_MAX, TOPIC_BYTES_MAX, Publicatio
 from kvgossip.resp.arguments import compile_glob, literal_prefix, match_cost, metered_glob
 from kvgossip.resp.broker import Delivery
 from kvgossip.resp.client_state import NO_KEYS, CommandMode, CommandTable, RedisClient
+from kvgossip.resp.failover.announcements import SENTINEL_CHANNELS, is_sentinel_topic
 from kvgossip.resp.replies import CommandError, PushMessages, Reply, encode, error_text
 from kvgossip.resp.unsupported import unknown_subcommand
 from kvgossip.service.errors import OperationError, Reason
@@ -63,6 +64,8 @@ def check_publishable(keyspace: Keyspace, channel: bytes, payload: bytes) -> Non
             f"ERR a channel name is limited to {TOPIC_BYTES_MAX} bytes, and a message to"
             f" {PAYLOAD_BYTES_MAX >> 20} MiB"
         )
+    if channel in SENTINEL_CHANNELS:
+        raise CommandError(f"ERR only the server may publish on Sentinel's channel {channel.decode()}")
     if not keyspace.caller.permit.permissions.may_write(channel):
         missing = Permission(Action.WRITE, channel.decode("utf-8", "replace"))
         raise OperationError(Reason.MISSING_RIGHT, str(missing))
@@ -83,6 +86,8 @@ async def _subscribe(kind: TopicKind, client: RedisClient, *names: bytes) -> Rep
     client.patterns.update(matchers)
     for name in distinct_names:
         client.subscribe(Topic(kind, name))
+        if is_sentinel_topic(kind, name):
+            client.become_sentinel_connection()
     return pushes
 
 

@@ -1,0 +1,115 @@
+"""Chooses the member of a zone to which Sentinel clients are sent. It is no consensus, and guards no data.
+
+Every node publishes a role, and computes the master from the roles of the live members: the one with the
+highest role, then the latest term, then the lowest replica ID. A standby that comes first *takes over*, in a
+term above all that it has seen. A master that no longer comes first becomes a standby. No wall clock is used.
+
+* Nodes that see the same members choose the same master, even before it has taken over.
+* A node that has restarted, was paused or was unfit returns as a standby, behind the master.
+* A takeover is *provisional* until the node has heard from most of its zone. The minority of a partition
+  therefore has a master too, but that one yields when the partition heals. A master that was cut off yields
+  to its successor's later term.
+* A node does not stand for election before it is *informed*: before it has seen another master, or has had
+  the time to learn of one.
+
+Terms are borrowed from Raft (Ongaro, Ousterhout 2014), without its votes.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.redis_offer import TERM_MAX, RedisRole
+
+LISTEN_MS = 2_000
+"""How long a fit node waits to learn of a master, after its start or a pause."""
+REJOIN_MS = 10_000
+"""How long a node that was cut off stays provisional. It may see its first peers before the real master."""
+
+
+class Candidate(NamedTuple):
+    replica: ReplicaId
+    role: RedisRole
+    term: int
+    preference: tuple[bool, ...] = ()
+    """Follows from the member's settings, and outranks its role."""
+
+
+class ZoneView(NamedTuple):
+    """What a node knows about the other members of its zone."""
+
+    candidates: Sequence[Candidate]
+    """The live members that have a Redis port."""
+    silences_ms: Sequence[float]
+    """For each live member, the time since its last frame."""
+    absent_count: int
+    """The members that are down, and have not left."""
+    highest_term: int
+    """It includes the terms of absent members."""
+
+
+def choose_master(candidates: Iterable[Candidate]) -> Candidate | None:
+    fit = (candidate for candidate in candidates if candidate.role is not RedisRole.UNFIT)
+    return max(fit, key=_precedence, default=None)
+
+
+class MasterElection:
+    """One node's role. Call ``update`` whenever the view or the node's fitness changes, and periodically."""
+
+    def __init__(self, *, expects_peers: bool) -> None:
+        self.role = RedisRole.UNFIT
+        self.term = 0
+        self.is_informed = False
+        self._expects_peers = expects_peers
+        self._highest_term = 0
+        self._fit_since_ms: int | None = None
+        self._took_over_ms = 0
+        self._cut_off_until_ms = 0
+
+    def handle_pause(self) -> None:
+        """Give up the role, because another member may have taken over unnoticed."""
+        self.role, self.is_informed, self._fit_since_ms = RedisRole.UNFIT, False, None
+
+    def update(
+        self, replica: ReplicaId, preference: tuple[bool, ...], view: ZoneView, now_ms: int, *, is_fit: bool
+    ) -> ReplicaId | None:
+        """Update ``role`` and ``term``. Return the master, or None if there is none or it is unknown."""
+        self._highest_term = max(self._highest_term, view.highest_term)
+        self._update_informed(view, now_ms, is_fit=is_fit)
+        if not _is_majority(len(view.silences_ms), view):
+            self._cut_off_until_ms = now_ms + REJOIN_MS
+        if not self.is_informed:
+            return None
+        self.role = max(self.role, RedisRole.STANDBY) if is_fit else RedisRole.UNFIT
+        master = choose_master([*view.candidates, Candidate(replica, self.role, self.term, preference)])
+        if master is None or master.replica != replica:
+            self.role = min(self.role, RedisRole.STANDBY)
+        elif self.role is RedisRole.STANDBY:
+            self.role, self._took_over_ms = RedisRole.PROVISIONAL_MASTER, now_ms
+            self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
+        elif self.role is RedisRole.PROVISIONAL_MASTER and now_ms >= self._cut_off_until_ms:
+            heard_count = sum(silence_ms < now_ms - self._took_over_ms for silence_ms in view.silences_ms)
+            if heard_count and _is_majority(heard_count, view):
+                self.role = RedisRole.MASTER
+                self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
+        return None if master is None else master.replica
+
+    def _update_informed(self, view: ZoneView, now_ms: int, *, is_fit: bool) -> None:
+        if not is_fit or self._fit_since_ms is None:
+            self._fit_since_ms = now_ms if is_fit else None
+        self.is_informed = (
+            self.is_informed
+            or any(candidate.role.is_master for candidate in view.candidates)
+            or not (self._expects_peers or view.silences_ms or view.absent_count)
+            or (self._fit_since_ms is not None and now_ms >= self._fit_since_ms + LISTEN_MS)
+        )
+
+
+def _is_majority(peer_count: int, view: ZoneView) -> bool:
+    """Return True if this node and ``peer_count`` others are most of the zone."""
+    return 2 * (1 + peer_count) > 1 + len(view.silences_ms) + view.absent_count
+
+
+def _precedence(candidate: Candidate) -> tuple[tuple[bool, ...], RedisRole, int, int]:
+    term = candidate.term if candidate.role.is_master else 0
+    return candidate.preference, candidate.role, term, -candidate.replica

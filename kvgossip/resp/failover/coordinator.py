@@ -1,0 +1,317 @@
+"""Decides which member this node names as the master, and moves Sentinel clients when that changes.
+
+With ``--redis-master self``, a fit node names itself, and an unfit one names the zone's master
+(``protocol/master_election.py``). With ``shared``, every node names the zone's master.
+
+Clients move in two ways, and most know only one of them: they follow an announcement, or they discover again
+when their connection is closed. No error would do, because most pass even ``READONLY`` on to the application.
+A node can recognize the connections to close only by their host, so it tells the member that it names which
+host to expect.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from kvgossip.model.health import Reaction
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.member import STOPPING, Member
+from kvgossip.model.redis_offer import RedisOffer, RedisRole
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.protocol.master_election import Candidate, MasterElection, ZoneView
+from kvgossip.resp.failover.addresses import find_address, serves_other_hosts
+from kvgossip.resp.failover.announcements import announce
+from kvgossip.resp.failover.discoveries import HOSTS_MAX, Discoveries, LastSeen, is_announceable
+from kvgossip.runtime.activities import Activity
+from kvgossip.runtime.addresses.address_discovery import normalize_ip
+from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.health import assess
+from kvgossip.runtime.member_feed import MemberEventKind
+from kvgossip.runtime.node import Node
+from kvgossip.wire.messages import SentinelReferral
+
+if TYPE_CHECKING:
+    from kvgossip.resp.client_state import RedisClient
+
+DEFAULT_SERVICE = b"mymaster"
+POLL_S = 1.0
+"""No event announces a change of the verdict, so it is polled."""
+UNFIT_POLL_S = 0.2
+REFERRAL_INTERVAL_S = 0.5
+"""How often the named member is told about the same host. It is well within the discovery window."""
+BROADCAST_INTERVAL_S = 10.0
+"""The same for the other members, which need the service name for their announcements."""
+
+
+class FailoverCoordinator:
+    def __init__(self, node: Node, listener: Endpoint, clients: "dict[RedisClient, None]") -> None:
+        self.is_shared = node.settings.redis_master == "shared"
+        self.advertised = {name.encode(): at for name, at in node.settings.redis_addresses.items()}
+        """This node's addresses by service name. The empty name stands for all others."""
+        self.discoveries = Discoveries()
+        self.named: Member | None = None
+        """The member that this node names, as of the last ``update``."""
+        self.why_declining = "is starting"
+        """Why it names none, phrased to follow "the node"."""
+        self.is_serving = False
+        """True if it names itself."""
+        self.peers: dict[ReplicaId, Member] = {}
+        """The other live members of the zone that have a Redis port."""
+        self._node = node
+        self._clients = clients
+        self._local = node.replica.members(node.now())[0].member
+        addresses = {service: at.address for service, at in self.advertised.items()}
+        offer = RedisOffer(0, RedisRole.UNFIT, 0, self.is_shared, listener.address)
+        self._offer = offer.advertising(addresses)
+        self._election = MasterElection(expects_peers=bool(node.settings.seeds))
+        self._last_named: Member | None = None
+        self._failed: dict[ReplicaId, Member] = {}
+        """The members whose clients wait for a successor."""
+        self._referrals = LastSeen[tuple[ReplicaId, str, bytes]](HOSTS_MAX)
+        self._has_changed = asyncio.Event()
+
+    def start(self) -> None:
+        node = self._node
+        for kind in MemberEventKind:
+            node.on_member(kind, lambda _: self._has_changed.set())
+        node.pauses.on_pause(lambda _: self._handle_pause())
+        node.on_referral(self._handle_referral)
+        self.update()
+        node.activities.start(Activity.FAILOVER, self._run)
+
+    def update(self) -> None:
+        """Choose whom to name, and move the clients that this affects. No command may be running."""
+        self._announce_changes(self._choose())
+        if not self.is_serving and (self.is_shared or self.discoveries.hosts_sent_here.times_s):
+            self._close_sentinel_clients()
+
+    def refresh(self) -> None:
+        """Choose whom to name for a running command, and move clients afterwards."""
+        self._choose()
+        self._has_changed.set()
+
+    def check_fitness(self) -> None:
+        """Close the connections of Sentinel clients if they belong elsewhere. Cheaper than ``update``."""
+        if not self.is_serving or assess(self._node).find(Reaction.DECLINES_SENTINEL):
+            self.update()
+
+    # -- clients
+
+    def admit(self, client: "RedisClient") -> None:
+        client.uses_sentinel = self.discoveries.follows_discovery(_host_of(client))
+        client.may_use_sentinel = self.is_shared and self.is_serving
+
+    def address_of(self, member: Member, client: "RedisClient", service: bytes) -> Endpoint | None:
+        """Return the member's address for this client, or None if it has none that the client can reach."""
+        is_local = member.replica == self._local.replica
+        if is_local and (advertised := self.advertised.get(service) or self.advertised.get(b"")):
+            return advertised
+        # A shared master gives the address that its peers give. Clients take any other for a switch.
+        if not is_local or self.is_shared:
+            gossiped = find_address(
+                member,
+                service,
+                local=self._local,
+                client_host=_host_of(client),
+                local_services=self.advertised,
+            )
+            if gossiped is not None or not is_local:
+                return gossiped
+        return Endpoint(normalize_ip(client.local_address[0]), client.local_address[1])
+
+    def find_master(self, client: "RedisClient", service: bytes) -> tuple[Member, Endpoint] | None:
+        """Name the master, and record that the client is about to connect to it. None means to decline."""
+        found = None if self.named is None else self._reachable(self.named, client, service)
+        if found is not None:
+            self._record_discovery(_host_of(client), service, found[0])
+            client.last_discovery = (service, found[1])
+        return found
+
+    def handle_subscription(self, client: "RedisClient") -> None:
+        """Announce a switch that happened between a connection's discovery and its subscription."""
+        if client.last_discovery is not None and is_announceable(client.last_discovery[0]):
+            service, old = client.last_discovery
+            found = self.find_master(client, service)
+            if found is not None and found[1] != old:
+                announce(client, {service: (old, found[1])})
+
+    def is_misplaced(self, client: "RedisClient") -> bool:
+        """Return True if the client's host uses Sentinel, and this node does not name itself."""
+        if _host_of(client) not in self.discoveries.hosts.times_s:
+            return False
+        self.refresh()
+        return not self.is_serving
+
+    def _reachable(
+        self, member: Member, client: "RedisClient", service: bytes
+    ) -> tuple[Member, Endpoint] | None:
+        """Return ``member`` and its address. Unless the master is shared, any fit member can stand in."""
+        substitutes = [] if self.is_shared else sorted(self.peers)
+        for each in (member, *filter(_is_fit, map(self.peers.__getitem__, substitutes))):
+            if (address := self.address_of(each, client, service)) is not None:
+                return each, address
+        return None
+
+    def _close_sentinel_clients(self) -> None:
+        for client in list(self._clients):
+            if client.uses_sentinel or client.may_use_sentinel:
+                client.output.divert()
+
+    # -- the election
+
+    async def _run(self) -> None:
+        while True:
+            self._has_changed.clear()
+            self.update()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    UNFIT_POLL_S if self._election.role is RedisRole.UNFIT else POLL_S
+                ):
+                    await self._has_changed.wait()
+
+    def _handle_pause(self) -> None:
+        self._election.handle_pause()
+        self.is_serving = False
+        self._publish()  # before the node handles a frame, and so tells its peers that it is alive
+        self._has_changed.set()
+
+    def _choose(self) -> Member | None:
+        """Publish this node's role, and set ``named``. Return the master of the zone."""
+        node = self._node
+        finding = assess(node).find(Reaction.DECLINES_SENTINEL)
+        local, *others = node.replica.members(node.now())
+        self._local = local.member
+        zone = [status for status in others if status.member.zone == local.member.zone]
+        master = self._elect(zone, is_fit=finding is None)
+        self.named = self._local if finding is None and not self.is_shared else master
+        self.is_serving = self.named is self._local
+        self.why_declining = "knows no master of its zone" if finding is None else finding.detail
+        return master
+
+    def _elect(self, zone: list[MemberStatus], *, is_fit: bool) -> Member | None:
+        local, election = self._local, self._election
+        live = [status for status in zone if _is_live(status) and status.member.peer != local.peer]
+        previous = self.peers
+        self.peers = {status.member.replica: status.member for status in live if status.member.redis}
+        self._note_failures(previous)
+        view = ZoneView(
+            [_as_candidate(member) for member in self.peers.values()],
+            [inf if status.heard_ms_ago is None else status.heard_ms_ago for status in live],
+            absent_count=sum(status.state == "down" for status in zone),
+            highest_term=max((status.member.redis.term for status in zone if status.member.redis), default=0),
+        )
+        # A stopping master keeps its clients until it has handed its writes over, but a standby withdraws.
+        is_fit = is_fit and (election.role.is_master or STOPPING not in local.troubles)
+        preference = _preference(replace(local, redis=self._offer))
+        master = election.update(
+            local.replica, preference, view, self._node.now().monotonic_ms, is_fit=is_fit
+        )
+        self._publish()
+        return None if master is None else self.peers.get(master, local)
+
+    def _publish(self) -> None:
+        self._node.offer_redis(self._offer._replace(role=self._election.role, term=self._election.term))
+
+    # -- announcements
+
+    def _note_failures(self, previous: dict[ReplicaId, Member]) -> None:
+        """Find the members that may have had clients although this node did not name them."""
+        for replica, member in previous.items():
+            names_itself = member.redis is not None and not member.redis.is_shared
+            if (names_itself or not self.is_shared) and _is_fit(member):
+                self._failed[replica] = member
+        self._failed = {
+            replica: member
+            for replica, member in self._failed.items()
+            if not _is_fit(self.peers.get(replica))
+        }
+
+    def _announce_changes(self, master: Member | None) -> None:
+        old, new = self._last_named, self.named
+        if new is not None:
+            self._last_named = new
+            if old is not None and old.replica != new.replica:
+                if self.is_shared:
+                    self._node.log_event("redis-master-changed", member=new.name, previous=old.name)
+                self._failed.pop(old.replica, None)
+                self._announce(old, new)
+        if master is not None:
+            failed, self._failed = self._failed, {}
+            for member in failed.values():
+                self._announce(member, master)
+
+    def _announce(self, old: Member, new: Member) -> None:
+        known = (DEFAULT_SERVICE, *self.advertised, *self.discoveries.services.times_s)
+        for client in [client for client in self._clients if self._wants_announcements(client)]:
+            switches = {}
+            asked = () if client.last_discovery is None else client.last_discovery[:1]
+            for service in filter(is_announceable, dict.fromkeys((*asked, *known))):
+                if found := self._reachable(new, client, service):
+                    switches[service] = (self.address_of(old, client, service) or found[1], found[1])
+                    if client.is_sentinel_connection and len(switches) == 1:
+                        self._record_discovery(_host_of(client), service, found[0])
+            announce(client, switches)
+
+    def _wants_announcements(self, client: "RedisClient") -> bool:
+        """A pattern such as ``*`` may be Lettuce's, or that of an application which expects only its own."""
+        if client.is_sentinel_connection:
+            return client.subscription_count > 0
+        return bool(client.patterns) and (
+            self.is_shared or _host_of(client) in self.discoveries.hosts.times_s
+        )
+
+    # -- referrals
+
+    def _record_discovery(self, host: str, service: bytes, named: Member) -> None:
+        self.discoveries.record(host, service, is_sent_here=named.replica == self._local.replica)
+        service = service if is_announceable(service) else b""
+        for replica, peer in self.peers.items():
+            key, is_named = (replica, host, service), replica == named.replica
+            if self._referrals.age_s(key) >= (REFERRAL_INTERVAL_S if is_named else BROADCAST_INTERVAL_S):
+                self._referrals.record(key)
+                self._node.refer(peer.peer, SentinelReferral(self._as_seen_by(peer, host), service, is_named))
+
+    def _as_seen_by(self, peer: Member, host: str) -> str:
+        """A loopback client reaches another host from this host's address."""
+        if Endpoint(host, 0).is_loopback and serves_other_hosts(peer):
+            local = Endpoint.parse(self._local.peer)
+            return local.host if local.is_numeric and not local.is_loopback else host
+        return host
+
+    def _handle_referral(self, referral: SentinelReferral) -> None:
+        """Record a discovery at another node. The client may have arrived before the referral."""
+        host, now_s = referral.host, monotonic()
+        self.discoveries.record(host, referral.service, is_sent_here=referral.is_named)
+        if referral.is_named:
+            for client in reversed(self._clients):  # the newest first
+                if not self.discoveries.follows_discovery(host, now_s - client.connected_s):
+                    break
+                if _host_of(client) == host and not client.is_sentinel_connection:
+                    client.uses_sentinel = True
+            if not self.is_serving:
+                self._has_changed.set()
+
+
+def _host_of(client: "RedisClient") -> str:
+    return normalize_ip(client.address[0])
+
+
+def _is_live(status: MemberStatus) -> bool:
+    return status.state in ("alive", "suspect")
+
+
+def _is_fit(member: Member | None) -> bool:
+    return member is not None and member.redis is not None and member.redis.role is not RedisRole.UNFIT
+
+
+def _as_candidate(member: Member) -> Candidate:
+    assert member.redis is not None
+    return Candidate(member.replica, member.redis.role, member.redis.term, _preference(member))
+
+
+def _preference(member: Member) -> tuple[bool, bool]:
+    """Only a shared node sends its clients on when it loses the role, and loopback would serve few."""
+    return member.redis is not None and member.redis.is_shared, serves_other_hosts(member)

@@ -1,0 +1,58 @@
+"""Remembers which hosts use Sentinel and which services they ask for, at this node or another of its zone."""
+
+from collections.abc import Hashable
+from math import inf
+from time import monotonic
+from typing import Generic, TypeVar
+
+from kvgossip.model.redis_offer import SERVICE_BYTES_MAX
+
+DISCOVERY_WINDOW_S = 2.0
+"""A connection counts as a Sentinel client's if its host was given this node's address this recently.
+
+Nothing else tells such a connection from an ordinary one, because discovery uses a separate connection.
+"""
+HOSTS_MAX = 10_000
+SERVICES_MAX = 64
+
+K = TypeVar("K", bound=Hashable)
+
+
+class LastSeen(Generic[K]):
+    """When each key was last recorded. The oldest keys are dropped."""
+
+    def __init__(self, count_max: int) -> None:
+        self.times_s: dict[K, float] = {}
+        self._count_max = count_max
+
+    def record(self, key: K) -> None:
+        self.times_s.pop(key, None)  # keeps the oldest entry first
+        self.times_s[key] = monotonic()
+        if len(self.times_s) > self._count_max:
+            del self.times_s[next(iter(self.times_s))]
+
+    def age_s(self, key: K) -> float:
+        return monotonic() - self.times_s.get(key, -inf)
+
+
+class Discoveries:
+    def __init__(self) -> None:
+        self.hosts = LastSeen[str](HOSTS_MAX)
+        self.hosts_sent_here = LastSeen[str](HOSTS_MAX)
+        self.services = LastSeen[bytes](SERVICES_MAX)
+
+    def record(self, host: str, service: bytes, *, is_sent_here: bool) -> None:
+        self.hosts.record(host)
+        if is_sent_here:
+            self.hosts_sent_here.record(host)
+        if is_announceable(service):
+            self.services.record(service)
+
+    def follows_discovery(self, host: str, age_s: float = 0.0) -> bool:
+        """Return True if a connection of this age probably results from the host's latest discovery."""
+        return max(self.hosts_sent_here.age_s(host), age_s) <= DISCOVERY_WINDOW_S
+
+
+def is_announceable(service: bytes) -> bool:
+    """Clients split an announcement at spaces, so a name with spaces could give them any address."""
+    return len(service) <= SERVICE_BYTES_MAX and service.split() == [service]
