@@ -4,15 +4,19 @@ Its stdin is a socket to ``forked_process.py``. A request is one JSON message wi
 and the response is the process ID. It imports nothing from ``tests``, so that it can serve any release.
 """
 
+import ctypes
 import gc
 import json
 import os
+import pickle
 import runpy
 import signal
 import socket
 import sys
+import time
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 from typing import TextIO
 
 REQUEST_BYTES_MAX = 1 << 20
@@ -20,7 +24,10 @@ PRELOADED = (
     *("kvgossip.cli.main", "kvgossip.cli.host.serve", "kvgossip.cli.host.shutdown", "kvgossip.ports"),
     *("kvgossip.runtime.node", "kvgossip.api.server", "kvgossip.store.rocks.store", "uvloop"),
     *("cryptography.x509", "cryptography.hazmat.backends.openssl.backend", "encodings.idna"),
+    "cryptography.hazmat.primitives.serialization",
 )
+_CLONE_NEWNS, _CLONE_NEWUTS = 0x2_0000, 0x400_0000  # <sched.h>
+_MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x8_0000  # <sys/mount.h>
 
 
 def main() -> None:
@@ -58,7 +65,9 @@ def _fork_orphan(control: socket.socket) -> bool:
     return not parent
 
 
-def _run_command(streams: list[int], *, command: list[str], cwd: str, environment: dict[str, str]) -> None:
+def _run_command(
+    streams: list[int], *, command: list[str], cwd: str, environment: dict[str, str], setup: dict
+) -> None:
     os.setsid()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the tests may have inherited SIG_IGN
     signal.signal(signal.SIGQUIT, signal.SIG_DFL)
@@ -71,8 +80,41 @@ def _run_command(streams: list[int], *, command: list[str], cwd: str, environmen
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(environment)
+    _set_up(**setup)
     sys.orig_argv, sys.argv = command, command[command.index("kvgossip") :]
     runpy.run_module("kvgossip", run_name="__main__", alter_sys=True)
+
+
+def _set_up(*, namespace: str, host_name: str, constants: dict[str, str], waits_for_tracer: bool) -> None:
+    if namespace:
+        _enter_network(namespace)
+    if host_name:
+        _call_libc("unshare", _CLONE_NEWUTS)
+        socket.sethostname(host_name)
+    for path, pickled in constants.items():
+        module, _, name = path.rpartition(".")
+        assert hasattr(import_module(module), name), f"{path} does not exist"
+        setattr(import_module(module), name, pickle.loads(bytes.fromhex(pickled)))
+    while waits_for_tracer and "TracerPid:\t0\n" in Path("/proc/self/status").read_text():
+        time.sleep(0.01)
+
+
+def _enter_network(namespace: str) -> None:
+    """Enter a network namespace and use its files in ``/etc``, like ip-netns(8). ``/sys`` stays as it is."""
+    with Path("/run/netns", namespace).open() as handle:
+        _call_libc("setns", handle.fileno(), 0)
+    if files := list(Path("/etc/netns", namespace).glob("*")):
+        _call_libc("unshare", _CLONE_NEWNS)
+        _call_libc("mount", b"none", b"/", None, ctypes.c_ulong(_MS_REC | _MS_SLAVE), None)
+        for file in files:
+            _call_libc(
+                "mount", bytes(file), bytes(Path("/etc", file.name)), None, ctypes.c_ulong(_MS_BIND), None
+            )
+
+
+def _call_libc(name: str, *arguments: object) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments) != 0:
+        raise OSError(ctypes.get_errno(), f"{name}{arguments} failed")
 
 
 def _reopen(old: TextIO) -> TextIO:

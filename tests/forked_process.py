@@ -3,16 +3,20 @@
 The test process adopts the fork, so it is signaled, measured and waited for like any other child. It has a
 session of its own and the default signal handlers, and ``preexec_fn`` is not called. A test of the start
 itself, of its imports or of the interpreter's streams needs a plain ``subprocess.Popen``.
+
+The fork emulates the command prefixes ``ip netns exec NAME``, ``with_host_name(NAME)`` and
+``env PYTHONPATH=...``, in that order. A command with any other prefix, such as ``strace``, is executed.
 """
 
 import atexit
 import ctypes
 import json
 import os
+import pickle
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from inspect import signature
@@ -23,27 +27,64 @@ from unittest.mock import patch
 
 from tests.waiting import DEADLINE_S
 
-_PROGRAMS = ([sys.executable, "-m", "kvgossip"], [sys.executable, "-P", "-m", "kvgossip"])
+PROGRAM = (sys.executable, "-m", "kvgossip")
+_PROGRAMS = (PROGRAM, (sys.executable, "-P", "-m", "kvgossip"))
 _SERVER = Path(__file__).with_name("fork_server.py")
+_SET_HOST_NAME = (
+    "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execvp(sys.argv[2], sys.argv[2:])"
+)
+_HOST_NAME_PREFIX = ["unshare", "--uts", sys.executable, "-S", "-c", _SET_HOST_NAME]
 _PR_SET_CHILD_SUBREAPER = 36
 _lock = Lock()
 
 
+def with_host_name(name: str) -> list[str]:
+    """Return a command prefix that gives the command its own host name."""
+    return [*_HOST_NAME_PREFIX, name]
+
+
+def split_prefixes(command: Sequence[str]) -> tuple[str, str, list[str]]:
+    """Return the network namespace, the host name and the rest of a command. Absent names are empty."""
+    namespace, host_name, rest = "", "", [os.fspath(word) for word in command]
+    if rest[:3] == ["ip", "netns", "exec"]:
+        namespace, *rest = rest[3:]
+    if rest[: len(_HOST_NAME_PREFIX)] == _HOST_NAME_PREFIX:
+        host_name, *rest = rest[len(_HOST_NAME_PREFIX) :]
+    return namespace, host_name, rest
+
+
 class ForkedProcess(subprocess.Popen):
-    """A ``Popen`` that forks ``[env PYTHONPATH=...] python -m kvgossip``, and executes any other command."""
+    """A ``Popen`` that forks ``python -m kvgossip``, and executes any other command.
+
+    ``constants`` replaces module constants, by dotted name. With ``waits_for_tracer``, the command starts
+    only after a tracer has attached to the process.
+    """
+
+    def __init__(
+        self,
+        *arguments: object,
+        constants: Mapping[str, object] | None = None,
+        waits_for_tracer: bool = False,
+        **options: object,
+    ) -> None:
+        pickled = {name: pickle.dumps(value).hex() for name, value in (constants or {}).items()}
+        self._setup = {"constants": pickled, "waits_for_tracer": waits_for_tracer}
+        super().__init__(*arguments, **options)
 
     def _execute_child(self, *arguments: object) -> None:
         call = SimpleNamespace(**signature(super()._execute_child).bind(*arguments).arguments)
-        command = [os.fspath(word) for word in call.args]
+        namespace, host_name, command = split_prefixes(call.args)
         environment = dict(os.environ if call.env is None else call.env)
         if command[0] == "env" and command[1].startswith("PYTHONPATH="):
             environment["PYTHONPATH"], command = command[1].removeprefix("PYTHONPATH="), command[2:]
-        if sys.platform != "linux" or not any(command[: len(words)] == words for words in _PROGRAMS):
+        if sys.platform != "linux" or not any(tuple(command[: len(words)]) == words for words in _PROGRAMS):
+            assert not any(self._setup.values()), "only a fork can replace constants or wait for a tracer"
             super()._execute_child(*arguments)
             return
         ends = (call.p2cread, call.c2pwrite, call.errwrite)
         streams = [number if end == -1 else end for number, end in enumerate(ends)]
-        self.pid = _fork(command, os.path.abspath(call.cwd or "."), environment, streams)
+        setup = {**self._setup, "namespace": namespace, "host_name": host_name}
+        self.pid = _fork(command, os.path.abspath(call.cwd or "."), environment, streams, setup)
         self._child_created = True
         self._close_pipe_fds(
             call.p2cread, call.p2cwrite, call.c2pread, call.c2pwrite, call.errread, call.errwrite
@@ -58,10 +99,15 @@ def forked_nodes() -> Iterator[None]:
         yield
 
 
-def _fork(command: list[str], cwd: str, environment: dict[str, str], streams: list[int]) -> int:
-    request = json.dumps({"command": command, "cwd": cwd, "environment": environment}).encode()
+def _fork(
+    command: list[str], cwd: str, environment: dict[str, str], streams: list[int], setup: dict[str, object]
+) -> int:
+    request = json.dumps(
+        {"command": command, "cwd": cwd, "environment": environment, "setup": setup}
+    ).encode()
     settings = {name: text for name, text in environment.items() if name.startswith("PYTHON")}
-    settings.setdefault("PYTHONPATH", cwd)  # where ``python -m`` looks first
+    if Path(cwd, "kvgossip", "__main__.py").exists():
+        settings.setdefault("PYTHONPATH", cwd)  # where ``python -m`` looks first
     with _lock, _adopting_orphans():
         control = _connect(frozenset(settings.items()))
         socket.send_fds(control, [request], streams)

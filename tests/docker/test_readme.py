@@ -50,7 +50,9 @@ def trial(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tria
     if attempt("docker", "compose", "version").returncode:
         cannot_run("the Compose plugin of docker is not installed")
     checkout = tmp_path_factory.mktemp("trial") / "checkout"
-    shutil.copytree(ROOT, checkout, ignore=shutil.ignore_patterns(".*", "venv", "__pycache__"))
+    shutil.copytree(
+        ROOT, checkout, ignore=shutil.ignore_patterns(".*", "venv", "build", "*.egg-info", "__pycache__")
+    )
     shutil.copy(ROOT / ".dockerignore", checkout)
     cluster = TrialCluster(checkout)
     try:

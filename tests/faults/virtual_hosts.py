@@ -15,7 +15,8 @@ from pathlib import Path
 
 from kvgossip.cli.local_cluster import _environment
 from tests.faults.conftest import cannot_run, need
-from tests.faults.forked_nodes import PROGRAM, Launch, run_command, with_host_name
+from tests.faults.forked_nodes import Launch, run_command
+from tests.forked_process import PROGRAM, with_host_name
 from tests.waiting import until
 
 HOME_NAT = ("192.168.1.10",) * 3

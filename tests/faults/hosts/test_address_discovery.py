@@ -8,9 +8,9 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import WriteLoad, check_writes_survive, converged, has_key, members, put
 from tests.faults.conftest import MakeCluster, need
-from tests.faults.forked_nodes import with_host_name
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
+from tests.forked_process import with_host_name
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults

@@ -9,7 +9,8 @@ import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from tests.faults.calls import call, converged, members, put, status
-from tests.faults.forked_nodes import PROGRAM, ForkedNode
+from tests.faults.forked_nodes import ForkedNode
+from tests.forked_process import PROGRAM
 from tests.waiting import DEADLINE_S, until
 
 NODE_COUNT = 4
