@@ -4,16 +4,21 @@ The programs ``applications/sentinel_clients.*`` take a client's name and the no
 they set ``app:CLIENT:N`` in database 1, and print ``written N`` or ``failed ERROR``. Subscribers also publish
 N, and print ``received N``. They use TLS and an account with few permissions, except for Predis.
 
-All clients that can do so share one cluster and one fault. With ``-s``, the tests print the pauses that
-the Redis guide lists.
+With ``$LOCKS``, redis-py, ioredis and redis-rb instead try each lock that they read from stdin. They print
+``acquired``, ``refused`` or ``failed``, and after the first two the port of their node before and after.
+
+All clients that can do so share one cluster and one fault, and each fault runs with one value of
+``--redis-master``. With ``-s`` and ``REDIS_MASTER=shared``, which overrides that value, the tests print the
+pauses that the Redis guide lists.
 """
 
+import os
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from itertools import pairwise
+from itertools import count, pairwise
 from pathlib import Path
 from threading import Thread
 
@@ -21,8 +26,9 @@ import pytest
 import redis
 
 from kvgossip.cli.local_cluster import NodeProcess, free_addresses
-from kvgossip.resp.commands import sentinel
+from kvgossip.resp.failover import discoveries
 from tests.faults.conftest import MakeCluster, need
+from tests.faults.strace import injecting, need_strace
 from tests.redis_suites import installation
 from tests.redis_suites.runs import isolated_variables
 from tests.redis_suites.servers import Server, start_with_redis_ports
@@ -54,6 +60,17 @@ class Program:
     def events(self, kind: str, since_s: float = 0.0) -> list[tuple[float, str]]:
         lines = [(at_s, *line.split(" ", 1)) for at_s, line in list(self._lines) if at_s >= since_s]
         return [(at_s, rest) for at_s, word, rest in lines if word == kind]
+
+    def send(self, line: str) -> None:
+        print(line, file=self.process.stdin, flush=True)
+
+    def response(self, index: int) -> list[str]:
+        def has_responded() -> bool:
+            assert self.process.poll() is None, f"{self.name} has exited"
+            return len(self._lines) > index
+
+        until(has_responded, f"{self.name} responds")
+        return self._lines[index][1].split()
 
     def wait_until_working(self, since_s: float) -> None:
         def is_working() -> bool:
@@ -90,6 +107,9 @@ def running(name: str, servers: Sequence[Server], variables: dict[str, str]) -> 
     if name == "predis":
         need("php")
         command = ["php", APPLICATIONS / "sentinel_clients.php"]
+    elif name == "redis-rb":
+        need("ruby")
+        command = ["ruby", APPLICATIONS / "sentinel_clients.rb"]
     elif name in ("ioredis", "node-redis"):
         variables = {**variables, "NODE_PATH": str(installation.node_modules())}
         command = ["node", APPLICATIONS / "sentinel_clients.cjs"]
@@ -100,7 +120,7 @@ def running(name: str, servers: Sequence[Server], variables: dict[str, str]) -> 
         command = [environment.python, APPLICATIONS / "sentinel_clients.py"]
     command += [name, *(server.address for server in servers)]
     with subprocess.Popen(
-        command, env=isolated_variables(variables), stdout=subprocess.PIPE, text=True
+        command, env=isolated_variables(variables), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:
         program = Program(name, process)
         try:
@@ -113,14 +133,16 @@ def running(name: str, servers: Sequence[Server], variables: dict[str, str]) -> 
 class Deployment:
     """Three nodes, and the faults that their clients must survive."""
 
-    def __init__(self, make_cluster: MakeCluster, directory: Path, *, is_secure: bool) -> None:
+    def __init__(
+        self, make_cluster: MakeCluster, directory: Path, *, master: str, is_secure: bool = True
+    ) -> None:
         self.authority = str(write_authority(directory))
         permissions = ["write app:", "write @kvgossip-db/1/app:", "write traefik"]
         accounts = write_accounts(directory / "accounts", app=[token(TOKEN), *permissions])
         certificate = write_certificate(directory / "node.pem")
         flags = ["--accounts", str(accounts), "--tls-cert", str(certificate), "--tls", "allow"]
         self._options = {"password": TOKEN, "ssl": True, "ssl_ca_certs": self.authority} if is_secure else {}
-        cluster = make_cluster(3, flags=flags if is_secure else [])
+        cluster = make_cluster(3, flags=["--redis-master", master, *(flags if is_secure else [])])
         self.servers = start_with_redis_ports(cluster)
         self.nodes = cluster.nodes
 
@@ -128,14 +150,29 @@ class Deployment:
         server = self.servers[index]
         return redis.Redis(server.host, int(server.port), database, **self._options)
 
+    def master(self) -> int:
+        """Return the index of the node that the first node names."""
+        with self.connect(0) as client:
+            _, port = until(
+                lambda: client.execute_command("SENTINEL", "get-master-addr-by-name", "shop"),
+                ignoring=redis.RedisError,
+            )
+        return [int(server.port) for server in self.servers].index(int(port))
+
     def start(self, node: NodeProcess) -> None:
         node.start()
         node.wait_ready(DEADLINE_S)
 
     def crash(self, wait_for_clients: Callable[[], None]) -> None:
-        self.nodes[0].kill()
+        node = self.nodes[self.master()]
+        node.kill()
         wait_for_clients()
-        self.start(self.nodes[0])
+        self.start(node)
+
+    def hang_disk(self, wait_for_clients: Callable[[], None]) -> None:
+        with injecting(self.nodes[self.master()], "fsync,fdatasync:delay_enter=600s") as has_synced:
+            wait_for_clients()
+            until(has_synced, "a sync hangs")
 
     def restart(self, wait_for_clients: Callable[[], None]) -> None:
         for node in self.nodes:
@@ -144,11 +181,12 @@ class Deployment:
             self.start(node)
 
     def freeze(self, wait_for_clients: Callable[[], None]) -> None:
-        self.nodes[0].process.send_signal(signal.SIGSTOP)
+        process = self.nodes[self.master()].process
+        process.send_signal(signal.SIGSTOP)
         try:
             wait_for_clients()
         finally:
-            self.nodes[0].process.send_signal(signal.SIGCONT)
+            process.send_signal(signal.SIGCONT)
 
     def wait_for_writes_of(self, program: Program) -> None:
         numbers = [number for _, number in program.events("written")]
@@ -159,18 +197,19 @@ class Deployment:
                 until(lambda: client.mget(keys) == [number.encode() for number in numbers], claim)
 
 
-@pytest.mark.parametrize("fault", ["crash", "restart", "freeze"])
+@pytest.mark.parametrize(("fault", "master"), [("crash", "self"), ("restart", "self"), ("freeze", "shared")])
 @pytest.mark.parametrize(
     "names",
     [
-        pytest.param((*SUBSCRIBERS, "django-redis"), id="secure"),
+        pytest.param((*SUBSCRIBERS, "django-redis", "redis-rb"), id="secure"),
         pytest.param(("predis",), id="predis", marks=pytest.mark.extended),
     ],
 )
 def test_clients_move_on_and_every_acknowledged_write_survives(
-    fault: str, names: Sequence[str], make_cluster: MakeCluster, tmp_path: Path
+    fault: str, master: str, names: Sequence[str], make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    deployment = Deployment(make_cluster, tmp_path, is_secure="predis" not in names)
+    master = os.environ.get("REDIS_MASTER", master)
+    deployment = Deployment(make_cluster, tmp_path, master=master, is_secure="predis" not in names)
     variables = {"TOKEN": TOKEN, "CA": deployment.authority}
     if fault == "freeze":  # only a timeout reveals a frozen node
         variables["TIMEOUT_S"] = "1"
@@ -184,8 +223,43 @@ def test_clients_move_on_and_every_acknowledged_write_survives(
         deployment.wait_for_writes_of(program)
 
 
+def test_ten_processes_share_one_node_and_its_locks_after_each_fault(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    need_strace()
+    deployment = Deployment(make_cluster, tmp_path, master="shared")
+    variables = {"TOKEN": TOKEN, "CA": deployment.authority, "LOCKS": "1"}
+    attempts = count()
+
+    def try_lock_at_one_node() -> list[str] | None:
+        """Let all processes try a new lock at once. Return their outcomes if they all used the same node."""
+        attempt = next(attempts)
+        for program in programs:
+            program.send(f"app:lock:{attempt}")
+        responses = [program.response(attempt) for program in programs]
+        print(f"attempt {attempt}:", *(" ".join(response) for response in responses), sep="\n  ")
+        outcomes = [outcome for outcome, *_ in responses]
+        ports = {port for _, *rest in responses for port in rest}
+        return outcomes if "failed" not in outcomes and len(ports) == 1 else None
+
+    def check_lock() -> None:
+        outcomes = until(try_lock_at_one_node, "all processes use one node", pause_s=0.5)
+        assert sorted(outcomes) == ["acquired"] + 9 * ["refused"]
+
+    with ExitStack() as stack:
+        programs = []
+        for number, name in enumerate(3 * ["redis-py"] + 3 * ["ioredis"] + 4 * ["redis-rb"]):
+            # Each client's processes start at different sentinels, so only the nodes can bring them together.
+            servers = deployment.servers[number % 3 :] + deployment.servers[: number % 3]
+            programs.append(stack.enter_context(running(name, servers, variables)))
+        check_lock()
+        for fault in (deployment.crash, deployment.hang_disk, deployment.restart):
+            fault(check_lock)
+            check_lock()
+
+
 def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sentinel, "DISCOVERY_WINDOW_S", DEADLINE_S)  # a client may be slow to connect
+    monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", DEADLINE_S)  # a client may be slow to connect
     accounts = write_accounts(tmp_path / "accounts", app=[token(TOKEN), "write"])
     certificate = write_certificate(tmp_path / "node.pem")
     variables = {"TOKEN": TOKEN, "CA": str(write_authority(tmp_path))}
@@ -200,11 +274,13 @@ def test_clients_leave_a_node_whose_disk_hangs(tmp_path: Path, monkeypatch: pyte
         wait_until_all_work(programs)
 
 
-@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGTERM], ids=["crash", "stop"])
+@pytest.mark.parametrize(
+    ("fault", "master"), [(signal.SIGKILL, "shared"), (signal.SIGTERM, "self")], ids=["crash", "stop"]
+)
 def test_traefik_follows_changes_after_the_loss_of_its_node(
-    fault: signal.Signals, make_cluster: MakeCluster, tmp_path: Path
+    fault: signal.Signals, master: str, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    deployment = Deployment(make_cluster, tmp_path, is_secure=True)
+    deployment = Deployment(make_cluster, tmp_path, master=os.environ.get("REDIS_MASTER", master))
     (proxy,) = free_addresses(1)
     command = [
         installation.traefik(),

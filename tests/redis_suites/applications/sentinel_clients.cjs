@@ -1,6 +1,7 @@
 // ioredis and node-redis in Sentinel mode. test_sentinel.py describes the arguments and the output.
 
 const { readFileSync } = require("node:fs");
+const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const [program, ...addresses] = process.argv.slice(2);
@@ -36,6 +37,19 @@ async function connectNodeRedis() {
   return client;
 }
 
+async function tryLocks(ioredis) {
+  const port = async () => (await ioredis.info("server")).match(/tcp_port:(\d+)/)[1];
+  for await (const lock of createInterface({ input: process.stdin })) {
+    try {
+      const before = await port();
+      const outcome = (await ioredis.set(lock, 1, "NX")) ? "acquired" : "refused";
+      console.log(`${outcome} ${before} ${await port()}`);
+    } catch (error) {
+      console.log(`failed ${error}`);
+    }
+  }
+}
+
 async function main() {
   let client;
   // On a busy host, even the first connection can exceed the short timeout.
@@ -44,6 +58,7 @@ async function main() {
       if (!timeout) throw error;
     });
   }
+  if (process.env.LOCKS) return tryLocks(client);
   for (let number = 0; ; number++) {
     try {
       await client.set(`${channel}:${number}`, `${number}`);

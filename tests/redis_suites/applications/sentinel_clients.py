@@ -62,15 +62,29 @@ def subscribe(client):
             time.sleep(0.02)
 
 
-client = connect_redis_py() if program == "redis-py" else connect_django_redis()
-if program == "redis-py":
-    threading.Thread(target=subscribe, args=(client,), daemon=True).start()
-for number in itertools.count():
-    try:
-        assert client.set(f"app:{program}:{number}", number)
-        report(f"written {number}")
-        if program == "redis-py":
-            client.publish(f"app:{program}", number)
-    except redis.RedisError as error:
-        report(f"failed {error!r}")
-    time.sleep(0.02)
+def write(client):
+    if program == "redis-py":
+        threading.Thread(target=subscribe, args=(client,), daemon=True).start()
+    for number in itertools.count():
+        try:
+            assert client.set(f"app:{program}:{number}", number)
+            report(f"written {number}")
+            if program == "redis-py":
+                client.publish(f"app:{program}", number)
+        except redis.RedisError as error:
+            report(f"failed {error!r}")
+        time.sleep(0.02)
+
+
+def try_locks(client):
+    for line in sys.stdin:
+        try:
+            before = client.info("server")["tcp_port"]
+            outcome = "acquired" if client.set(line.strip(), 1, nx=True) else "refused"
+            report(f"{outcome} {before} {client.info('server')['tcp_port']}")
+        except redis.RedisError as error:
+            report(f"failed {error!r}")
+
+
+work = try_locks if "LOCKS" in os.environ else write
+work(connect_redis_py() if program == "redis-py" else connect_django_redis())
