@@ -134,6 +134,7 @@ services:
       <<: *environment
       # Sentinel clients get the published port. Those on the network `clients` ask for the service of that name.
       KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N1_REDIS_PORT:-7791},clients=n1:6379
+      KVGOSSIP_REDIS_MASTER: ${REDIS_MASTER:-shared}
     volumes: ["n1:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N1_PORT:-7711}:7700"
@@ -144,6 +145,7 @@ services:
     environment:
       <<: *environment
       KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N2_REDIS_PORT:-7792},clients=n2:6379
+      KVGOSSIP_REDIS_MASTER: ${REDIS_MASTER:-shared}
     volumes: ["n2:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N2_PORT:-7712}:7700"
@@ -154,6 +156,7 @@ services:
     environment:
       <<: *environment
       KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N3_REDIS_PORT:-7793},clients=n3:6379
+      KVGOSSIP_REDIS_MASTER: ${REDIS_MASTER:-shared}
     volumes: ["n3:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N3_PORT:-7713}:7700"
@@ -164,6 +167,7 @@ services:
     environment:
       <<: *environment
       KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N4_REDIS_PORT:-7794},clients=n4:6379
+      KVGOSSIP_REDIS_MASTER: ${REDIS_MASTER:-shared}
     volumes: ["n4:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N4_PORT:-7714}:7700"
@@ -174,6 +178,7 @@ services:
     environment:
       <<: *environment
       KVGOSSIP_ADVERTISE_REDIS: ${REDIS_HOST:-127.0.0.1}:${N5_REDIS_PORT:-7795},clients=n5:6379
+      KVGOSSIP_REDIS_MASTER: ${REDIS_MASTER:-shared}
     volumes: ["n5:/data", "security:/etc/kvgossip:ro"]
     ports:
       - "${PUBLISH:-127.0.0.1}:${N5_PORT:-7715}:7700"
@@ -188,6 +193,7 @@ services:
       <<: *environment
       # Without a named volume, a removed node never returns, so the cluster forgets it after 30 seconds.
       KVGOSSIP_TAG: kvgossip.ephemeral=true
+      # KVGOSSIP_REDIS_MASTER stays unset, because a node that cannot advertise its port must not become the shared master.
     volumes: ["security:/etc/kvgossip:ro"]
     ports: ["${PUBLISH:-127.0.0.1}::7700", "${PUBLISH:-127.0.0.1}::6379"]
 

@@ -242,6 +242,8 @@ class RedisClient:
         """True if the connection was opened right after its host was sent to this node."""
         self.may_use_sentinel = False
         """True if it was opened while this node was the shared master, whose address any pool may keep."""
+        self.is_undecided = False
+        """True if it was opened while this node named another, and may yet turn out to be for discovery."""
         self.is_sentinel_connection = False
         self.last_discovery: tuple[bytes, Endpoint] | None = None
         """The service that was last asked for on this connection, and the response."""

@@ -142,8 +142,9 @@ class Settings:
     """Sends keyspace notifications also to Redis patterns that do not contain ``__key``, such as ``*``."""
     advertise_redis: tuple[str, ...] = ()
     """The address that the node gives to Sentinel clients, such as a published port or the name in its
-    certificate. By default, it is that of ``--redis-listen``, with this node's host for a wildcard. With
-    ``SERVICE=``, it applies only to the clients that ask for that service name."""
+    certificate. With ``SERVICE=``, it applies only to the clients that ask for that service name. Other
+    nodes learn up to 512 bytes of these. By default they give that of ``--redis-listen``, and replace a
+    wildcard by the advertised host."""
     redis_master: str = "self"
     """The master that the node names to Sentinel clients: itself while it is healthy (``self``), or the same
     node as the rest of its zone (``shared``), so that the clients' locks exclude each other."""

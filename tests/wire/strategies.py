@@ -18,6 +18,7 @@ from kvgossip.model.member import (
     MemberState,
 )
 from kvgossip.model.pubsub import ProcessId, Topic, TopicKind, WriteRange
+from kvgossip.model.redis_offer import TERM_MAX, RedisOffer, RedisRole, ServiceAddress
 from kvgossip.wire import messages as m
 from kvgossip.wire import schema
 
@@ -82,6 +83,16 @@ def members_of(
         tuples_of(short_texts),
         loads,
         u128,
+        redis=st.none()
+        | st.builds(
+            RedisOffer,
+            uints(VERSION_MAX),
+            st.sampled_from(RedisRole),
+            uints(TERM_MAX),
+            st.booleans(),
+            st.just("[::]:6379"),
+            tuples_of(st.builds(ServiceAddress, st.binary(max_size=8), st.just("n1:6379"))),
+        ),
     )
 
 

@@ -66,6 +66,9 @@ spec:
               value: ":7700"
             - name: KVGOSSIP_REDIS_LISTEN
               value: ":6379"
+            # Sentinel clients all use one pod, which they reach at the host name of KVGOSSIP_ADVERTISE_API.
+            - name: KVGOSSIP_REDIS_MASTER
+              value: shared
             - name: KVGOSSIP_PEER_LISTEN
               value: ":7701"
             # Advertise the pod's stable DNS name, because its IP address may change with every restart.

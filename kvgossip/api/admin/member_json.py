@@ -110,8 +110,9 @@ def member_json(member: Member) -> dict[str, Json]:
         "software": member.software,
         "wire_version": member.features,
         "account_mode": member.account_mode.name.lower(),
-        "redis_role": None if member.redis is None else member.redis.role.name.lower().replace("_", "-"),
         "accounts_digest": f"{member.accounts_digest:016x}",
+        "redis_role": None if member.redis is None else member.redis.role.name.lower().replace("_", "-"),
+        "redis_master": None if member.redis is None else "shared" if member.redis.is_shared else "self",
     }
 
 

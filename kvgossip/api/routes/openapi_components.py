@@ -519,6 +519,11 @@ SCHEMAS: Mapping[str, Json] = {
             "api": _STRING,
             "software": _STRING,
             "wire_version": _described(_INTEGER, "Increases with the features that the node supports"),
+            "redis_role": _described(
+                {"enum": ["master", "provisional-master", "standby", "unfit", None]},
+                "Its role for Sentinel clients in its zone; null without a Redis port",
+            ),
+            "redis_master": _described({"enum": ["self", "shared", None]}, "Its value of --redis-master"),
         },
         warnings=_described(
             {"type": "array", "items": _object({"problem": _STRING, "detail": _STRING})},

@@ -126,6 +126,13 @@ def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
         for member in response["members"]:
             if member["link_trouble"] == BLOCKED_BY_FAULT_RULES:
                 print_note(f"{member['name']} is {BLOCKED_BY_FAULT_RULES}")
+            if arguments.wide and _is_shared_redis_master(member):
+                print_note(f"{member['name']} is the Redis master of its zone")
+
+
+def _is_shared_redis_master(member: member_format.Member) -> bool:
+    is_master = member.get("redis_role") in ("master", "provisional-master")
+    return is_master and member["redis_master"] == "shared" and member["state"] in ("alive", "suspect")
 
 
 def _table(response: dict[str, Any], *, is_wide: bool) -> tuple[TableRow, list[TableRow]]:

@@ -10,6 +10,7 @@ host to expect.
 """
 
 import asyncio
+import re
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -44,6 +45,11 @@ REFERRAL_INTERVAL_S = 0.5
 """How often the named member is told about the same host. It is well within the discovery window."""
 BROADCAST_INTERVAL_S = 10.0
 """The same for the other members, which need the service name for their announcements."""
+HANDSHAKE_S = 1.0
+"""How long a new connection may take to show that it is a sentinel connection, and so should stay open."""
+_HANDSHAKE_COMMANDS = frozenset(b"hello auth client ping sentinel subscribe psubscribe".split())
+_COMMAND_NAME = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)")
+_HANDSHAKE_BYTES_MAX = 4_096
 
 
 class FailoverCoordinator:
@@ -93,8 +99,10 @@ class FailoverCoordinator:
         self._choose()
         self._has_changed.set()
 
-    def check_fitness(self) -> None:
-        """Close the connections of Sentinel clients if they belong elsewhere. Cheaper than ``update``."""
+    def check_input(self, client: "RedisClient", data: bytes) -> None:
+        """Close a Sentinel client's connection if it belongs elsewhere, so that it can repeat ``data``."""
+        if client.is_undecided:
+            client.is_undecided = _is_handshake(data)
         if not self.is_serving or assess(self._node).find(Reaction.DECLINES_SENTINEL):
             self.update()
 
@@ -103,6 +111,7 @@ class FailoverCoordinator:
     def admit(self, client: "RedisClient") -> None:
         client.uses_sentinel = self.discoveries.follows_discovery(_host_of(client))
         client.may_use_sentinel = self.is_shared and self.is_serving
+        client.is_undecided = not self.is_serving
 
     def address_of(self, member: Member, client: "RedisClient", service: bytes) -> Endpoint | None:
         """Return the member's address for this client, or None if it has none that the client can reach."""
@@ -156,8 +165,10 @@ class FailoverCoordinator:
         return None
 
     def _close_sentinel_clients(self) -> None:
+        recent_s = monotonic() - HANDSHAKE_S
         for client in list(self._clients):
-            if client.uses_sentinel or client.may_use_sentinel:
+            may_ask = client.is_undecided and client.connected_s > recent_s
+            if (client.uses_sentinel or client.may_use_sentinel) and not may_ask:
                 client.output.divert()
 
     # -- the election
@@ -193,14 +204,14 @@ class FailoverCoordinator:
 
     def _elect(self, zone: list[MemberStatus], *, is_fit: bool) -> Member | None:
         local, election = self._local, self._election
-        live = [status for status in zone if _is_live(status) and status.member.peer != local.peer]
+        live = [status for status in zone if self._is_live(status) and status.member.peer != local.peer]
         previous = self.peers
         self.peers = {status.member.replica: status.member for status in live if status.member.redis}
         self._note_failures(previous)
         view = ZoneView(
             [_as_candidate(member) for member in self.peers.values()],
             [inf if status.heard_ms_ago is None else status.heard_ms_ago for status in live],
-            absent_count=sum(status.state == "down" for status in zone),
+            absent_count=sum(status.state != "left" and not self._is_live(status) for status in zone),
             highest_term=max((status.member.redis.term for status in zone if status.member.redis), default=0),
         )
         # A stopping master keeps its clients until it has handed its writes over, but a standby withdraws.
@@ -211,6 +222,13 @@ class FailoverCoordinator:
         )
         self._publish()
         return None if master is None else self.peers.get(master, local)
+
+    def _is_live(self, status: MemberStatus) -> bool:
+        """A suspect that cannot be dialed has probably crashed. Its clients need not wait for the verdict."""
+        if status.state != "suspect":
+            return status.state == "alive"
+        link = self._node.links().get(status.member.peer)
+        return link is None or link.is_open or not link.last_error
 
     def _publish(self) -> None:
         self._node.offer_redis(self._offer._replace(role=self._election.role, term=self._election.term))
@@ -299,8 +317,9 @@ def _host_of(client: "RedisClient") -> str:
     return normalize_ip(client.address[0])
 
 
-def _is_live(status: MemberStatus) -> bool:
-    return status.state in ("alive", "suspect")
+def _is_handshake(data: bytes) -> bool:
+    names = _COMMAND_NAME.findall(data.lower()) if len(data) <= _HANDSHAKE_BYTES_MAX else []
+    return bool(names) and _HANDSHAKE_COMMANDS.issuperset(names)
 
 
 def _is_fit(member: Member | None) -> bool:

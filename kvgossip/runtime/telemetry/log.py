@@ -138,6 +138,7 @@ _EVENTS_BY_LEVEL = {
         "peer-reached",
         "prefix-deleted",
         "keys-flushed",
+        "redis-master-changed",
         "replication-stall-ended",
         "script-log",
         "secrets-listed",

@@ -1,0 +1,38 @@
+"""Nodes share a master beside a node of release 0.6.0, which passes their records on without the offer."""
+
+import pytest
+from redis import ConnectionError as RedisConnectionError
+from redis import ResponseError
+
+from tests.releases.nodes import MixedCluster
+from tests.releases.redis_values import connect, redis_flags
+from tests.releases.release import CURRENT, RELEASES
+from tests.waiting import until
+
+pytestmark = pytest.mark.long
+
+
+def named_by(node):
+    with connect(node) as redis:
+        return int(redis.execute_command("SENTINEL", "get-master-addr-by-name", "mymaster")[1])
+
+
+def test_new_nodes_share_a_master_and_drop_the_announcements_of_an_old_nodes_clients(shared, tmp_path):
+    (tmp_path / "secret").write_text("a secret for this test")
+    with MixedCluster("sentinel", tmp_path, tmp_path / "secret") as cluster:
+        cluster.add("old", RELEASES[5].build(shared), flags=redis_flags())
+        for name in ("b", "c"):
+            cluster.add(name, CURRENT, flags=[*redis_flags(), "--redis-master", "shared"])
+        cluster.wait_converged()
+        old, b, c = cluster.nodes
+        errors = (ResponseError, RedisConnectionError)
+        until(lambda: named_by(b) == named_by(c) != named_by(old), "the new nodes agree", ignoring=errors)
+        with connect(old) as publisher, connect(b) as redis, redis.pubsub() as listener:
+            listener.subscribe("+switch-master", "end")
+            until(lambda: publisher.pubsub_numsub("end")[0][1], "the old node knows the subscriber")
+            publisher.publish("+switch-master", "forged")
+            publisher.publish("end", "end")
+            for message in listener.listen():
+                assert message["data"] != b"forged"
+                if message["data"] == b"end":
+                    break
