@@ -1,6 +1,6 @@
 """The part of a member record that describes a Redis port: its addresses, and its role for Sentinel clients.
 
-It is gossiped but not stored. ``protocol/master_election.py`` explains the roles and terms.
+It is gossiped but not stored. ``model/master_election.py`` explains the roles and terms.
 """
 
 from collections.abc import Mapping
@@ -47,7 +47,7 @@ class RedisOffer(NamedTuple):
     """The version of the record in which this value first appeared."""
     role: RedisRole
     term: int
-    """The term of the member's latest takeover, or 0."""
+    """The logical time at which the member last became a standby or a master, or 0."""
     is_shared: bool
     """True with ``--redis-master shared``."""
     listener: Address

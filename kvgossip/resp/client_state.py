@@ -13,6 +13,7 @@ from kvgossip.model.permissions import Action
 from kvgossip.model.pubsub import Topic, TopicKind
 from kvgossip.resp.arguments import is_integer
 from kvgossip.resp.broker import Broker, Delivery
+from kvgossip.resp.failover.client import SentinelUse
 from kvgossip.resp.failover.coordinator import FailoverCoordinator
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.resp.scripting.cache import ScriptCache
@@ -238,15 +239,7 @@ class RedisClient:
         self.local_address = local
         self.connected_s = self.active_s = monotonic()
         self.is_disconnected = False
-        self.uses_sentinel = False
-        """True if the connection was opened right after its host was sent to this node."""
-        self.may_use_sentinel = False
-        """True if it was opened while this node was the shared master, whose address any pool may keep."""
-        self.is_undecided = False
-        """True if it was opened while this node named another, and may yet turn out to be for discovery."""
-        self.is_sentinel_connection = False
-        self.last_discovery: tuple[bytes, Endpoint] | None = None
-        """The service that was last asked for on this connection, and the response."""
+        self.sentinel = SentinelUse()
         self.is_half_closed = False
         """True once the client has closed its side. It may still read, but it is not kept waiting long."""
         self.keyspace = Keyspace(
@@ -283,10 +276,8 @@ class RedisClient:
         suppresses_replies = self.are_replies_off or self.skipped_replies > 0
         return not (self.needs_auth or is_in_multi or suppresses_replies or self.subscription_count > 0)
 
-    def become_sentinel_connection(self) -> None:
-        """Keep the connection open when Sentinel clients are moved, so that it learns where they go."""
-        self.is_sentinel_connection = True
-        self.uses_sentinel = self.may_use_sentinel = False
+    def divert(self) -> None:
+        self.output.divert()
 
     def subscribe(self, topic: Topic) -> None:
         if topic.name in self.topics[topic.kind]:

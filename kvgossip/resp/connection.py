@@ -96,7 +96,7 @@ class RedisConnection(asyncio.Protocol):
             self.close_gracefully("ERR max number of clients reached")
 
     def data_received(self, data: bytes) -> None:
-        if self.client.uses_sentinel and self._accepts_commands:
+        if self.client.sentinel.follows_discovery and self._accepts_commands:
             self.client.server.failover.check_input(self.client, data)
         if self._can_use_cache and not self.writer.is_blocked and len(data) <= REQUEST_BYTES_MAX:
             replies = find_replies(self.client, data)

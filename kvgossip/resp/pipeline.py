@@ -371,9 +371,9 @@ class CommandPipeline:
             self._deadline_s = monotonic() + RUN_S
             self._load_next_command()
         client = self._client
-        if client.is_sentinel_connection:
+        if client.sentinel.is_sentinel_connection:
             client.server.failover.handle_subscription(client)
-        is_urgent = client.uses_sentinel or client.is_sentinel_connection
+        is_urgent = client.sentinel.follows_discovery or client.sentinel.is_sentinel_connection
         with suppress(TimeoutError):
             async with asyncio.timeout(SENTINEL_ANNOUNCE_S if is_urgent else None):
                 await client.node.pubsub.wait_until_announced()
@@ -465,7 +465,7 @@ class Committer:
         waiting = self._pipeline.current
         if (
             is_stopping
-            and (client.uses_sentinel or client.may_use_sentinel)
+            and client.sentinel.follows_master
             and waiting is not None
             and waiting.steps is None
             and step is None

@@ -206,11 +206,12 @@ class Node(ClientWrites):
         """Announce the Redis port and its role, unless they are unchanged."""
         self._require_engine().offer_redis(offer)
 
-    def refer(self, to: Address, referral: SentinelReferral) -> None:
-        self._require_engine().refer(to, referral)
+    def refer(self, to: Address, host: str, service: bytes, *, is_named: bool) -> None:
+        """Tell a member about a Sentinel client (``SentinelReferral``)."""
+        self._require_engine().refer(to, SentinelReferral(host, service, is_named))
 
-    def on_referral(self, hook: Callable[[SentinelReferral], None]) -> None:
-        self._require_engine().on_referral = hook
+    def on_referral(self, hook: Callable[[str, bytes, bool], None]) -> None:
+        self._require_engine().on_referral = lambda told: hook(told.host, told.service, told.is_named)
 
     def forget(self, replica: ReplicaId) -> bool:
         """Remove a departed member from the cluster. Return False if it is still present or unknown."""

@@ -87,7 +87,7 @@ async def _subscribe(kind: TopicKind, client: RedisClient, *names: bytes) -> Rep
     for name in distinct_names:
         client.subscribe(Topic(kind, name))
         if is_sentinel_topic(kind, name):
-            client.become_sentinel_connection()
+            client.sentinel.become_sentinel_connection()
     return pushes
 
 

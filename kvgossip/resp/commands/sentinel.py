@@ -16,7 +16,7 @@ def sentinel(client: RedisClient, subcommand: bytes, *arguments: bytes) -> Reply
     action, failover = subcommand.lower(), client.server.failover
     if len(arguments) != (action != b"masters") or action not in (b"masters", *_SUBCOMMANDS_WITH_SERVICE):
         raise unknown_subcommand(client, "sentinel", subcommand)
-    client.become_sentinel_connection()
+    client.sentinel.become_sentinel_connection()
     failover.refresh()
     if action == b"masters":
         # redis-py looks for its service in this list. It tries the next sentinel if the service is missing,

@@ -1,13 +1,9 @@
 """Sentinel's channels, on which only the node publishes, and only to its own subscribers."""
 
-from typing import TYPE_CHECKING
-
 from kvgossip.model.pubsub import TopicKind
+from kvgossip.resp.failover.client import Client
 from kvgossip.resp.replies import encode
 from kvgossip.runtime.addresses.endpoint import Endpoint
-
-if TYPE_CHECKING:
-    from kvgossip.resp.client_state import RedisClient
 
 SENTINEL_CHANNELS = frozenset(
     b"+switch-master +sdown -sdown +odown -odown +slave +sentinel -dup-sentinel +reset-master +new-epoch"
@@ -25,7 +21,7 @@ def is_sentinel_topic(kind: TopicKind, name: bytes) -> bool:
     return kind is TopicKind.CHANNEL and name in SENTINEL_CHANNELS
 
 
-def announce(client: "RedisClient", switches: dict[bytes, tuple[Endpoint, Endpoint]]) -> None:
+def announce(client: Client, switches: dict[bytes, tuple[Endpoint, Endpoint]]) -> None:
     """Tell a subscriber the old and the new address of each service. It needs no permission for that."""
     events = []
     for service, (old, new) in switches.items():

@@ -1,7 +1,7 @@
 """Decides which member this node names as the master, and moves Sentinel clients when that changes.
 
 With ``--redis-master self``, a fit node names itself, and an unfit one names the zone's master
-(``protocol/master_election.py``). With ``shared``, every node names the zone's master.
+(``model/master_election.py``). With ``shared``, every node names the zone's master.
 
 Clients move in two ways, and most know only one of them: they follow an announcement, or they discover again
 when their connection is closed. No error would do, because most pass even ``READONLY`` on to the application.
@@ -11,20 +11,21 @@ host to expect.
 
 import asyncio
 import re
+from collections.abc import Reversible
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from kvgossip.model.health import Reaction
 from kvgossip.model.ids import ReplicaId
+from kvgossip.model.master_election import Candidate, MasterElection, ZoneView
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.node.interface.status import MemberStatus
-from kvgossip.protocol.master_election import Candidate, MasterElection, ZoneView
 from kvgossip.resp.failover.addresses import find_address, serves_other_hosts
 from kvgossip.resp.failover.announcements import announce
+from kvgossip.resp.failover.client import Client
 from kvgossip.resp.failover.discoveries import HOSTS_MAX, Discoveries, LastSeen, is_announceable
 from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.addresses.address_discovery import normalize_ip
@@ -32,10 +33,6 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.node import Node
-from kvgossip.wire.messages import SentinelReferral
-
-if TYPE_CHECKING:
-    from kvgossip.resp.client_state import RedisClient
 
 DEFAULT_SERVICE = b"mymaster"
 POLL_S = 1.0
@@ -53,7 +50,7 @@ _HANDSHAKE_BYTES_MAX = 4_096
 
 
 class FailoverCoordinator:
-    def __init__(self, node: Node, listener: Endpoint, clients: "dict[RedisClient, None]") -> None:
+    def __init__(self, node: Node, listener: Endpoint, clients: Reversible[Client]) -> None:
         self.is_shared = node.settings.redis_master == "shared"
         self.advertised = {name.encode(): at for name, at in node.settings.redis_addresses.items()}
         """This node's addresses by service name. The empty name stands for all others."""
@@ -99,21 +96,21 @@ class FailoverCoordinator:
         self._choose()
         self._has_changed.set()
 
-    def check_input(self, client: "RedisClient", data: bytes) -> None:
+    def check_input(self, client: Client, data: bytes) -> None:
         """Close a Sentinel client's connection if it belongs elsewhere, so that it can repeat ``data``."""
-        if client.is_undecided:
-            client.is_undecided = _is_handshake(data)
+        if client.sentinel.is_undecided:
+            client.sentinel.is_undecided = _is_handshake(data)
         if not self.is_serving or assess(self._node).find(Reaction.DECLINES_SENTINEL):
             self.update()
 
     # -- clients
 
-    def admit(self, client: "RedisClient") -> None:
-        client.uses_sentinel = self.discoveries.follows_discovery(_host_of(client))
-        client.may_use_sentinel = self.is_shared and self.is_serving
-        client.is_undecided = not self.is_serving
+    def admit(self, client: Client) -> None:
+        client.sentinel.follows_discovery = self.discoveries.follows_discovery(_host_of(client))
+        client.sentinel.came_to_master = self.is_shared and self.is_serving
+        client.sentinel.is_undecided = not self.is_serving
 
-    def address_of(self, member: Member, client: "RedisClient", service: bytes) -> Endpoint | None:
+    def address_of(self, member: Member, client: Client, service: bytes) -> Endpoint | None:
         """Return the member's address for this client, or None if it has none that the client can reach."""
         is_local = member.replica == self._local.replica
         if is_local and (advertised := self.advertised.get(service) or self.advertised.get(b"")):
@@ -131,32 +128,30 @@ class FailoverCoordinator:
                 return gossiped
         return Endpoint(normalize_ip(client.local_address[0]), client.local_address[1])
 
-    def find_master(self, client: "RedisClient", service: bytes) -> tuple[Member, Endpoint] | None:
+    def find_master(self, client: Client, service: bytes) -> tuple[Member, Endpoint] | None:
         """Name the master, and record that the client is about to connect to it. None means to decline."""
         found = None if self.named is None else self._reachable(self.named, client, service)
         if found is not None:
             self._record_discovery(_host_of(client), service, found[0])
-            client.last_discovery = (service, found[1])
+            client.sentinel.last_discovery = (service, found[1])
         return found
 
-    def handle_subscription(self, client: "RedisClient") -> None:
+    def handle_subscription(self, client: Client) -> None:
         """Announce a switch that happened between a connection's discovery and its subscription."""
-        if client.last_discovery is not None and is_announceable(client.last_discovery[0]):
-            service, old = client.last_discovery
+        if client.sentinel.last_discovery is not None and is_announceable(client.sentinel.last_discovery[0]):
+            service, old = client.sentinel.last_discovery
             found = self.find_master(client, service)
             if found is not None and found[1] != old:
                 announce(client, {service: (old, found[1])})
 
-    def is_misplaced(self, client: "RedisClient") -> bool:
+    def is_misplaced(self, client: Client) -> bool:
         """Return True if the client's host uses Sentinel, and this node does not name itself."""
         if _host_of(client) not in self.discoveries.hosts.times_s:
             return False
         self.refresh()
         return not self.is_serving
 
-    def _reachable(
-        self, member: Member, client: "RedisClient", service: bytes
-    ) -> tuple[Member, Endpoint] | None:
+    def _reachable(self, member: Member, client: Client, service: bytes) -> tuple[Member, Endpoint] | None:
         """Return ``member`` and its address. Unless the master is shared, any fit member can stand in."""
         substitutes = [] if self.is_shared else sorted(self.peers)
         for each in (member, *filter(_is_fit, map(self.peers.__getitem__, substitutes))):
@@ -167,9 +162,9 @@ class FailoverCoordinator:
     def _close_sentinel_clients(self) -> None:
         recent_s = monotonic() - HANDSHAKE_S
         for client in list(self._clients):
-            may_ask = client.is_undecided and client.connected_s > recent_s
-            if (client.uses_sentinel or client.may_use_sentinel) and not may_ask:
-                client.output.divert()
+            may_ask = client.sentinel.is_undecided and client.connected_s > recent_s
+            if client.sentinel.follows_master and not may_ask:
+                client.divert()
 
     # -- the election
 
@@ -265,17 +260,17 @@ class FailoverCoordinator:
         known = (DEFAULT_SERVICE, *self.advertised, *self.discoveries.services.times_s)
         for client in [client for client in self._clients if self._wants_announcements(client)]:
             switches = {}
-            asked = () if client.last_discovery is None else client.last_discovery[:1]
+            asked = () if client.sentinel.last_discovery is None else client.sentinel.last_discovery[:1]
             for service in filter(is_announceable, dict.fromkeys((*asked, *known))):
                 if found := self._reachable(new, client, service):
                     switches[service] = (self.address_of(old, client, service) or found[1], found[1])
-                    if client.is_sentinel_connection and len(switches) == 1:
+                    if client.sentinel.is_sentinel_connection and len(switches) == 1:
                         self._record_discovery(_host_of(client), service, found[0])
             announce(client, switches)
 
-    def _wants_announcements(self, client: "RedisClient") -> bool:
+    def _wants_announcements(self, client: Client) -> bool:
         """A pattern such as ``*`` may be Lettuce's, or that of an application which expects only its own."""
-        if client.is_sentinel_connection:
+        if client.sentinel.is_sentinel_connection:
             return client.subscription_count > 0
         return bool(client.patterns) and (
             self.is_shared or _host_of(client) in self.discoveries.hosts.times_s
@@ -290,7 +285,7 @@ class FailoverCoordinator:
             key, is_named = (replica, host, service), replica == named.replica
             if self._referrals.age_s(key) >= (REFERRAL_INTERVAL_S if is_named else BROADCAST_INTERVAL_S):
                 self._referrals.record(key)
-                self._node.refer(peer.peer, SentinelReferral(self._as_seen_by(peer, host), service, is_named))
+                self._node.refer(peer.peer, self._as_seen_by(peer, host), service, is_named=is_named)
 
     def _as_seen_by(self, peer: Member, host: str) -> str:
         """A loopback client reaches another host from this host's address."""
@@ -299,21 +294,21 @@ class FailoverCoordinator:
             return local.host if local.is_numeric and not local.is_loopback else host
         return host
 
-    def _handle_referral(self, referral: SentinelReferral) -> None:
+    def _handle_referral(self, host: str, service: bytes, is_named: bool) -> None:
         """Record a discovery at another node. The client may have arrived before the referral."""
-        host, now_s = referral.host, monotonic()
-        self.discoveries.record(host, referral.service, is_sent_here=referral.is_named)
-        if referral.is_named:
+        now_s = monotonic()
+        self.discoveries.record(host, service, is_sent_here=is_named)
+        if is_named:
             for client in reversed(self._clients):  # the newest first
                 if not self.discoveries.follows_discovery(host, now_s - client.connected_s):
                     break
-                if _host_of(client) == host and not client.is_sentinel_connection:
-                    client.uses_sentinel = True
+                if _host_of(client) == host and not client.sentinel.is_sentinel_connection:
+                    client.sentinel.follows_discovery = True
             if not self.is_serving:
                 self._has_changed.set()
 
 
-def _host_of(client: "RedisClient") -> str:
+def _host_of(client: Client) -> str:
     return normalize_ip(client.address[0])
 
 

@@ -1,11 +1,12 @@
 """Chooses the member of a zone to which Sentinel clients are sent. It is no consensus, and guards no data.
 
-Every node publishes a role, and computes the master from the roles of the live members: the one with the
-highest role, then the latest term, then the lowest replica ID. A standby that comes first *takes over*, in a
-term above all that it has seen. A master that no longer comes first becomes a standby. No wall clock is used.
+Every node publishes a role and a *term*, and each new role gets a term above all that the node has seen. The
+master is the live member with the highest role. Among masters the latest term wins, among standbys the
+earliest, and then the lowest replica ID. A standby that comes first *takes over*, and a master that no longer
+comes first becomes a standby. No wall clock is used.
 
 * Nodes that see the same members choose the same master, even before it has taken over.
-* A node that has restarted, was paused or was unfit returns as a standby, behind the master.
+* A node that has restarted, was paused or was unfit returns as the last standby.
 * A takeover is *provisional* until the node has heard from most of its zone. The minority of a partition
   therefore has a master too, but that one yields when the partition heals. A master that was cut off yields
   to its successor's later term.
@@ -63,6 +64,7 @@ class MasterElection:
         self._expects_peers = expects_peers
         self._highest_term = 0
         self._fit_since_ms: int | None = None
+        self._known: set[ReplicaId] = set()
         self._took_over_ms = 0
         self._cut_off_until_ms = 0
 
@@ -80,19 +82,33 @@ class MasterElection:
             self._cut_off_until_ms = now_ms + REJOIN_MS
         if not self.is_informed:
             return None
-        self.role = max(self.role, RedisRole.STANDBY) if is_fit else RedisRole.UNFIT
+        if not is_fit:
+            self.role = RedisRole.UNFIT
+        elif self.role is RedisRole.UNFIT or self._has_jumped_queue(view, now_ms):
+            self._assume(RedisRole.STANDBY)
+        self._known = {candidate.replica for candidate in view.candidates}
         master = choose_master([*view.candidates, Candidate(replica, self.role, self.term, preference)])
         if master is None or master.replica != replica:
-            self.role = min(self.role, RedisRole.STANDBY)
+            if self.role.is_master:
+                self._assume(RedisRole.STANDBY)
         elif self.role is RedisRole.STANDBY:
-            self.role, self._took_over_ms = RedisRole.PROVISIONAL_MASTER, now_ms
-            self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
+            self._assume(RedisRole.PROVISIONAL_MASTER)
+            self._took_over_ms = now_ms
         elif self.role is RedisRole.PROVISIONAL_MASTER and now_ms >= self._cut_off_until_ms:
             heard_count = sum(silence_ms < now_ms - self._took_over_ms for silence_ms in view.silences_ms)
             if heard_count and _is_majority(heard_count, view):
-                self.role = RedisRole.MASTER
-                self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
+                self._assume(RedisRole.MASTER)
         return None if master is None else master.replica
+
+    def _assume(self, role: RedisRole) -> None:
+        self.role = role
+        self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
+
+    def _has_jumped_queue(self, view: ZoneView, now_ms: int) -> bool:
+        """Return True if this standby is new, and took its term before it had heard of an earlier one."""
+        is_new = self._fit_since_ms is not None and now_ms < self._fit_since_ms + LISTEN_MS
+        unknown = (candidate for candidate in view.candidates if candidate.replica not in self._known)
+        return is_new and self.role is RedisRole.STANDBY and any(other.term >= self.term for other in unknown)
 
     def _update_informed(self, view: ZoneView, now_ms: int, *, is_fit: bool) -> None:
         if not is_fit or self._fit_since_ms is None:
@@ -111,5 +127,5 @@ def _is_majority(peer_count: int, view: ZoneView) -> bool:
 
 
 def _precedence(candidate: Candidate) -> tuple[tuple[bool, ...], RedisRole, int, int]:
-    term = candidate.term if candidate.role.is_master else 0
+    term = candidate.term if candidate.role.is_master else -candidate.term
     return candidate.preference, candidate.role, term, -candidate.replica

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
+from kvgossip.model.master_election import Candidate, MasterElection, ZoneView
 from kvgossip.model.redis_offer import RedisRole
-from kvgossip.protocol.master_election import Candidate, MasterElection, ZoneView
 
 TICK_MS = 250
 SETTLE_TICKS = 64
@@ -96,6 +96,20 @@ def test_nodes_agree_and_a_returning_node_leaves_the_master_alone(fault, seed):
         assert all(history[other] == {master} for other in others)
         if fault == "crash":
             assert all(history[victim] <= {None, master} for victim in victims)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_node_that_has_just_returned_is_the_last_successor(seed):
+    zone = Zone(Random(seed), 3)
+    zone.settle()
+    master = zone.master_of(zone.ids)
+    returning, senior = sorted(set(zone.ids) - {master})
+    zone.start(returning)
+    zone.settle()
+    zone.unfit.add(master)
+    history = zone.settle()
+    assert history[returning] | history[senior] <= {master, senior}
+    assert zone.master_of(zone.ids) == senior
 
 
 def test_a_zone_without_a_fit_member_has_no_master():
