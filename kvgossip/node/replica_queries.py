@@ -366,7 +366,7 @@ class ReplicaQueries:
 
     def absent_ms(self, replica: ReplicaId, now: Now) -> int:
         """Return how long ago an absent member went down or left. The time survives a restart."""
-        return max(now.wall_ms - self._peers.absent_members.gone_since_ms[replica], 0)
+        return max(now.wall_ms - self._peers.absent_members.gone_since_ms.get(replica, now.wall_ms), 0)
 
     @property
     def last_backup_ms(self) -> int | None:
