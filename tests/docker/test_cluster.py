@@ -5,6 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from redis import RedisError, Sentinel
 
 from tests.docker.api import NoResponse
 from tests.docker.cluster import NODES, Cluster, is_formed_and_converged, wait_value
@@ -34,6 +35,39 @@ def test_redis_write_is_readable_on_all_nodes(cluster: Cluster) -> None:
     for name in NODES:
         wait_value(cluster.api(name), "redis/greeting", "hello")
         assert call(name, "GET redis/greeting") == b"hello"
+
+
+def test_sentinel_clients_share_a_published_port_and_follow_a_crash(cluster: Cluster) -> None:
+    def shared_master(names: list[str], service: str = "mymaster") -> tuple[str, int] | None:
+        question = ("SENTINEL GET-MASTER-ADDR-BY-NAME", service)
+        addresses = {sentinels[name].execute_command(*question) for name in names}
+        return addresses.pop() if len(addresses) == 1 else None
+
+    options = {"socket_timeout": DEADLINE_S, "decode_responses": True, "retry": None}
+    sentinel = Sentinel(
+        [("127.0.0.1", port) for port in cluster.redis_ports.values()], sentinel_kwargs=options
+    )
+    sentinels = dict(zip(NODES, sentinel.sentinels, strict=True))
+    names_by_address = {("127.0.0.1", port): name for name, port in cluster.redis_ports.items()}
+
+    def wait_for_master(names: list[str]) -> str:
+        def is_settled() -> str | None:
+            name = names_by_address.get(shared_master(names))
+            return name if name in names and shared_master(names, "clients") == (name, 6379) else None
+
+        return until(is_settled, "all nodes name the same one, on both networks", ignoring=RedisError)
+
+    first = wait_for_master(list(NODES))
+    with sentinel.master_for("mymaster", **options) as client:
+        assert client.set("redis/before", "1")
+        run("docker", "kill", cluster.container(first))
+        survivors = [name for name in NODES if name != first]
+        wait_for_master(survivors)
+        until(lambda: client.set("redis/after", "2"), "the client writes again", ignoring=RedisError)
+    for name in survivors:
+        wait_value(cluster.api(name), "redis/after", "2")
+    for connection in sentinels.values():
+        connection.close()
 
 
 def test_all_containers_turn_healthy(cluster: Cluster) -> None:
