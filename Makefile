@@ -89,7 +89,7 @@ test-faults: setup ## faults on real processes (root; strace, iptables, iproute2
 test-clients: setup ## with curl, requests, Node.js, nginx and a browser
 	$(PYTEST) -n 2 --dist loadfile -m 'clients and not extended' -rs tests/clients
 
-test-redis: setup ## the suites of Valkey, redis-py and Django, and other Redis clients (redis-tools, tcl, npm, micromamba, Laravel)
+test-redis: setup ## the suites of Valkey, redis-py and Django, and other Redis clients (.ci/run redis installs what they need)
 	$(PYTEST) -n 3 --dist worksteal -m 'redis and not extended' -rs tests/redis_suites
 
 test-redis-programs: setup ## all programs of the Redis guide's table (.ci/run redis-programs installs them)

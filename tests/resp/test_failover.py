@@ -196,8 +196,10 @@ def test_each_zone_has_a_master_and_prefers_a_shared_node(capsys):
             until(lambda: [named_by(port) for port in ports] == [port.port for port in ports])
             assert [connect_from(port, "127.0.0.8")("sentinel sentinels a") for port in ports] == [[]] * 3
             until(lambda: first.node.replica.redis_offer.role is RedisRole.STANDBY, "the first node yields")
-            main(["members", "--wide", "--url", f"http://127.0.0.1:{b.http.port}"])
-            assert "b is the Redis master of its zone" in capsys.readouterr().err
+            main(["members", "--wide", "--url", f"http://127.0.0.1:{first.http.port}"])
+            notes = capsys.readouterr().err
+            assert "b is the Redis master of the zone eu" in notes
+            assert "a names itself instead" in notes
 
 
 def test_only_the_node_publishes_on_the_channels_of_sentinel():

@@ -126,13 +126,21 @@ def _print(arguments: argparse.Namespace, response: dict[str, Any]) -> None:
         for member in response["members"]:
             if member["link_trouble"] == BLOCKED_BY_FAULT_RULES:
                 print_note(f"{member['name']} is {BLOCKED_BY_FAULT_RULES}")
-            if arguments.wide and _is_shared_redis_master(member):
-                print_note(f"{member['name']} is the Redis master of its zone")
+        if arguments.wide:
+            for note in _redis_master_notes(response["members"]):
+                print_note(note)
 
 
-def _is_shared_redis_master(member: member_format.Member) -> bool:
-    is_master = member.get("redis_role") in ("master", "provisional-master")
-    return is_master and member["redis_master"] == "shared" and member["state"] in ("alive", "suspect")
+def _redis_master_notes(members: list[member_format.Member]) -> Iterator[str]:
+    """Name each zone's shared master, and the members of that zone whose clients do not use it."""
+    live = [each for each in members if each.get("redis_role") and each["state"] in ("alive", "suspect")]
+    for master in live:
+        if master["redis_master"] == "shared" and master["redis_role"] in ("master", "provisional-master"):
+            zone = master["zone"]
+            yield f"{master['name']} is the Redis master" + (f" of the zone {zone}" if zone else "")
+            for member in live:
+                if member["zone"] == zone and member["redis_master"] == "self":
+                    yield f"{member['name']} names itself instead, because it lacks --redis-master shared"
 
 
 def _table(response: dict[str, Any], *, is_wide: bool) -> tuple[TableRow, list[TableRow]]:
