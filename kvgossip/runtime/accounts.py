@@ -1,9 +1,5 @@
 """Decides which accounts a node accepts, from its file and the replicated ledger, and publishes its mode.
 
-Each change of the ledger (``security/auth/ledger.py``) is one row, which is never rewritten or deleted. The
-rows borrow ``Kind.RECEIPT``, which older releases replicate and no client can address. A node applies a row
-as its commit ends, before it acknowledges that write to a peer, so an acknowledgment proves enforcement.
-
 A node's ``AccountMode`` moves as follows::
 
     from          to          when
@@ -20,34 +16,22 @@ keeps a node that lost its data, and opted in again from its old file, from pass
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from hashlib import sha256
-
-import msgspec
 
 from kvgossip.config import ACCOUNTS_SINCE
-from kvgossip.errors import KvGossipError
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.value import Value
-from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.model.member import EPHEMERAL_TAG, AccountMode
-from kvgossip.node.history.history_rows import as_register
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.member import AccountMode
 from kvgossip.node.interface.results import Rejected, WriteOutcomes
-from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replica import Replica
-from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.client_writes import await_reply
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
+from kvgossip.runtime.ledger_rows import LedgerRows, other_members
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
-from kvgossip.security.auth.ledger import AccountChange, Accounts, Ledger, Trust, copy_of, is_administrator
+from kvgossip.security.auth.ledger import Accounts, Ledger, Trust, copy_of, is_administrator
 from kvgossip.store.interface import RowChange
 
-ROW_PREFIX = Key(bytes([Kind.RECEIPT]) + b"\x1faccount/")
-"""No idempotency key starts with a control character, and no change marker with this one."""
-_ROWS_END = Key(ROW_PREFIX + b"\xff")
 POLL_S = 0.1
 INLINE_DIGEST_MAX = 500
 """The digest of more accounts than this is computed in a thread, and published a moment after the change."""
@@ -64,10 +48,9 @@ class NodeAccounts:
     def __init__(self, settings: Settings, report: ReportEvent) -> None:
         """Raises ``SettingsError`` if the accounts file cannot be used."""
         self.ledger = Ledger()
+        self.rows = LedgerRows(self.ledger, settings.node)
         self.edit_lock = asyncio.Lock()
         """Held from planning a change until it is in the ledger."""
-        self.revocations: dict[str, list[Dot]] = {}
-        """The writes that revoked something and that a member may lack, by account."""
         self._settings = settings
         self._report = report
         self._trust = Trust.FILE
@@ -75,8 +58,6 @@ class NodeAccounts:
         self._has_work = asyncio.Event()
         self._trusted_since_ms: dict[ReplicaId, int] = {}
         """When each member was first seen in ``CLUSTER``. An earlier sync with it proves nothing."""
-        self._is_damaged = False
-        """True if a stored row is missing from the ledger, because it could not be read."""
         self._digest = 0
         self._logged_problem: str | None = None
         self._write_failure: str | None = None
@@ -89,8 +70,8 @@ class NodeAccounts:
     def attach(self, replica: Replica, engine: Engine, *, has_lost_rows: bool) -> None:
         self._replica, self._engine = replica, engine
         mode, self._cluster_id = replica.account_mode, replica.cluster_id
-        has_rows = self._load()
-        if mode is AccountMode.CLUSTER and not has_lost_rows and not self._is_damaged:
+        has_rows = self.rows.load(self._replica)
+        if mode is AccountMode.CLUSTER and not has_lost_rows and not self.rows.is_damaged:
             self.confirm()
         elif has_rows or mode.is_replicated:
             self._suspend()
@@ -109,7 +90,7 @@ class NodeAccounts:
     def problem(self) -> str | None:
         """Why this node does not use replicated accounts although it should, to follow "the node"."""
         if self.mode is AccountMode.SUSPENDED:
-            return DAMAGED_REASON if self._is_damaged else SUSPENDED_REASON
+            return DAMAGED_REASON if self.rows.is_damaged else SUSPENDED_REASON
         blocker = self._opt_in_blocker() or self._write_failure if self._wants_opt_in else None
         return None if blocker is None else f"cannot start to replicate its accounts, because {blocker}"
 
@@ -119,23 +100,10 @@ class NodeAccounts:
 
     def confirm(self) -> None:
         """Accept the ledger as current."""
-        if self._is_damaged:
-            self._load()
-        self._trust, self._is_damaged = Trust.LEDGER, False
+        if self.rows.is_damaged:
+            self.rows.load(self._replica)
+        self._trust, self.rows.is_damaged = Trust.LEDGER, False
         self._enter(AccountMode.CLUSTER)
-
-    def other_members(self) -> list[MemberStatus]:
-        """Return the members that may serve clients. One that has left counts, as it may be restarting."""
-        return [
-            status
-            for status in self._replica.members(read_now())[1:]
-            if status.replaced_by is None
-            and not (status.state == "left" and EPHEMERAL_TAG in status.member.tags)
-        ]
-
-    def write_for(self, change: AccountChange, author: str) -> Write:
-        data = msgspec.json.encode(msgspec.structs.replace(change, author=author, node=self._settings.node))
-        return Write(Key(ROW_PREFIX + sha256(data).hexdigest()[:32].encode()), Value(data))
 
     async def run(self) -> None:
         """Opt in, or end a suspension, as soon as that is possible. Runs until canceled."""
@@ -197,14 +165,14 @@ class NodeAccounts:
         now_ms = read_now().monotonic_ms
         trusted = [
             status.member.replica
-            for status in self.other_members()
+            for status in other_members(self._replica)
             if status.member.account_mode is AccountMode.CLUSTER and status.state == "alive"
         ]
         since_ms = {replica: self._trusted_since_ms.get(replica, now_ms) for replica in trusted}
         self._trusted_since_ms = since_ms
         if any(replica in self._replica.synchronized_since(since_ms[replica]) for replica in trusted):
-            if self._is_damaged:  # the sync may have repaired the row
-                self._load()
+            if self.rows.is_damaged:  # the sync may have repaired the row
+                self.rows.load(self._replica)
                 self._suspend()
             else:
                 self.confirm()
@@ -227,7 +195,7 @@ class NodeAccounts:
             return f"it {self._replica.why_incomplete}"
         if self._replica.is_bootstrapping or self._replica.is_waiting_for_seeds:
             return "it does not know its members yet"
-        for status in self.other_members():
+        for status in other_members(self._replica):
             member = status.member
             if member.features < ACCOUNTS_SINCE:
                 return (
@@ -248,54 +216,25 @@ class NodeAccounts:
         """Copy the file into the ledger. After a crash in between, the empty ledger causes another try."""
         self.confirm()
         copied = [account for account in self.authenticator.file.values() if account.is_replicated]
-        writes = [self.write_for(copy_of(account), author="") for account in copied]
+        writes = [self.rows.write_for(copy_of(account), author="") for account in copied]
         result = await await_reply(lambda reply: self._engine.write(writes, reply))
         outcomes = result.per_change if isinstance(result, WriteOutcomes) else [result]
         self._write_failure = next((each.detail for each in outcomes if isinstance(each, Rejected)), None)
 
     # -- the rows
 
-    def _load(self) -> bool:
-        """Merge all stored rows into the ledger. Return True if there are any."""
-        rows: list[tuple[Key, bytes]] = []
-        start, self._is_damaged = ROW_PREFIX, False
-        try:
-            while page := self._replica.scan_bytes(start, _ROWS_END, rows_max=1_024, bytes_max=1 << 20):
-                rows += page
-                start = Key(page[-1][0] + b"\0")
-        except KvGossipError:
-            self._is_damaged = True
-        self._merge(rows)
-        return bool(rows)
-
     def _handle_committed(self, changes: Sequence[RowChange]) -> None:
         if self._cluster_id != self._replica.cluster_id:
             self._cluster_id = self._replica.cluster_id
             if self.mode is AccountMode.CLUSTER and not self.ledger.is_edited:
                 self._suspend()
-        rows = [(row.key, row.data) for row in changes if row.key.startswith(ROW_PREFIX) and row.data]
-        if not rows:
+        merged = self.rows.receive(changes)
+        if merged is None:
             return
-        merged = self._merge(rows)
-        if self._is_damaged:
+        if self.rows.is_damaged:
             self._suspend()
         else:
             self._enter(max(self.mode, AccountMode.SUSPENDED))
         for change in merged:
             fields = {"change": change.describe(), "author": change.author, "origin": change.node}
             self._report("account-edited", {"account": change.name, **fields})
-
-    def _merge(self, rows: Iterable[tuple[Key, bytes]]) -> list[AccountChange]:
-        changes = []
-        for key, data in rows:
-            try:
-                entry = as_register(decode_entry(key, data))
-                change = msgspec.json.decode(entry.value.body if entry.value else b"", type=AccountChange)
-            except (KvGossipError, msgspec.DecodeError, UnicodeError):
-                self._is_damaged = True
-                continue
-            changes.append(change)
-            if change.is_revocation:
-                self.revocations.setdefault(change.name, []).extend(entry.dots())
-        self.ledger.merge(changes)
-        return changes

@@ -7,6 +7,7 @@ from kvgossip.config import ACCOUNTS_SINCE
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.runtime.abandoned_writes import Origin
+from kvgossip.runtime.ledger_rows import other_members
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.ledger import Edit, EditError, NotFoundError
 from kvgossip.service import operations
@@ -44,12 +45,12 @@ async def edit_account(
         permit.exempt_from_revocation()
         author = permit.account_name
         caller = Caller(node, origin=origin)
-        written = change and await operations.write(caller, accounts.write_for(change, author))
+        written = change and await operations.write(caller, accounts.rows.write_for(change, author))
     dots = {written.dot} if written else set()
     if edit.is_revocation:
-        dots.update(accounts.revocations.get(edit.name, ()))
+        dots.update(accounts.rows.revocations.get(edit.name, ()))
     unconfirmed = await _find_unconfirmed(node, dots, wait_s)
-    if not unconfirmed and (pending := accounts.revocations.get(edit.name)):
+    if not unconfirmed and (pending := accounts.rows.revocations.get(edit.name)):
         # The last one stays, so that a repeated command still hears from every member.
         pending[:-1] = [dot for dot in pending[:-1] if dot not in dots]
     return unconfirmed
@@ -73,7 +74,7 @@ async def _find_unconfirmed(node: Node, dots: set[Dot], wait_s: float) -> list[U
     reports = await asyncio.gather(*(node.find_copies(dot, goal=goal, wait_ms=wait_ms) for dot in dots))
     holders = [{ack.replica for ack in report.members if ack.has_write} for report in reports]
     unconfirmed = []
-    for status in node.accounts.other_members():
+    for status in other_members(node.replica):
         member = status.member
         if member.features < ACCOUNTS_SINCE:
             reason = f"runs kvgossip {member.software}, which ignores replicated accounts"

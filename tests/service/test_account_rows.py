@@ -15,7 +15,8 @@ from kvgossip.model.ids import Key
 from kvgossip.model.member import AccountMode
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime.accounts import DAMAGED_REASON, ROW_PREFIX
+from kvgossip.runtime.accounts import DAMAGED_REASON
+from kvgossip.runtime.ledger_rows import ROW_PREFIX
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
@@ -165,8 +166,8 @@ def test_an_undecodable_row_suspends_the_node_and_hides_no_revocation(cluster: A
     accounts = port.node.accounts
     writes = [
         Write(Key(ROW_PREFIX + b"0"), Value(b"not JSON")),
-        accounts.write_for(AccountChange("odd", 1, {token("odd"): 1, "operate on": 1}), "admin"),
-        accounts.write_for(accounts.ledger.plan(Edit("app", removes=True), {}), "admin"),
+        accounts.rows.write_for(AccountChange("odd", 1, {token("odd"): 1, "operate on": 1}), "admin"),
+        accounts.rows.write_for(accounts.ledger.plan(Edit("app", removes=True), {}), "admin"),
     ]
     port.run(operations.write_each(Caller(port.node), writes))
     for is_restarted in (False, True):

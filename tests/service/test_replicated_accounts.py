@@ -161,7 +161,7 @@ def test_rotations_do_not_pile_up_confirmations(cluster: AccountCluster) -> None
     first, _ = cluster.replicating(2)
     for _ in range(4):
         assert call(first, "PATCH", "/v1/accounts/app", {"token": True}).status == 200
-    assert len(first.node.accounts.revocations["app"]) == 1
+    assert len(first.node.accounts.rows.revocations["app"]) == 1
 
 
 def test_the_digest_of_many_accounts_is_published(

@@ -29,7 +29,7 @@ from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
-from kvgossip.runtime.accounts import ROW_PREFIX
+from kvgossip.runtime.ledger_rows import ROW_PREFIX
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.rocks.files import JOINED, SECRET

@@ -131,7 +131,7 @@ class _Node:
                 ledger.Edit(**dict(fields)), self._accounts.authenticator.file
             )
             if change is not None:
-                self.write([self._accounts.write_for(change, "admin")], None)
+                self.write([self._accounts.rows.write_for(change, "admin")], None)
 
     def view(self) -> View:
         accounts, authenticator = self._accounts, self._accounts.authenticator
