@@ -91,6 +91,7 @@ class Permit:
         name = owner[1:]
         is_allowed = self.permissions.may_write if action is Action.WRITE else self.permissions.may_read
         if not is_allowed(name):
+            self.check()  # a revoked credential has lost all permissions, and is the better explanation
             raise _permission_error(Permission(action, name.decode()))
 
     def authorize(self, changes: Sequence[Change]) -> Sequence[Change]:
@@ -146,10 +147,10 @@ class Permit:
             self.permissions = Permissions(held - lost)
         if self._is_exempt:
             return None
-        if lost & self._in_use:
-            self._revoked = (Reason.MISSING_RIGHT, str(min(lost & self._in_use)))
-        elif not authenticator.is_valid(account):
+        if not authenticator.is_valid(account):
             self._revoked = (Reason.UNKNOWN_ACCOUNT, "the account or its credential was revoked")
+        elif lost & self._in_use:
+            self._revoked = (Reason.MISSING_RIGHT, str(min(lost & self._in_use)))
         else:
             return None
         if self._on_revoked is not None:

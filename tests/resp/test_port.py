@@ -114,12 +114,13 @@ def test_an_account_reaches_only_its_keys_with_every_command(accounts):
 def test_a_connection_is_closed_when_it_loses_a_permission_or_its_credential(tmp_path, monkeypatch):
     monkeypatch.setattr(authenticator, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(authenticator, "DEBOUNCE_S", 0.01)
+    revoked = "WRONGPASS the account or its credential was revoked"
     changes = {
         "writer": (["write app/", "read flags/"], [token("writer"), "read flags/"], "permission: write app/"),
         "operator": (["read", "operate"], [token("operator"), "read", "observe"], "permission: operate"),
         "observer": (["read", "observe"], [token("observer"), "read"], "permission: observe"),
-        "rotated": (["operate"], [token("new"), "operate"], "permission: operate"),
-        "powerless": ([], [token("other")], ""),
+        "rotated": (["operate"], [token("new"), "operate"], revoked),
+        "powerless": ([], [token("other")], revoked),
     }
     before = {name: [token(name), *lines] for name, (lines, _, _) in changes.items()}
     path = write_accounts(tmp_path / "accounts", kept=[token("kept"), "read"], **before)
