@@ -12,6 +12,7 @@ import msgspec
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, Kind
@@ -71,7 +72,7 @@ class LedgerRows:
             except (KvGossipError, msgspec.DecodeError, UnicodeError):
                 self.is_damaged = True
                 continue
-            changes.append(change)
+            changes.append(msgspec.structs.replace(change, time_ms=stamp_ms(entry.stamp)))
             if change.is_revocation:
                 self.revocations.setdefault(change.name, []).extend(entry.dots())
         self._ledger.merge(changes)

@@ -33,7 +33,8 @@ async def edit_account(
     accounts = node.accounts
     async with accounts.edit_lock:
         check_replicated(node)
-        if node.settings.secret_file is None:
+        # A clone may have no secret, and must still be able to repeat the revocations that its backup lacks.
+        if node.settings.secret_file is None and not edit.is_revocation:
             raise OperationError(Reason.ACCOUNT_CONFLICT, "the cluster has no secret: set --secret-file")
         try:
             change = accounts.ledger.plan(edit, accounts.authenticator.file)

@@ -4,11 +4,12 @@ A change responds with 200 once all members enforce it, and otherwise with 202 a
 """
 
 import asyncio
+from shlex import quote
 from typing import Literal, TypeVar
 
 import msgspec
 
-from kvgossip.api.admin.account_warnings import account_warnings
+from kvgossip.api.admin.account_warnings import abbreviate, account_warnings
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER, MAX_WAIT_S_MAX, Query, read_seconds
@@ -16,10 +17,25 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import LocalError
 from kvgossip.runtime.node import Node
-from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN, check_name, parse_permission
+from kvgossip.security.auth.accounts_file import (
+    PASSWORD,
+    TOKEN,
+    AccountDefinition,
+    check_name,
+    parse_permission,
+)
 from kvgossip.security.auth.ledger import Edit
-from kvgossip.security.auth.password_hash import PasswordHash, check_password, make_token, token_hash
+from kvgossip.security.auth.password_hash import (
+    PasswordHash,
+    check_credential_id,
+    check_password,
+    credential_id,
+    make_token,
+    token_hash,
+)
 from kvgossip.service.accounts import check_replicated, edit_account
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.unknown_accounts import find_possible_holders
 
 BODY_BYTES_MAX = 256 << 10
 DEFAULT_WAIT_S = 5.0
@@ -35,6 +51,8 @@ class _Patch(_Addition):
     revoke: tuple[str, ...] = ()
     keep_old: bool = False
     drop_old: Literal["token", "password"] | None = None
+    revoke_credentials: tuple[str, ...] = ()
+    wait: bool = False
 
 
 _Body = TypeVar("_Body", bound=_Addition)
@@ -44,9 +62,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
     """List the accounts. A suspended node also lists those that it does not accept yet, for a review."""
     accounts = node.accounts
     active = {**accounts.authenticator.accounts.definitions, **accounts.ledger.accounts}
-    listed: list[Json] = [
-        {**active[name].summary(), "is_replicated": name in accounts.ledger} for name in sorted(active)
-    ]
+    listed: list[Json] = [_account_json(node, active[name]) for name in sorted(active)]
     return json_response({**status_json(node), "accounts": listed})
 
 
@@ -65,11 +81,26 @@ async def patch(node: Node, request: Request, name: str, query: Query) -> Buffer
     body = await _read(request, _Patch)
     granted, token = await _granted_lines(body)
     revoked = _permission_lines(body.revoke)
-    if body.drop_old and (body.token or body.password is not None):
-        raise ProblemError(Problem.BAD_BODY, "drop_old cannot be combined with a new token or password")
+    if body.wait and body != _Patch(wait=True):
+        raise ProblemError(Problem.BAD_BODY, "wait changes nothing, so it cannot be combined with a change")
+    if body.drop_old and (body.token or body.password is not None or body.revoke_credentials):
+        detail = "drop_old cannot be combined with a new token or password, or with revoke_credentials"
+        raise ProblemError(Problem.BAD_BODY, detail)
     if not set(granted).isdisjoint(revoked):
         raise ProblemError(Problem.BAD_BODY, "a permission cannot be both granted and revoked")
-    edit = Edit(name, granted, revoked, keeps_old=body.keep_old, drops_old=body.drop_old or "")
+    try:
+        revoked_ids = [check_credential_id(text) for text in body.revoke_credentials]
+    except LocalError as error:
+        raise ProblemError(Problem.BAD_BODY, str(error)) from None
+    edit = Edit(
+        name,
+        granted,
+        revoked,
+        keeps_old=body.keep_old,
+        drops_old=body.drop_old or "",
+        revoked_ids=revoked_ids,
+        waits=body.wait,
+    )
     return await _respond(node, request, query, edit, token)
 
 
@@ -82,6 +113,12 @@ async def confirm(node: Node, request: Request) -> BufferedResponse:
     check_replicated(node)
     node.accounts.confirm()
     return json_response(status_json(node))
+
+
+def _account_json(node: Node, account: AccountDefinition) -> Json:
+    ledger = node.accounts.ledger
+    credentials = ledger.credentials(account.name) if account.name in ledger.accounts else None
+    return {**account.summary(credentials), "is_replicated": account.name in ledger}
 
 
 async def _read(request: Request, body_type: type[_Body]) -> _Body:
@@ -125,14 +162,25 @@ async def _respond(
         name = check_name(edit.name)
     except LocalError as error:
         raise ProblemError(Problem.BAD_TARGET, str(error)) from None
-    permit = request.permit
-    unconfirmed = await edit_account(
-        node, edit._replace(name=name), permit, wait_s, request.connection.origin
-    )
+    holders = await find_possible_holders(node, name, wait_s) if edit.is_revocation else []
+    edit = edit._replace(name=name, may_be_elsewhere=bool(holders))
+    try:
+        unconfirmed = await edit_account(node, edit, request.permit, wait_s, request.connection.origin)
+    except OperationError as error:
+        if error.reason is not Reason.NO_SUCH_ACCOUNT or not holders or name in node.accounts.ledger:
+            raise
+        raise OperationError(
+            error.reason,
+            f"{error}, but {abbreviate(holders)} may have it: change it there, or remove it from all nodes"
+            f" with `kvgossip account remove {quote(name)} --cluster`",
+        ) from None
     account = node.accounts.ledger.accounts.get(name)
+    granted = (line.partition(" ") for line in edit.granted)
     document: dict[str, Json] = {
-        "account": None if account is None else {**account.summary(), "is_replicated": True},
+        "account": None if account is None else _account_json(node, account),
         "token": token,
+        "created": {kind: credential_id(hashed) for kind, _, hashed in granted if kind in (PASSWORD, TOKEN)},
+        "possible_holders": [*holders],
         "unconfirmed": [member._asdict() for member in unconfirmed],
     }
     return json_response(document, status=202 if unconfirmed else 200)

@@ -135,7 +135,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
     _account_route(
         "PATCH",
         AdminAdapter(accounts.patch),
-        "Change the credentials or permissions of a replicated account",
+        "Change the credentials or permissions of a replicated account, or wait for its revocations",
         "AccountPatch",
     ),
     _account_route("DELETE", AdminAdapter(accounts.delete), "Remove an account from all nodes"),

@@ -550,7 +550,15 @@ SCHEMAS: Mapping[str, Json] = {
     ),
     "NewAccount": _object({}, grant=_STRINGS, token=_FLAG, password=_STRING),
     "AccountPatch": _object(
-        {}, grant=_STRINGS, revoke=_STRINGS, token=_FLAG, password=_STRING, keep_old=_FLAG, drop_old=_STRING
+        {},
+        grant=_STRINGS,
+        revoke=_STRINGS,
+        token=_FLAG,
+        password=_STRING,
+        keep_old=_FLAG,
+        drop_old=_STRING,
+        revoke_credentials=_STRINGS,
+        wait=_FLAG,
     ),
     "Tags": {
         "type": "object",

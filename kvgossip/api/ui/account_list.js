@@ -29,11 +29,15 @@ function accountsScreen(main) {
   }, showPollError);
 }
 
-function accountRow({ name, rights, passwords, tokens, is_replicated: isReplicated }) {
-  const credentials = [passwords && plural(passwords, "password"), tokens && plural(tokens, "token")].filter(Boolean);
+function credentialLine({ id, type, created_ms: createdMs, node }) {
+  return el("div", {}, `${type} `, el("code", {}, id),
+    createdMs !== null && el("div", { class: "soft" }, `${fullTime(createdMs)}, `, nameElement(node)));
+}
+
+function accountRow({ name, rights, credentials, is_replicated: isReplicated }) {
   return el("tr", {},
     el("th", { scope: "row" }, nameElement(name)),
     el("td", {}, rights.length ? rights.map((line) => el("div", {}, nameElement(line))) : "None"),
-    el("td", {}, credentials.join(", ") || "None"),
+    el("td", {}, credentials.length ? credentials.map(credentialLine) : "None"),
     el("td", {}, isReplicated ? "The cluster" : "This node's file"));
 }

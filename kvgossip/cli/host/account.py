@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.host.account_text import (
     check_password_file,
+    credential_ids_of,
     describe_permissions,
     name_of,
     permissions_of,
@@ -93,6 +94,27 @@ def add_command(commands: Commands) -> None:
     _add_name(remove)
     _add_permission_flags(remove)
     _add_target(remove, run_remove)
+    revoke = actions.add_parser(
+        "revoke",
+        help="revoke single passwords or tokens of an account",
+        description="The account keeps its permissions and its other credentials.",
+        epilog="example: kvgossip account revoke ci 5d41402abc4b --cluster",
+    )
+    _add_name(revoke)
+    revoke.add_argument(
+        "credential_ids", metavar="ID", nargs="+", help="the ID of a credential, from kvgossip account list"
+    )
+    _add_target(revoke, run_revoke)
+    wait = actions.add_parser(
+        "wait",
+        help="wait until all members enforce the revocations of a replicated account",
+        description="Changes nothing. Use it after a revocation has exited with 7, until it exits with 0.",
+        epilog="example: kvgossip account wait ci",
+    )
+    _add_name(wait)
+    wait.add_argument("--cluster", dest="is_cluster_wide", action="store_true", help="always implied")
+    add_url(wait)
+    wait.set_defaults(run=partial(_run, None), is_cluster_wide=True)
     listing = actions.add_parser(
         "list",
         help="list the accounts with their credentials and permissions",
@@ -104,7 +126,8 @@ def add_command(commands: Commands) -> None:
         "replicate",
         help="opt in to replicated accounts, starting with those in the file",
         description="Marks the file. The node that reads it copies its accounts to the cluster, and from then"
-        " on every node requires them. This cannot be undone. Change them with --cluster afterward.",
+        " on every node requires them. This happens only once, and cannot be undone. Add and change accounts"
+        " with --cluster afterward.",
         epilog="example: kvgossip account replicate --accounts /etc/kvgossip/accounts",
     )
     _add_file(replicate)
@@ -151,7 +174,8 @@ def _add_rotation_flags(parser: argparse.ArgumentParser, credential: str) -> Non
     old.add_argument(
         "--drop-old",
         action="store_true",
-        help=f"revoke all but the latest {credential}, without creating a new one",
+        help=f"revoke all but the latest {credential}, without creating a new one; fails if several were"
+        " created concurrently",
     )
 
 
@@ -209,6 +233,7 @@ def _run(run_on_file: Run | None, arguments: argparse.Namespace) -> ExitCode:
 
 def run_add(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_file import format_permission, with_account, with_lines
+    from kvgossip.security.auth.password_hash import credential_id
 
     path, name, permissions = arguments.accounts, name_of(arguments), permissions_of(arguments)
     existing = _load_accounts(path).get(name)
@@ -233,14 +258,15 @@ def run_add(arguments: argparse.Namespace) -> ExitCode:
         flag = f"--accounts {quote(str(path.absolute()))}"
         message = f"created {path}: a node started with {flag} accepts only the accounts in this file"
         print(escape(message), file=sys.stderr)
-    print_result(f"{name} may {describe_permissions(updated.permissions)}", token)
+    created_id = credential_id(credential.split()[1]) if credential else None
+    print_result(f"{name} may {describe_permissions(updated.permissions)}", token, created_id)
     return ExitCode.OK
 
 
 def run_password(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.host.password_prompt import read_new_password
     from kvgossip.security.auth.accounts_file import PASSWORD, PASSWORDS_MAX
-    from kvgossip.security.auth.password_hash import PasswordHash
+    from kvgossip.security.auth.password_hash import PasswordHash, credential_id
 
     name = name_of(arguments)
     account = _load_account(arguments.accounts, name)
@@ -254,13 +280,14 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
     credential = PasswordHash.from_password(read_new_password(name, arguments.password_file))
     old = () if arguments.keep_old else account.passwords
     _replace_credentials(arguments.accounts, name, old=old, new=[f"{PASSWORD} {credential}"])
-    print_result(f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}")
+    text = f"{name} has a new password{'; the old one works too' if arguments.keep_old else ''}"
+    print_result(text, created_id=credential_id(str(credential)))
     return ExitCode.OK
 
 
 def run_token(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.accounts_file import TOKEN, TOKENS_MAX
-    from kvgossip.security.auth.password_hash import make_token, token_hash
+    from kvgossip.security.auth.password_hash import credential_id, make_token, token_hash
 
     name = name_of(arguments)
     account = _load_account(arguments.accounts, name)
@@ -273,7 +300,22 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
     token = make_token()
     old = () if arguments.keep_old else account.tokens
     _replace_credentials(arguments.accounts, name, old=old, new=[f"{TOKEN} {token_hash(token)}"])
-    print_result(f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}", token)
+    text = f"{name} has a new token{'; the old ones work too' if arguments.keep_old else ''}"
+    print_result(text, token, credential_id(token_hash(token)))
+    return ExitCode.OK
+
+
+def run_revoke(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.security.auth.password_hash import credential_id
+
+    name, ids = name_of(arguments), credential_ids_of(arguments)
+    account = _load_account(arguments.accounts, name)
+    hashes = {credential_id(hashed): hashed for hashed in account.credential_hashes}
+    for wanted in ids:
+        if wanted not in hashes:
+            raise CommandError(f"{name} has no credential with the ID {wanted}", ExitCode.NOT_FOUND)
+    _replace_credentials(arguments.accounts, name, old=[hashes[wanted] for wanted in ids], new=[])
+    print_result(f"revoked {', '.join(ids)} of {name}")
     return ExitCode.OK
 
 
@@ -326,12 +368,23 @@ def run_replicate(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.security.auth.ledger import is_administrator
 
     path = arguments.accounts
-    if not any(map(is_administrator, _load_accounts(path, may_be_missing=False).values())):
+    before = _load_accounts(path, may_be_missing=False).values()
+    if not any(map(is_administrator, before)):
         raise CommandError(f"{path} has no account with both --write and --operate, to change the others")
+    if any(account.is_replicated and is_administrator(account) for account in before):
+        if added := ", ".join(account.name for account in before if not account.is_replicated):
+            raise CommandError(
+                f"{path} is already marked, and a cluster copies accounts only once, so these stay local:"
+                f" {added}. To replicate one, remove it from the file, and create it with `kvgossip account"
+                " add NAME --cluster`. If the cluster has not opted in yet, delete the line `replicate`"
+                " instead, and repeat this command"
+            )
+        print_result(f"{path} is already marked; see the result with `kvgossip account list --cluster`")
+        return ExitCode.OK
     accounts = change_file(path, lambda text, _: with_replicate_line(text))
     print_result(
-        f"a node that reads {path} will copy {pluralize(len(accounts), 'account')} to its cluster; see the"
-        " result with `kvgossip account list --cluster`"
+        f"a node that reads {path} will copy {pluralize(len(accounts), 'account')} to its cluster, unless"
+        " that has already opted in; see the result with `kvgossip account list --cluster`"
     )
     return ExitCode.OK
 

@@ -2,11 +2,13 @@
 
 import argparse
 import json
+from shlex import quote
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote as quote_url
 
 from kvgossip.cli.host.account_text import (
     check_password_file,
+    credential_ids_of,
     describe_permissions,
     name_of,
     permissions_of,
@@ -37,11 +39,20 @@ def run(arguments: argparse.Namespace) -> ExitCode:
                 _add(client, arguments)
             case "remove":
                 _remove(client, arguments)
+            case "revoke":
+                _revoke(client, arguments)
+            case "wait":
+                _wait(client, name_of(arguments))
             case _:
                 _rotate(client, arguments, kind=action)
     except CommandError as error:
         if error.status == 404 and error.code is ExitCode.FAILURE:
             raise CommandError(f"{client.url} runs a release without replicated accounts") from None
+        if error.status == 400 and "unknown field" in str(error):
+            raise CommandError(
+                f"{client.url} runs a release without this command, so nothing has changed: use an upgraded"
+                " node"
+            ) from None
         raise
     return ExitCode.OK
 
@@ -62,7 +73,7 @@ def _add(client: Client, arguments: argparse.Namespace) -> None:
     else:
         body["password"] = read_credential(arguments, name)
     result = _send(client, "PUT", name, body)
-    print_result(f"{name} may {describe_permissions(result['account']['rights'])}", result["token"])
+    _print_change(f"{name} may {describe_permissions(result['account']['rights'])}", result)
     _report_unconfirmed(result, retry=None)
 
 
@@ -70,19 +81,56 @@ def _rotate(client: Client, arguments: argparse.Namespace, kind: str) -> None:
     name = name_of(arguments)
     body: dict[str, object] = {"keep_old": arguments.keep_old}
     if arguments.drop_old:
+        _check_would_not_guess(client, name, kind)
         body["drop_old"] = kind
         text = f"revoked all but the latest {kind} of {name}"
     else:
         body[kind] = kind == "token" or read_credential(arguments, name)
         text = f"{name} has a new {kind}{f'; older {kind}s work too' if arguments.keep_old else ''}"
     result = _send(client, "PATCH", name, body)
-    print_result(text, result["token"])
-    _report_unconfirmed(result, retry=None if arguments.keep_old else "repeat this command with --drop-old")
+    _print_change(text, result)
+    _report_unconfirmed(result, retry=None if arguments.keep_old else _wait_advice(name))
+
+
+def _check_would_not_guess(client: Client, name: str, kind: str) -> None:
+    """Raise ``CommandError`` if a node of 0.6.0, which lists no IDs, would choose the credential to keep."""
+    for account in client.request_json("GET", PATH)["accounts"]:
+        if account["name"] == name and "credentials" not in account and account[f"{kind}s"] > 1:
+            raise CommandError(
+                f"{client.url} runs a release whose --drop-old may keep the wrong {kind}, so nothing has"
+                f" changed: use an upgraded node, or replace all {kind}s by omitting --drop-old"
+            )
+
+
+def _revoke(client: Client, arguments: argparse.Namespace) -> None:
+    name, ids = name_of(arguments), credential_ids_of(arguments)
+    result = _send(client, "PATCH", name, {"revoke_credentials": ids})
+    _report_unconfirmed(result, retry=_wait_advice(name))
+    print_result(f"revoked {', '.join(ids)} of {name}")
+
+
+def _wait(client: Client, name: str) -> None:
+    result = _send(client, "PATCH", name, {"wait": True})
+    _report_unconfirmed(result, retry=_wait_advice(name))
+    print_result(f"every member enforces the revocations of {name}")
+
+
+def _wait_advice(name: str) -> str:
+    return f"run `kvgossip account wait {quote(name)}`"
+
+
+def _print_change(text: str, result: dict[str, Any]) -> None:
+    print_result(text, result["token"], next(iter(result.get("created", {}).values()), None))
 
 
 def _remove(client: Client, arguments: argparse.Namespace) -> None:
     name, revoked = name_of(arguments), [str(permission) for permission in permissions_of(arguments)]
     result = _send(client, "PATCH", name, {"revoke": revoked}) if revoked else _send(client, "DELETE", name)
+    if holders := ", ".join(result.get("possible_holders", ())):
+        print_note(
+            f"this node knew no account {name}, so check the spelling; the name is now revoked everywhere, in"
+            f" case one of these members has it: {holders}"
+        )
     _report_unconfirmed(result, retry="repeat this command")
     account = result["account"]
     print_result(f"{name} may {describe_permissions(account['rights'])}" if account else f"removed {name}")
@@ -90,7 +138,7 @@ def _remove(client: Client, arguments: argparse.Namespace) -> None:
 
 def _send(client: Client, method: str, name: str, body: object = None) -> dict[str, Any]:
     data = None if body is None else json.dumps(body).encode()
-    target = f"{PATH}/{quote(name, safe='')}"
+    target = f"{PATH}/{quote_url(name, safe='')}"
     reply = client.request(method, target, body=data, headers={"Content-Type": "application/json"})
     return reply.check(200, 202).json()
 

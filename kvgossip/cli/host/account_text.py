@@ -3,6 +3,7 @@
 import argparse
 import sys
 from collections.abc import Iterable, Sequence
+from time import gmtime, strftime
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.terminal.exit_code import usage_error
@@ -77,6 +78,15 @@ def read_credential(arguments: argparse.Namespace, name: str) -> str | None:
     )
 
 
+def credential_ids_of(arguments: argparse.Namespace) -> list[str]:
+    from kvgossip.security.auth.password_hash import CredentialFormatError, check_credential_id
+
+    try:
+        return list(dict.fromkeys(map(check_credential_id, arguments.credential_ids)))
+    except CredentialFormatError as error:
+        raise usage_error(str(error)) from None
+
+
 def describe_permissions(permissions: "Iterable[Permission | str]") -> str:
     lines = (f"{line} all keys" if line in ("read", "write") else line for line in map(str, permissions))
     return (
@@ -92,9 +102,18 @@ def print_accounts(accounts: Sequence[dict[str, Any]], output: str, *, shows_sco
     rows = [
         [account["name"], _describe_credentials(account), describe_permissions(account["rights"])]
         + (["cluster" if account["is_replicated"] else "this node"] if shows_scope else [])
+        + [", ".join(map(_describe_credential, account.get("credentials", ())))]
         for account in accounts
     ]
-    print_rows(output, ("NAME", "CREDENTIALS", "PERMISSIONS", "SCOPE")[: 4 if shows_scope else 3], rows)
+    print_rows(output, ["NAME", "CREDENTIALS", "PERMISSIONS", *["SCOPE"] * shows_scope, "IDS"], rows)
+
+
+def _describe_credential(credential: dict[str, Any]) -> str:
+    origin = ""
+    if credential["created_ms"] is not None:
+        origin = f", {strftime('%Y-%m-%d %H:%M:%S', gmtime(credential['created_ms'] // 1_000))} UTC"
+        origin += f", {credential['node']}"
+    return f"{credential['id']} ({credential['type']}{origin})"
 
 
 def _describe_credentials(account: dict[str, Any]) -> str:
@@ -103,10 +122,16 @@ def _describe_credentials(account: dict[str, Any]) -> str:
     return ", ".join(descriptions) or "nothing: locked"
 
 
-def print_result(text: str, token: str | None = None) -> None:
-    """Print ``text``. If there is a token, only the token goes to stdout, for scripts to capture."""
+def print_result(text: str, token: str | None = None, created_id: str | None = None) -> None:
+    """Print ``text``, and the ID of a new credential to stderr.
+
+    If there is a token, only the token goes to stdout, for scripts to capture.
+    """
     if token is None:
-        print(escape(text))
+        print(escape(text), flush=True)
+        if created_id:
+            print(f"the password has the ID {created_id}", file=sys.stderr)
         return
-    print(f"{escape(text)}; this is the token, which is shown only once:", file=sys.stderr, flush=True)
+    label = f"the token with the ID {created_id}" if created_id else "the token"
+    print(f"{escape(text)}; this is {label}, which is shown only once:", file=sys.stderr, flush=True)
     print(token)

@@ -30,7 +30,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvgossip.errors import LocalError
 from kvgossip.model.permissions import Action, InvalidPermissionError, Permission, Permissions
@@ -38,6 +38,7 @@ from kvgossip.security.auth.password_hash import (
     CredentialFormatError,
     PasswordHash,
     check_token_hash,
+    credential_id,
     normalize_nfc,
 )
 from kvgossip.security.files import replace_lone_cr
@@ -73,6 +74,15 @@ class Account:
     permissions: Permissions
 
 
+class CredentialInfo(NamedTuple):
+    """What a listing shows of a password or token. A file records neither the time nor the node."""
+
+    id: str
+    type: str
+    created_ms: int | None = None
+    node: str | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class AccountDefinition:
     name: str
@@ -91,10 +101,20 @@ class AccountDefinition:
     def credential_hashes(self) -> tuple[str, ...]:
         return self.passwords + self.tokens
 
-    def summary(self) -> dict[str, Any]:
-        """Describe the account for a listing, without its hashes."""
+    def summary(self, credentials: Sequence[CredentialInfo] | None = None) -> dict[str, Any]:
+        """Describe the account for a listing, without its hashes. The ledger supplies ``credentials``."""
+        if credentials is None:
+            credentials = [
+                *(CredentialInfo(credential_id(hashed), PASSWORD) for hashed in self.passwords),
+                *(CredentialInfo(credential_id(hashed), TOKEN) for hashed in self.tokens),
+            ]
         counts = {"passwords": len(self.passwords), "tokens": len(self.tokens)}
-        return {"name": self.name, **counts, "rights": [str(permission) for permission in self.permissions]}
+        return {
+            "name": self.name,
+            **counts,
+            "rights": [str(permission) for permission in self.permissions],
+            "credentials": [credential._asdict() for credential in credentials],
+        }
 
 
 def read_accounts(

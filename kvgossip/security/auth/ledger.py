@@ -12,6 +12,9 @@ and an account that is created again starts empty.
 A revoked credential never returns under any name, because files may give it to several. A removal lists the
 credentials that it revokes, as it may overtake their grants.
 
+Credentials are only partially ordered, by what the node that created one had seen. Dropping the old ones
+requires a single latest one. Times are shown to the operator, and never decide anything.
+
 A name in a node's file is *local* if the ledger does not know it. It then works at that node, whatever the
 ledger contains, so an operator with access to a host can always get in. Accounts from files have the length
 1, so nodes that copy the same file into the ledger agree, and a late copy revives nothing.
@@ -21,6 +24,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from shlex import quote
 from typing import NamedTuple
 
 import msgspec
@@ -34,24 +38,33 @@ from kvgossip.security.auth.accounts_file import (
     TOKEN,
     TOKENS_MAX,
     AccountDefinition,
+    CredentialInfo,
 )
+from kvgossip.security.auth.password_hash import credential_id
 
 Accounts = Mapping[str, AccountDefinition]
 _CREDENTIALS_MAX = {PASSWORD: PASSWORDS_MAX, TOKEN: TOKENS_MAX}
 _ACTIONS = frozenset(Action)
 
 
-class AccountChange(msgspec.Struct, frozen=True):
-    """The stored form of a change, as JSON. ``lines`` has the new length of each line that it affects."""
+class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The stored form of a change, as JSON. ``lines`` has the new length of each line that it affects.
+
+    Release 0.6.0 ignores unknown fields, so only ``length`` and ``lines`` may affect what a node accepts.
+    """
 
     name: str
     length: int
     lines: dict[str, int]
     serial: int = 0
-    """Greater than that of every change to this account that its node knew. It orders the credentials."""
+    """Greater than that of every change to this account that its node knew."""
     author: str = ""
     """The account that made the change, or empty if it was copied from a file."""
     node: str = ""
+    seen_ids: tuple[str, ...] | None = None
+    """If it grants a credential, the others that its node knew and left valid. Release 0.6.0 omits this."""
+    time_ms: int = 0
+    """Not stored, but taken from the timestamp of the row."""
 
     @property
     def is_revocation(self) -> bool:
@@ -79,11 +92,17 @@ class Edit(NamedTuple):
     """The type of credential of which only the latest stays valid."""
     may_create: bool = False
     removes: bool = False
+    may_be_elsewhere: bool = False
+    """Whether another node may have the account, so that it is removed even if this node does not know it."""
+    revoked_ids: Sequence[str] = ()
+    """The IDs of credentials to revoke."""
+    waits: bool = False
+    """Whether to change nothing, and only wait for the account's earlier revocations."""
 
     @property
     def is_revocation(self) -> bool:
         replaces = not self.may_create and not self.keeps_old and any(map(_credential_type, self.granted))
-        return bool(self.removes or self.revoked or self.drops_old or replaces)
+        return any((self.removes, self.revoked, self.revoked_ids, self.drops_old, self.waits, replaces))
 
 
 class EditError(LocalError):
@@ -91,7 +110,7 @@ class EditError(LocalError):
 
 
 class NotFoundError(EditError):
-    """The account does not exist, or never had the permission to revoke."""
+    """The account does not exist, or never had the permission or credential to revoke."""
 
 
 class Trust(Enum):
@@ -111,11 +130,48 @@ class _AccountState:
     granted_at: dict[str, tuple[int, int]] = field(default_factory=dict)
     """The serial number of the first change that granted each line, and the line's position in it."""
     serial: int = 0
+    changes: dict[object, AccountChange] = field(default_factory=dict)
+    """All changes, also those of earlier lengths. The keys only eliminate duplicates."""
 
     def live_lines(self) -> list[str]:
         """Return the lines that exist, oldest first."""
         live = (line for line, length in self.lines.items() if _exists(length))
         return sorted(live, key=lambda line: (self.granted_at[line], line))
+
+    def grants(self) -> dict[str, AccountChange]:
+        """Return the change that first granted each valid credential, oldest first."""
+        first: dict[str, AccountChange] = {}
+        for change in sorted(self.changes.values(), key=lambda each: (each.serial, each.time_ms, each.node)):
+            if change.length == self.length:
+                for line in change.lines:
+                    first.setdefault(line, change)
+        return {line: first[line] for line in self.live_lines() if _credential_type(line)}
+
+    def latest(self, lines: Sequence[str]) -> list[str]:
+        """Return the credentials that no other one is known to follow. ``lines`` is sorted oldest first."""
+        grants = self.grants()
+        return [
+            line
+            for index, line in enumerate(lines)
+            if not any(self._follows(later, line, grants) for later in lines[index + 1 :])
+        ]
+
+    def _follows(self, later: str, line: str, grants: Mapping[str, AccountChange]) -> bool:
+        """Return True if the credential ``later`` was created with knowledge of ``line``."""
+        first, second = grants[line], grants[later]
+        if second.seen_ids is not None:
+            return _id_of(line) in second.seen_ids
+        changes = self.changes.values()
+        if first.serial == second.serial:  # a file lists its credentials oldest first
+            files = [list(each.lines) for each in changes if each.serial == 0 and later in each.lines]
+            return bool(files) and all(line in file[: file.index(later)] for file in files)
+        # A change follows the earlier ones of its node, unless a restore made the node reuse a serial number.
+        own = [each.serial for each in changes if each.node == first.node]
+        node = first.node if len(own) == len(set(own)) else None
+        # It also follows at least one change with each lower serial number.
+        between = [each for each in changes if first.serial <= each.serial < second.serial]
+        unaware = {each.serial for each in between if line not in each.lines and each.node != node}
+        return second.node == node or any(each.serial not in unaware for each in between)
 
 
 class Ledger:
@@ -137,6 +193,13 @@ class Ledger:
     def is_edited(self) -> bool:
         """False if it holds nothing but copies of files."""
         return any(state.serial or state.length > 1 for state in self._states.values())
+
+    def credentials(self, name: str) -> list[CredentialInfo]:
+        """Describe the valid credentials of one of ``accounts``."""
+        return [
+            CredentialInfo(_id_of(line), _credential_type(line), change.time_ms, change.node)
+            for line, change in self._states[name].grants().items()
+        ]
 
     def merge(self, changes: Iterable[AccountChange]) -> None:
         """Add changes, in any order and any number of times."""
@@ -169,9 +232,9 @@ class Ledger:
             )
         elif is_local:
             raise EditError(f"{name} exists only in this node's accounts file: edit it there, or remove it")
-        elif edit.removes and name in self._states:
-            if not _exists(state.length):
-                return None
+        elif edit.removes and edit.may_be_elsewhere and name not in self._states:
+            change = AccountChange(name, 2, {})
+        elif edit.removes and _exists(state.length):
             change = AccountChange(
                 name, state.length + 1, _revoke_credentials(state.live_lines()), state.serial + 1
             )
@@ -179,13 +242,19 @@ class Ledger:
             lines = _plan_lines(edit, state)
             if not lines:
                 return None
-            change = AccountChange(name, state.length, lines, state.serial + 1)
+            change = AccountChange(
+                name, state.length, lines, state.serial + 1, seen_ids=_seen_ids(lines, state)
+            )
+        elif name in self._states and (edit.removes or edit.waits or edit.revoked_ids) and not edit.granted:
+            _find_credentials(edit, state)
+            return None  # the account was removed, and its credentials with it
         elif edit.may_create:
             if not any(map(_credential_type, edit.granted)):
                 raise NotFoundError(f"there is no account {name}, and a new one needs a token or a password")
             if len(self.accounts) >= ACCOUNTS_MAX:
                 raise EditError(f"there are {ACCOUNTS_MAX:,} accounts, the limit: remove unused ones")
-            change = AccountChange(name, state.length + 1, dict.fromkeys(edit.granted, 1), state.serial + 1)
+            lines = dict.fromkeys(edit.granted, 1)
+            change = AccountChange(name, state.length + 1, lines, state.serial + 1, seen_ids=())
         else:
             raise NotFoundError(f"this node knows no account {name}")
         self._check_administrator_remains(change, file)
@@ -195,6 +264,7 @@ class Ledger:
         """Return the names of the accounts that the change affects."""
         state = self._states.setdefault(change.name, _AccountState())
         state.serial = max(state.serial, change.serial)
+        state.changes[change.serial, change.node, change.length, *change.lines.items()] = change
         if change.length > state.length:
             state.length, state.lines, state.granted_at = change.length, {}, {}
         if change.length == state.length:
@@ -215,18 +285,23 @@ class Ledger:
         return affected
 
     def _check_administrator_remains(self, change: AccountChange, file: Accounts) -> None:
-        if change.name in self.accounts and not is_administrator(self.accounts[change.name]):
+        credentials = set(filter(_credential_type, change.lines))
+        affected = {change.name, *(name for line in credentials for name in self._owners.get(line, ()))}
+        if all(name in self.accounts and not is_administrator(self.accounts[name]) for name in affected):
             return  # the common case needs no pass over all accounts
-        active = self.resolve(file, Trust.LEDGER)
-        before = active.pop(change.name, None)
-        if before is None or not is_administrator(before) or any(map(is_administrator, active.values())):
-            return
-        lengths = dict.fromkeys(_lines_of(before), 1) | change.lines
-        after = _define(change.name, [line for line, length in lengths.items() if _exists(length)])
-        if not _exists(change.length) or not is_administrator(after):
+
+        def remains(account: AccountDefinition) -> bool:
+            if account.name != change.name:
+                return is_administrator(_without(account, credentials))
+            lengths = dict.fromkeys(_lines_of(account), 1) | change.lines
+            after = _define(change.name, [line for line, length in lengths.items() if _exists(length)])
+            return _exists(change.length) and is_administrator(after)
+
+        administrators = list(filter(is_administrator, self.resolve(file, Trust.LEDGER).values()))
+        if administrators and not any(map(remains, administrators)):
             raise EditError(
-                f"{change.name} is the only account that can change accounts: first add another one with"
-                " --write and --operate"
+                f"{administrators[0].name} is the only account that can change accounts: first add another"
+                " one with --write and --operate"
             )
 
 
@@ -249,9 +324,11 @@ def _plan_lines(edit: Edit, state: _AccountState) -> dict[str, int]:
     for line in revoked:
         if line not in state.lines:
             raise NotFoundError(f"{edit.name} does not have the permission {line!r}")
+    revoked += _find_credentials(edit, state)
     for kind, count_max in _CREDENTIALS_MAX.items():
         old = [line for line in live if _credential_type(line) == kind]
         if edit.drops_old == kind:
+            _check_one_is_latest(edit.name, kind, state.latest(old))
             revoked += old[:-1]
         elif kind not in map(_credential_type, edit.granted):
             continue
@@ -266,6 +343,39 @@ def _plan_lines(edit: Edit, state: _AccountState) -> dict[str, int]:
         *(line for line in revoked if line in live),
     ]
     return {line: state.lines.get(line, 0) + 1 for line in changed}
+
+
+def _find_credentials(edit: Edit, state: _AccountState) -> list[str]:
+    """Return the lines for ``revoked_ids``, whether or not they are still valid."""
+    if not edit.revoked_ids:
+        return []
+    lines = (line for change in state.changes.values() for line in change.lines)
+    by_id = {_id_of(line): line for line in lines if _credential_type(line)}
+    for wanted in edit.revoked_ids:
+        if wanted not in by_id:
+            raise NotFoundError(f"this node knows no credential of {edit.name} with the ID {wanted}")
+    return [by_id[wanted] for wanted in edit.revoked_ids]
+
+
+def _check_one_is_latest(name: str, kind: str, latest: Sequence[str]) -> None:
+    if len(latest) > 1:
+        raise EditError(
+            f"nothing was revoked, because the {kind}s {', '.join(map(_id_of, latest))} of {name} may have"
+            " been created concurrently, so none is the latest: see their times and nodes with `kvgossip"
+            " account list --cluster`, and revoke each unwanted one with `kvgossip account revoke"
+            f" {quote(name)} ID --cluster`, or replace all with `kvgossip account {kind} {quote(name)}"
+            " --cluster`"
+        )
+
+
+def _seen_ids(lines: Mapping[str, int], state: _AccountState) -> tuple[str, ...] | None:
+    if not any(_credential_type(line) and _exists(length) for line, length in lines.items()):
+        return None
+    return tuple(_id_of(line) for line in state.live_lines() if _credential_type(line) and line not in lines)
+
+
+def _id_of(line: str) -> str:
+    return credential_id(line.partition(" ")[2])
 
 
 def _revoke_credentials(lines: Iterable[str]) -> dict[str, int]:

@@ -15,6 +15,7 @@ from hashlib import scrypt, sha256
 from hmac import compare_digest
 from os import urandom
 from secrets import token_urlsafe
+from string import hexdigits
 from unicodedata import normalize
 
 from kvgossip.errors import LocalError
@@ -26,6 +27,7 @@ SCRYPT_BYTES_MAX = 130 << 20
 """The memory limit for one verification: enough for OWASP's most expensive parameters."""
 SCRYPT_WORK_MAX = 1 << 21
 """The limit on ``N * r * p`` plus a small per-block overhead: about one second of CPU time."""
+ID_DIGITS = 12
 
 _SALT_BYTES = 16
 _KEY_BYTES = 32
@@ -36,7 +38,7 @@ _TOKEN_PREFIX = "kvg_"
 
 
 class CredentialFormatError(LocalError):
-    """A stored hash is malformed, or a new password is unacceptable. The message never quotes it."""
+    """A stored hash or an ID is malformed, or a new password is unacceptable. The message never quotes it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +122,23 @@ def check_token_hash(text: str) -> None:
         raise CredentialFormatError(
             "the hash of the token is damaged (expected sha256: and 64 hexadecimal digits)"
         )
+
+
+def credential_id(hashed: str) -> str:
+    """Return the public ID of the password or token with this stored hash.
+
+    It is of no use for testing a guess, because the hash of a password includes a random, unpublished salt.
+    """
+    return sha256(f"credential ID {hashed}".encode()).hexdigest()[:ID_DIGITS]
+
+
+def check_credential_id(text: str) -> str:
+    """Return the normalized ID. Raises ``CredentialFormatError`` if ``text`` is none."""
+    if len(text) != ID_DIGITS or not set(text) <= set(hexdigits):
+        raise CredentialFormatError(
+            f"the ID of a credential has {ID_DIGITS} hexadecimal digits: `kvgossip account list` shows them"
+        )
+    return text.lower()
 
 
 def normalize_nfc(text: str) -> str:

@@ -1,6 +1,7 @@
 """``/v1/accounts`` rejects bad requests without changing anything."""
 
 from collections.abc import Iterator
+from unittest.mock import ANY
 
 import pytest
 
@@ -48,6 +49,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
         ("PATCH", "app", b'{"drop_old": "token", "token": true}', "bad-body"),
         ("PATCH", "app", b'{"grant": ["observe"], "revoke": ["observe"]}', "bad-body"),
         ("PATCH", "app", b'{"revoke": ["read a/", "observe"]}', "no-such-account"),
+        ("PATCH", "app", b'{"wait": true, "token": true}', "bad-body"),
+        ("PATCH", "app", b'{"revoke_credentials": [""]}', "bad-body"),
+        ("PATCH", "app", b'{"revoke_credentials": ["000000000000"], "drop_old": "token"}', "bad-body"),
+        ("PATCH", "app", b'{"revoke_credentials": ["000000000000"]}', "no-such-account"),
         ("PATCH", "new", b'{"token": true}', "no-such-account"),
         ("PATCH", "admin", b'{"revoke": ["operate"]}', "account-conflict"),
         ("DELETE", "admin", None, "account-conflict"),
@@ -62,7 +67,8 @@ def test_bad_request_changes_nothing(
 
 
 def test_listing_has_no_hashes(server: RunningServer) -> None:
-    common = {"passwords": 0, "tokens": 1, "is_replicated": True}
+    credential = {"id": ANY, "type": "token", "created_ms": ANY, "node": "n1"}
+    common = {"passwords": 0, "tokens": 1, "is_replicated": True, "credentials": [credential]}
     assert server.call("GET", "/v1/accounts", None, HEADERS).json()["accounts"] == [
         {"name": "admin", "rights": ["operate", "write"], **common},
         {"name": "app", "rights": ["read a/"], **common},

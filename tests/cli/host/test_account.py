@@ -14,7 +14,7 @@ from kvgossip.cli.host.account import change_file
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.security.auth.accounts_file import AccountDefinition, read_accounts, with_account
-from kvgossip.security.auth.password_hash import PasswordHash, token_hash
+from kvgossip.security.auth.password_hash import PasswordHash, credential_id, token_hash
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts
@@ -226,6 +226,14 @@ def test_list_shows_permissions_but_no_hashes(run: Run, path: Path) -> None:
         "passwords": 1,
         "tokens": 0,
         "rights": ["write app/"],
+        "credentials": [
+            {
+                "id": credential_id(accounts(path)["ada"].passwords[0]),
+                "type": "password",
+                "created_ms": None,
+                "node": None,
+            }
+        ],
     }
 
 
@@ -343,3 +351,26 @@ def test_replicate_needs_an_administrator_and_makes_later_edits_fail(run: Run, p
     assert code == ExitCode.FAILURE
     assert "repeat the command with --cluster" in err
     assert run("add", "rescue", "--token")[0] == run("remove", "rescue")[0] == ExitCode.OK
+
+
+def test_a_second_replicate_promises_no_copy(run: Run, path: Path) -> None:
+    write_accounts(path, admin=[token("t"), "write", "operate"])
+    assert "will copy 1 account to its cluster, unless that has already opted in" in run("replicate")[1]
+    code, out, _ = run("replicate")
+    assert (code, "already marked" in out) == (ExitCode.OK, True)
+    run("add", "later", "--token")
+    text = path.read_text()
+    code, out, err = run("replicate")
+    assert (code, out, path.read_text()) == (ExitCode.FAILURE, "", text)
+    assert "these stay local: later" in err
+
+
+def test_a_credential_is_revoked_by_the_id_that_was_printed(run: Run, path: Path) -> None:
+    write_accounts(path, ci=[token("kept")])
+    _, out, err = run("token", "ci", "--keep-old")
+    created = credential_id(token_hash(out.strip()))
+    assert created in err
+    assert created in run("list")[1]
+    assert run("revoke", "ci", created.upper())[0] == ExitCode.OK
+    assert accounts(path)["ci"].tokens == (token_hash("kept"),)
+    assert run("revoke", "ci", created)[0] == ExitCode.NOT_FOUND

@@ -1,12 +1,15 @@
 """``kvgossip account --cluster`` against one node. tests/docs/test_accounts.py runs it against three."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
+from time import time_ns
 
 import pytest
 
+from kvgossip.api.admin import accounts as api
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service.accounts import Unconfirmed
@@ -110,3 +113,60 @@ def test_only_an_unconfirmed_revocation_fails(
         assert code == expected, argv
         assert "n3 is down" in err
     assert logins(server, "app", out) == [200], "the new token is printed in spite of the failure"
+
+
+def created_id(err: str) -> str:
+    return re.search("the ID ([0-9a-f]{12})", err)[1]
+
+
+def test_credentials_are_listed_and_revoked_by_their_ids(run: Run, server: RunningServer) -> None:
+    before_ms = time_ns() // 1_000_000
+    _, first, first_err = run("add", "app", "--token")
+    _, second, second_err = run("token", "app", "--keep-old")
+    _, out, password_err = run("password", "app", stdin=b"a long password\n")
+    assert out == "app has a new password"
+    ids = [created_id(err) for err in (first_err, second_err, password_err)]
+    listed = json.loads(run("list", "-o", "json")[1])[1]["credentials"]
+    assert [(each["id"], each["type"], each["node"]) for each in listed] == [
+        (each, kind, "n1") for each, kind in zip(ids, ("token", "token", "password"), strict=True)
+    ]
+    assert all(each["created_ms"] >= before_ms for each in listed)
+    assert re.search(rf"{ids[1]} \(token, \d{{4}}-\d\d-\d\d \d\d:\d\d:\d\d UTC, n1\)", run("list")[1])
+
+    for _ in range(2):
+        assert run("revoke", "app", *ids[1:]) == (ExitCode.OK, f"revoked {ids[1]}, {ids[2]} of app", "")
+        assert logins(server, "app", first, second, "a long password") == [200, 401, 401]
+    assert run("revoke", "admin", ids[0])[0] == ExitCode.NOT_FOUND
+    code, _, err = run("revoke", "app", first)
+    assert (code, first in err) == (ExitCode.USAGE, False)
+
+
+def test_waiting_changes_nothing(run: Run, server: RunningServer) -> None:
+    run("add", "app", "--token")
+    run("token", "app", "--keep-old")
+    root = server.node.replica.status().root
+    assert run("wait", "app") == (ExitCode.OK, "every member enforces the revocations of app", "")
+    assert run("wait", "nobody")[0] == ExitCode.NOT_FOUND
+    assert server.node.replica.status().root == root
+
+
+def test_a_node_without_a_secret_still_revokes(run: Run, server: RunningServer) -> None:
+    run("add", "app", "--token")
+    object.__setattr__(server.node.settings, "secret_file", None)
+    assert run("add", "other", "--token")[0] == ExitCode.CONFLICT
+    assert run("token", "app")[0] == run("remove", "app")[0] == ExitCode.OK
+
+
+def test_a_node_of_0_6_0_is_not_asked_to_choose_a_credential(
+    run: Run, server: RunningServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens = [run("add", "app", "--token")[1], run("token", "app", "--keep-old")[1]]
+    monkeypatch.setattr(
+        api, "_account_json", lambda _, account: {"name": account.name, "tokens": len(account.tokens)}
+    )
+    monkeypatch.setattr(api, "_Patch", api._Addition)
+    for argv in (("token", "app", "--drop-old"), ("revoke", "app", "0" * 12), ("wait", "app")):
+        code, out, err = run(*argv)
+        assert (code, out) == (ExitCode.FAILURE, ""), argv
+        assert "nothing has changed: use an upgraded node" in err
+    assert logins(server, "app", *tokens) == [200, 200]

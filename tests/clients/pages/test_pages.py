@@ -10,6 +10,7 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.node.replica import Replica
+from kvgossip.security.auth.password_hash import credential_id
 from kvgossip.service import key_browser
 from tests.api.admin.test_account_warnings import set_members
 from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
@@ -651,7 +652,8 @@ def test_accounts_are_listed_only_for_operators_and_warnings_are_shown(
     cells = tab.run(
         "[...document.querySelector('tbody tr:last-child').children].map((cell) => cell.innerText)"
     )
-    assert cells == ["bob", "read app/", "1 password", "This node's file"]
+    (hashed,) = server_with_accounts.node.accounts.authenticator.file["bob"].passwords
+    assert cells == ["bob", "read app/", f"password {credential_id(hashed)}", "This node's file"]
     assert tab.run(FAINT_TEXTS) == []
     assert tab.run("document.documentElement.scrollWidth") <= 390
     tab.run("location.hash = '#/cluster'")
