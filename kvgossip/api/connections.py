@@ -8,9 +8,13 @@ TCP reset cannot destroy the last response (``runtime/listeners/lingering_close.
 """
 
 import asyncio
+from contextlib import suppress
 from operator import attrgetter
 
+from kvgossip.api.access import GRACE_S
 from kvgossip.api.fast_path import FastPath
+from kvgossip.api.http.cors import SAFE_METHODS
+from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import enforced_idle_timeout_s
 from kvgossip.api.http_server.connection import Connection
 from kvgossip.api.http_server.header_validation import HeadCache
@@ -22,6 +26,7 @@ from kvgossip.runtime.listeners.listener import (
     watches_max,
 )
 from kvgossip.runtime.node import Node
+from kvgossip.service.errors import OperationError
 from kvgossip.service.service import Service
 
 LINGERING_MAX = 100
@@ -50,7 +55,9 @@ class Connections:
         self._active: set[Connection] = set()
         """The connections that the node has not started to close, whether idle or busy."""
         self._lingering: set[Connection] = set()
-        node.accounts.on_required(self.abort)  # all open connections are anonymous
+        self._access = service.access
+        self._login_checks: set[asyncio.Task[None]] = set()
+        node.accounts.on_required(self._require_accounts)
 
     def __call__(self) -> Connection:
         self.node.activities.check_descriptors()  # this connection may have taken the last one
@@ -112,6 +119,34 @@ class Connections:
     def abort(self) -> None:
         for conn in list(self.opened):
             conn.abort()
+
+    def _require_accounts(self) -> None:
+        """End the requests that were admitted while the node was open. Later ones authenticate themselves.
+
+        A write with credentials may finish, because its client could not tell whether to repeat it.
+        """
+        for conn in list(self.opened):
+            request = conn.routed_request
+            if request is None:
+                continue
+            if request.method in SAFE_METHODS or "Authorization" not in request.headers:
+                conn.abort()
+            elif not request.content.is_eof():
+                conn.hold_input(is_held=True)
+                task = asyncio.create_task(self._finish_upload(conn, request))
+                self._login_checks.add(task)
+                task.add_done_callback(self._login_checks.discard)
+
+    async def _finish_upload(self, conn: Connection, request: Request) -> None:
+        """Give a client with valid credentials ``GRACE_S`` to send the rest of its body."""
+        with suppress(OperationError):
+            credentials = request.headers.get("Authorization")
+            self._access.release(await self._access.authenticate(credentials, conn.client, lambda *_: None))
+            conn.hold_input(is_held=False)
+            await asyncio.sleep(GRACE_S)
+            if request.content.is_eof():
+                return
+        conn.abort()
 
     def _evict_idle(self) -> bool:
         """Close the connection that has been idle longest. Return False if all were used very recently."""

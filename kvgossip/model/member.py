@@ -66,7 +66,7 @@ class MemberState(IntEnum):
 
 
 class AccountMode(IntEnum):
-    """Which accounts a node accepts. ``runtime/accounts.py`` has the transitions."""
+    """Which accounts a node accepts. ``security/auth/modes.py`` has the transitions."""
 
     UNKNOWN = 0
     """The member, or a peer that passed its record on, runs release 0.5.0 or older."""
@@ -80,6 +80,16 @@ class AccountMode(IntEnum):
     @property
     def is_replicated(self) -> bool:
         return self >= AccountMode.SUSPENDED
+
+
+class SuspensionCause(IntEnum):
+    """What a node must remember about why it doubts its accounts."""
+
+    NONE = 0
+    BACKUP = 1
+    """Its data is from a backup, and neither a survivor nor an operator has vouched for the accounts."""
+    MERGE = 2
+    """Its accounts were current until it adopted another cluster's identity."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.model.member import AccountMode
+from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.commit_handler import CommitAnnouncer, CommitFailure, CommitHandler
@@ -282,9 +282,9 @@ class Replica(ReplicaQueries):
         table.set_local_member(local)
         self._react(now)
 
-    def set_accounts(self, mode: AccountMode, digest: int, now: Now) -> None:
+    def set_accounts(self, mode: AccountMode, digest: int, cause: SuspensionCause, now: Now) -> None:
         """Announce which accounts this node accepts."""
-        self._local_member.set_account_mode(mode)
+        self._local_member.set_account_mode(mode, cause)
         self._local_member.accounts_digest = digest
         table = self._peers.membership.table
         local = replace(table.local_member, account_mode=mode, accounts_digest=digest)

@@ -17,7 +17,7 @@ from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId
-from kvgossip.model.member import AccountMode
+from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.session_token import Session
 from kvgossip.model.tokens.watch_token import Checkpoints, WatchToken
@@ -219,6 +219,11 @@ class ReplicaQueries:
         return self._bootstrap.phase is BootstrapPhase.DISCOVERING
 
     @property
+    def is_restoring(self) -> bool:
+        """True while a node that was restored from a backup looks for a peer to catch up with."""
+        return self._bootstrap.phase is BootstrapPhase.RESTORED
+
+    @property
     def is_bootstrapping(self) -> bool:
         """True while this node is bootstrapping and must not serve clients."""
         return self._bootstrap.is_unready
@@ -301,6 +306,10 @@ class ReplicaQueries:
     def account_mode(self) -> AccountMode:
         """The mode of ``set_accounts``, or at least ``SUSPENDED`` once a peer has required accounts."""
         return self._local_member.account_mode
+
+    @property
+    def suspension_cause(self) -> SuspensionCause:
+        return self._local_member.suspension_cause
 
     @property
     def redis_offer(self) -> RedisOffer | None:

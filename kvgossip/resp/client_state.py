@@ -246,6 +246,8 @@ class RedisClient:
             Caller(self.node, is_disconnected=lambda: self.is_disconnected or self.is_half_closed)
         )
         self.needs_auth = self.node.guard is not None
+        self.unchecked_login: tuple[bytes, bytes] | None = None
+        """The name and secret that it sent to an open node, in case that comes to require accounts."""
         self.protocol = 2
         self.labels: dict[str, bytes] = {}
         """The ``name``, ``lib-name`` and ``lib-ver`` that the client has given itself."""
@@ -324,6 +326,7 @@ class RedisClient:
         self.server.service.access.release(self.keyspace.caller.permit)
         # ``needs_auth`` blocks data access until the next AUTH.
         self.keyspace.caller.permit, self.needs_auth = UNRESTRICTED, self.node.guard is not None
+        self.unchecked_login = None
         self.keyspace.database = 0
         self.protocol = 2
         self.are_replies_off = False

@@ -6,6 +6,7 @@ arguments or in the wrong state.
 
 from kvgossip.errors import KvGossipError
 from kvgossip.resp.client_state import RedisClient, RedisCommand, wrong_arity
+from kvgossip.resp.commands.connection import CHECK_LOGIN
 from kvgossip.resp.commands.pubsub import SUBSCRIPTION_COMMANDS
 from kvgossip.resp.commands.scripts import SCRIPT, SCRIPT_LOAD
 from kvgossip.resp.commands.transactions import NEVER_QUEUED, as_enqueueing
@@ -35,14 +36,16 @@ class CommandReader:
         self.needs_input = parser.is_drained
         if self.needs_input:
             return None
-        parser.needs_auth = client.needs_auth
+        parser.needs_auth = needs_auth = client.needs_auth
+        if needs_auth and client.unchecked_login is not None:
+            return CHECK_LOGIN, [b"auth"]
         try:
             arguments = parser.next()
             if not arguments:
                 self.needs_input = arguments is None
                 return None
             command = self._look_up(arguments)
-            if client.needs_auth or client.subscription_count:
+            if needs_auth or client.subscription_count:
                 self._check_state(command)
             if client.queue is not None and command.name not in NEVER_QUEUED:
                 command = as_enqueueing(client.queue, command, arguments)

@@ -340,6 +340,15 @@ class RedisConnection(asyncio.Protocol):
         if self._pending_step is not NextStep.TRANSACTION:  # otherwise ``_after_transaction`` closes
             self._flush_and_linger()
 
+    def require_account(self) -> None:
+        """Check the login before the next command. A subscriber may never send one, so it is closed."""
+        client = self.client
+        is_subscriber = client.subscription_count or self._pipeline.is_subscription_next
+        if client.unchecked_login is None or is_subscriber:
+            self.abort()
+        else:
+            client.needs_auth, self._can_use_cache = True, False
+
     def divert(self) -> None:
         # An abandoned connection ends by itself, once its writes are rejected and counted.
         if not self.origin.is_abandoned:

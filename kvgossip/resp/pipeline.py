@@ -360,12 +360,12 @@ class CommandPipeline:
     # -- blocking commands
 
     async def wait(self) -> None:
-        if not self._is_subscription_next:
+        if not self.is_subscription_next:
             await self._execute_blocking()
             return
         # Consecutive subscription commands share one round trip to the other nodes.
         self.is_subscribing = True
-        while self._is_subscription_next:
+        while self.is_subscription_next:
             await self._client.node.streams.time_slices.take()
             await self._execute_blocking()
             self._deadline_s = monotonic() + RUN_S
@@ -380,7 +380,7 @@ class CommandPipeline:
         self.is_subscribing = False
 
     @property
-    def _is_subscription_next(self) -> bool:
+    def is_subscription_next(self) -> bool:
         return self.current is not None and self.current.command.name in SUBSCRIPTION_COMMANDS
 
     async def _execute_blocking(self) -> None:

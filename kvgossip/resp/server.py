@@ -89,7 +89,7 @@ class RedisConnections:
         self._rejected: set[RedisConnection] = set()
         self.memory = MemoryBudget[RedisConnection](min(node.streams.bytes_max, BUFFERED_BYTES_MAX))
         self._timer: asyncio.TimerHandle | None = None
-        node.accounts.on_required(self._abort_connections)  # all open connections are anonymous
+        node.accounts.on_required(self._require_accounts)
 
     def __call__(self) -> RedisConnection:
         self.server.service.node.activities.check_descriptors()  # this connection may have taken the last one
@@ -156,12 +156,13 @@ class RedisConnections:
     def abort(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._abort_connections()
-        self.server.interpreter.close()
-
-    def _abort_connections(self) -> None:
         for connection in (*self._activity, *self._rejected):
             connection.abort()
+        self.server.interpreter.close()
+
+    def _require_accounts(self) -> None:
+        for connection in list(self._activity):
+            connection.require_account()
 
     def _close_for_memory(self, connection: RedisConnection, cause: str) -> None:
         self.memory.remove(connection)
@@ -213,7 +214,8 @@ class RedisConnections:
     def _check_timeouts(self, connection: RedisConnection, activity: _Activity, now_s: float) -> None:
         client = connection.client
         if connection.is_idle:
-            timeout_s = self._login_timeout_s if client.needs_auth else self._idle_timeout_s
+            is_anonymous = client.needs_auth and client.unchecked_login is None
+            timeout_s = self._login_timeout_s if is_anonymous else self._idle_timeout_s
             if now_s - client.active_s >= timeout_s and not client.subscription_count:
                 connection.close_gracefully()
         elif connection.writer.is_blocked:

@@ -1,25 +1,16 @@
-"""Decides which accounts a node accepts, from its file and the replicated ledger, and publishes its mode.
+"""Enforces and publishes the accounts that a node accepts, and opts in to replicating them.
 
-A node's ``AccountMode`` moves as follows::
-
-    from          to          when
-    OPEN, FILE    SUSPENDED   a peer's Hello requires accounts, or a row of the ledger arrives
-    FILE          CLUSTER     its file says ``replicate``, and nothing blocks opting in
-    SUSPENDED     CLUSTER     it has all the data of a member in ``CLUSTER``, or an operator confirms
-    CLUSTER       SUSPENDED   a row is lost or unreadable, because it may be a revocation
-    CLUSTER       SUSPENDED   it adopts another cluster's identity, and its ledger only has copies of files
-
-The last two modes are stored, but are not part of a backup. A restored node therefore starts in
-``SUSPENDED``, and so does every node that copies its data from restored nodes alone. The last transition
-keeps a node that lost its data, and opted in again from its old file, from passing for a survivor.
+``security/auth/modes.py`` makes the decisions. A member that serves clients is suspended for a moment when
+its cluster opts in or merges. It *holds* the logins that it cannot judge yet, rather than refuse them.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 
 from kvgossip.config import ACCOUNTS_SINCE
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import AccountMode
+from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.node.interface.results import Rejected, WriteOutcomes
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.client_writes import await_reply
@@ -29,10 +20,13 @@ from kvgossip.runtime.ledger_rows import LedgerRows, other_members
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
-from kvgossip.security.auth.ledger import Accounts, Ledger, Trust, copy_of, is_administrator
+from kvgossip.security.auth.ledger import Ledger, copy_of, is_administrator
+from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, CopyState, Peer
 from kvgossip.store.interface import RowChange
 
 POLL_S = 0.1
+HOLD_MS = 10_000
+"""How long after the start of a suspension logins are held."""
 INLINE_DIGEST_MAX = 500
 """The digest of more accounts than this is computed in a thread, and published a moment after the change."""
 SUSPENDED_REASON = (
@@ -53,45 +47,55 @@ class NodeAccounts:
         """Held from planning a change until it is in the ledger."""
         self._settings = settings
         self._report = report
-        self._trust = Trust.FILE
+        self._modes = AccountModes(self.ledger)
         self._required_hooks: list[Callable[[], None]] = []
         self._has_work = asyncio.Event()
-        self._trusted_since_ms: dict[ReplicaId, int] = {}
-        """When each member was first seen in ``CLUSTER``. An earlier sync with it proves nothing."""
+        self._seen_since_ms: dict[tuple[ReplicaId, AccountMode], int] = {}
+        """When each member was first seen alive in its mode. An earlier sync with it proves nothing."""
+        self._published_mode: AccountMode | None = None
+        self._holds_until_ms = 0
         self._digest = 0
         self._logged_problem: str | None = None
         self._write_failure: str | None = None
         try:
-            self.authenticator = Authenticator(settings.accounts, report, resolve=self._resolve)
+            self.authenticator = Authenticator(settings.accounts, report, resolve=self._modes.resolve)
         except AccountsError as error:
             raise SettingsError(str(error)) from None
         self.is_required = settings.accounts is not None
 
     def attach(self, replica: Replica, engine: Engine, *, has_lost_rows: bool) -> None:
         self._replica, self._engine = replica, engine
-        mode, self._cluster_id = replica.account_mode, replica.cluster_id
+        self._cluster_id = replica.cluster_id
         has_rows = self.rows.load(self._replica)
-        if mode is AccountMode.CLUSTER and not has_lost_rows and not self.rows.is_damaged:
-            self.confirm()
-        elif has_rows or mode.is_replicated:
-            self._suspend()
-        else:
-            self._enter(AccountMode.FILE if self.is_required else AccountMode.OPEN)
+        self._update_copy()
+        self._modes.start(
+            replica.account_mode,
+            replica.suspension_cause,
+            members=self._member_ids(),
+            has_file=self.is_required,
+            has_rows=has_rows,
+            is_damaged=has_lost_rows or self.rows.is_damaged,
+        )
+        self._enforce()
         engine.on_committed = self._handle_committed
-        # A node that learns of the ledger from a Hello has missed the opt-in, so its file may be stale.
-        engine.on_accounts_required = self._suspend
+        engine.on_accounts_required = self._handle_hello
         self.authenticator.on_reload = self._handle_reload
 
     @property
     def mode(self) -> AccountMode:
-        return self._replica.account_mode
+        return AccountMode.SUSPENDED if self._modes.doubts_file(self.authenticator.file) else self._modes.mode
+
+    @property
+    def refuses_clients(self) -> bool:
+        """True if the node is suspended, and its usual clients should therefore go elsewhere."""
+        return self.mode is AccountMode.SUSPENDED and not (self._is_holding or self._modes.keeps_accounts)
 
     @property
     def problem(self) -> str | None:
         """Why this node does not use replicated accounts although it should, to follow "the node"."""
         if self.mode is AccountMode.SUSPENDED:
             return DAMAGED_REASON if self.rows.is_damaged else SUSPENDED_REASON
-        blocker = self._opt_in_blocker() or self._write_failure if self._wants_opt_in else None
+        blocker = self._opt_in_blocker() or self._write_failure if self._wants_copy else None
         return None if blocker is None else f"cannot start to replicate its accounts, because {blocker}"
 
     def on_required(self, hook: Callable[[], None]) -> None:
@@ -102,20 +106,29 @@ class NodeAccounts:
         """Accept the ledger as current."""
         if self.rows.is_damaged:
             self.rows.load(self._replica)
-        self._trust, self.rows.is_damaged = Trust.LEDGER, False
-        self._enter(AccountMode.CLUSTER)
+        self.rows.is_damaged = False
+        self._modes.confirm()
+        self._seen_since_ms = {}
+        self._enforce()
+
+    async def hold_login(self) -> None:
+        """Wait until the suspension ends, if it is expected to end soon."""
+        if self._update_copy():
+            self._enforce()
+        while self._is_holding:
+            await asyncio.sleep(POLL_S / 4)
 
     async def run(self) -> None:
         """Opt in, or end a suspension, as soon as that is possible. Runs until canceled."""
         while True:
             await self._has_work.wait()
             await self._publish_digest()
-            if self.mode is AccountMode.SUSPENDED:
-                self._confirm_if_synced()
-            elif not self._wants_opt_in:
+            if not self._modes.is_settled:
+                self._poll()
+            if self._wants_copy:
+                await self._copy_file()
+            elif self._modes.is_settled:
                 self._has_work.clear()
-            elif self._opt_in_blocker() is None:
-                await self._opt_in()
             problem = self.problem
             if problem is not None and problem != self._logged_problem:
                 self._report("accounts-waiting", {"reason": f"this node {problem}"})
@@ -124,24 +137,49 @@ class NodeAccounts:
 
     # -- the mode
 
-    def _resolve(self, file: Accounts) -> Accounts:
-        return self.ledger.resolve(file, self._trust)
+    @property
+    def _is_holding(self) -> bool:
+        is_expected_to_end = self._modes.cause is not SuspensionCause.BACKUP and not self.rows.is_damaged
+        is_suspended = self._modes.mode is AccountMode.SUSPENDED
+        return is_suspended and is_expected_to_end and read_now().monotonic_ms < self._holds_until_ms
 
-    def _enter(self, mode: AccountMode) -> None:
-        """Enforce the current accounts, and publish ``mode``."""
+    def _member_ids(self) -> set[ReplicaId]:
+        return {status.member.replica for status in other_members(self._replica)}
+
+    def _update_copy(self) -> bool:
+        """Tell the modes about the bootstrap. Return True if it has advanced."""
+        replica, before = self._replica, self._modes.copy
+        self._modes.copy = CopyState(
+            replica.is_waiting_for_seeds, replica.is_incomplete, replica.is_restoring
+        )
+        return self._modes.copy != before
+
+    def _enforce(self) -> None:
+        """Enforce the current accounts, and publish the mode."""
         self.authenticator.refresh()
         if len(self.authenticator.accounts.definitions) <= INLINE_DIGEST_MAX:
             self._digest = self.authenticator.accounts.digest
-        self._engine.set_accounts(mode, self._digest)
+        mode = self._modes.mode
+        is_newly_suspended = mode is AccountMode.SUSPENDED and self._published_mode not in (None, mode)
+        if is_newly_suspended and not self._replica.is_bootstrapping:
+            self._holds_until_ms = read_now().monotonic_ms + HOLD_MS
+        self._publish()
         self._has_work.set()
         if mode.is_replicated and not self.is_required:
             self.is_required = True
             for hook in self._required_hooks:
                 hook()
 
-    def _suspend(self) -> None:
-        self._trust, self._trusted_since_ms = Trust.NONE, {}
-        self._enter(AccountMode.SUSPENDED)
+    def _publish(self) -> None:
+        mode, cause = self._modes.mode, self._modes.cause
+        digest = CAUSE_DIGESTS.get(cause, self._digest) if mode is AccountMode.SUSPENDED else self._digest
+        self._published_mode = mode
+        self._engine.set_accounts(mode, digest, cause)
+
+    def _handle_hello(self) -> None:
+        self._update_copy()
+        self._modes.handle_hello()
+        self._enforce()
 
     async def _publish_digest(self) -> None:
         """Return once the digest of the current accounts is published."""
@@ -149,41 +187,58 @@ class NodeAccounts:
             await asyncio.sleep(POLL_S)  # acknowledgments go first
             active = self.authenticator.accounts
             self._digest = await asyncio.to_thread(getattr, active, "digest")
-            self._engine.set_accounts(self.mode, self._digest)
+            self._publish()
             if active is self.authenticator.accounts:
                 return
 
     def _handle_reload(self, changed_names: Iterable[str]) -> None:
-        self._enter(self.mode)
+        self._enforce()
         if ignored := ", ".join(name for name in changed_names if name in self.ledger):
             reason = (
                 "these accounts are replicated, so the file has no effect: use kvgossip account --cluster"
             )
             self._report("accounts-ignored", {"accounts": ignored, "reason": reason})
 
-    def _confirm_if_synced(self) -> None:
-        now_ms = read_now().monotonic_ms
-        trusted = [
-            status.member.replica
-            for status in other_members(self._replica)
-            if status.member.account_mode is AccountMode.CLUSTER and status.state == "alive"
-        ]
-        since_ms = {replica: self._trusted_since_ms.get(replica, now_ms) for replica in trusted}
-        self._trusted_since_ms = since_ms
-        if any(replica in self._replica.synchronized_since(since_ms[replica]) for replica in trusted):
+    def _poll(self) -> None:
+        modes, peers = self._modes, self._survey()
+        has_advanced, before = self._update_copy(), (modes.mode, modes.cause)
+        if modes.poll(self.authenticator.file, peers):
             if self.rows.is_damaged:  # the sync may have repaired the row
                 self.rows.load(self._replica)
-                self._suspend()
+                self._seen_since_ms = {}
+                self._enforce()
             else:
                 self.confirm()
-        elif trusted and not self._replica.is_incomplete:  # a bootstrap has its own schedule
-            self._engine.refresh()
+        elif has_advanced or (modes.mode, modes.cause) != before:
+            self._enforce()
+        elif not self._replica.is_incomplete:  # a bootstrap has its own schedule
+            awaited = (
+                (AccountMode.CLUSTER,) if modes.mode.is_replicated else (AccountMode.OPEN, AccountMode.FILE)
+            )
+            if any(mode in awaited for _, mode in self._seen_since_ms):
+                self._engine.refresh()
+
+    def _survey(self) -> list[Peer]:
+        now_ms, since_ms, peers = read_now().monotonic_ms, {}, []
+        synced = cache(self._replica.synchronized_since)
+        for status in other_members(self._replica):
+            member, is_synced = status.member, False
+            if status.state == "alive":
+                seen = (member.replica, member.account_mode)
+                since_ms[seen] = self._seen_since_ms.get(seen, now_ms)
+                is_synced = member.replica in synced(since_ms[seen])
+            is_present = status.state in ("alive", "suspect")
+            peers.append(
+                Peer(member.replica, member.account_mode, member.accounts_digest, is_present, is_synced)
+            )
+        self._seen_since_ms = since_ms
+        return peers
 
     # -- opting in
 
     @property
-    def _wants_opt_in(self) -> bool:
-        return not self.ledger and any(account.is_replicated for account in self.authenticator.file.values())
+    def _wants_copy(self) -> bool:
+        return self._modes.wants_copy(self.authenticator.file)
 
     def _opt_in_blocker(self) -> str | None:
         file = self.authenticator.file
@@ -212,9 +267,15 @@ class NodeAccounts:
                 return f"{member.name} has different accounts: give all nodes the same file first"
         return None
 
-    async def _opt_in(self) -> None:
+    async def _copy_file(self) -> None:
         """Copy the file into the ledger. After a crash in between, the empty ledger causes another try."""
-        self.confirm()
+        if self._modes.mode is AccountMode.SUSPENDED:
+            if self._replica.is_incomplete:
+                return
+        elif self._opt_in_blocker() is None:
+            self.confirm()
+        else:
+            return
         copied = [account for account in self.authenticator.file.values() if account.is_replicated]
         writes = [self.rows.write_for(copy_of(account), author="") for account in copied]
         result = await await_reply(lambda reply: self._engine.write(writes, reply))
@@ -226,15 +287,18 @@ class NodeAccounts:
     def _handle_committed(self, changes: Sequence[RowChange]) -> None:
         if self._cluster_id != self._replica.cluster_id:
             self._cluster_id = self._replica.cluster_id
-            if self.mode is AccountMode.CLUSTER and not self.ledger.is_edited:
-                self._suspend()
+            self._update_copy()
+            self._modes.handle_adoption(self._member_ids())
+            self._seen_since_ms = {}
+            self._enforce()
         merged = self.rows.receive(changes)
         if merged is None:
             return
+        self._update_copy()
+        self._modes.handle_rows(is_damaged=self.rows.is_damaged)
         if self.rows.is_damaged:
-            self._suspend()
-        else:
-            self._enter(max(self.mode, AccountMode.SUSPENDED))
+            self._seen_since_ms = {}
+        self._enforce()
         for change in merged:
             fields = {"change": change.describe(), "author": change.author, "origin": change.node}
             self._report("account-edited", {"account": change.name, **fields})

@@ -28,7 +28,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import AccountMode
+from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
@@ -256,8 +256,8 @@ class Engine:
         self._replica.set_tags(tags, read_now())
         self._schedule_pump()
 
-    def set_accounts(self, mode: AccountMode, digest: int) -> None:
-        self._feed(self._replica.set_accounts, mode, digest, read_now())
+    def set_accounts(self, mode: AccountMode, digest: int, cause: SuspensionCause) -> None:
+        self._feed(self._replica.set_accounts, mode, digest, cause, read_now())
 
     def offer_redis(self, offer: RedisOffer) -> None:
         current = self._replica.redis_offer

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 
 from kvgossip.model.health import DESCRIPTIONS, Finding, HealthProblem, Reaction, Verdict
-from kvgossip.model.member import AccountMode
 from kvgossip.runtime.node import Node
 
 _ANNOUNCED = (HealthProblem.STARTING, HealthProblem.STOPPING, HealthProblem.LOOP_STALLED)
@@ -39,7 +38,7 @@ def _find_service_problems(node: Node) -> Iterator[Finding]:
     if reason := not_ready_reason(node):
         yield Finding(HealthProblem.NOT_SERVING, reason)
     yield from (_finding(problem) for problem in _ANNOUNCED if problem in replica.troubles)
-    if node.accounts.mode is AccountMode.SUSPENDED:
+    if node.accounts.refuses_clients:
         yield _finding(HealthProblem.ACCOUNTS_SUSPENDED, node.accounts.problem)
     if activities := node.failing_activities():
         detail = f"{DESCRIPTIONS[HealthProblem.ACTIVITY_FAILING]}: {', '.join(activities)}"

@@ -179,10 +179,14 @@ class AccessControl:
         """Return a permit, which must be given to ``release``. Raises ``OperationError``."""
         if self._node.guard is None:
             return UNRESTRICTED
+        accounts = self._node.accounts
+        is_suspended = accounts.mode is AccountMode.SUSPENDED
+        if is_suspended and credentials and not self._node.guard.authenticate_cached(credentials, address):
+            await accounts.hold_login()
         try:
             permit = Permit(await self._node.guard.authenticate(credentials, address))
         except AuthenticationError as error:
-            if credentials is not None and self._node.accounts.mode is AccountMode.SUSPENDED:
+            if credentials is not None and accounts.mode is AccountMode.SUSPENDED:
                 # The credentials may be valid, so the client should try another node.
                 detail = f"the node {SUSPENDED_REASON}; try another node"
                 raise OperationError(Reason.NOT_READY, detail) from None

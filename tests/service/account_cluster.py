@@ -4,9 +4,11 @@ import json
 import socket
 from contextlib import ExitStack
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import patch
 
+from kvgossip.cli.data.restore_into import restore_into
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime.settings import Settings
 from tests.api.server import HttpResult
@@ -103,6 +105,22 @@ def open_request(port: Port, target: str, secret: str | None = None) -> socket.s
     sock.sendall(f"GET {target} HTTP/1.1\r\nHost: 127.0.0.1\r\n{authorization}\r\n".encode())
     assert sock.recv(13) == b"HTTP/1.1 200 "
     return sock
+
+
+def status_of(connection: HTTPConnection, method: str, target: str, secret: str | None = None) -> int:
+    """Send a request on a connection that stays open."""
+    headers = {"Authorization": f"Bearer {secret}"} if secret else {}
+    connection.request(method, target, b"1" if method == "PUT" else None, headers)
+    response = connection.getresponse()
+    response.read()
+    return response.status
+
+
+def restore(cluster: AccountCluster, source: Port, name: str, *, new_cluster: str | None = None) -> None:
+    """Create the data directory of the node ``name`` from a backup of ``source``."""
+    backup = cluster.directory / "backup"
+    backup.write_bytes(call(source, "GET", "/v1/backup").body)
+    restore_into(str(backup), cluster.directory / name, new_cluster=new_cluster, needs_confirmation=False)
 
 
 def redis_as(port: Port, name: str) -> Client:

@@ -1,17 +1,17 @@
 """On real nodes, a revocation wins, no node is open, and an operator with a host can always get in."""
 
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.data.restore_into import restore_into
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.runtime import accounts as runtime_accounts
 from kvgossip.security.auth import authenticator
 from tests.api.server import read_to_end
-from tests.resp.port import Port
 from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
@@ -20,10 +20,12 @@ from tests.service.account_cluster import (
     on_loop,
     open_request,
     redis_as,
+    restore,
     states,
+    status_of,
     wait_replicating,
 )
-from tests.waiting import until
+from tests.waiting import DEADLINE_S, until
 
 RESCUE = [token("rescue"), "write", "operate"]
 
@@ -35,28 +37,19 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Account
         yield cluster
 
 
-def restore(cluster: AccountCluster, source: Port, name: str) -> None:
-    """Create the data directory of the node ``name`` from a backup of ``source``."""
-    backup = cluster.directory / "backup"
-    backup.write_bytes(call(source, "GET", "/v1/backup").body)
-    restore_into(str(backup), cluster.directory / name, new_cluster=None, needs_confirmation=False)
-
-
 def test_an_open_node_closes_for_good_when_its_cluster_opts_in(cluster: AccountCluster) -> None:
     first = cluster.start("n0", accounts=cluster.file("n0"))
     second = cluster.start("n1", first, is_on_disk=True)
     until(lambda: second.http.put("/v1/kv/a", b"1").status < 300, "the node is ready")
     until(lambda: second.http.get("/v1/kv/a") and second.node.read_cache.hit_count, "the GET is cached")
-    idle, watch, redis = (
-        open_request(second, "/v1/kv/a"),
-        open_request(second, "/v1/kv?watch"),
-        second.connect(),
-    )
+    watch, redis = open_request(second, "/v1/kv?watch"), second.connect()
+    idle = second.clients.enter_context(closing(HTTPConnection("127.0.0.1", second.http.port, DEADLINE_S)))
+    assert status_of(idle, "GET", "/v1/kv/a") == 200
     assert redis("GET a") == b"1"
 
     cluster.file("n0", replicates=True)
-    read_to_end(idle)
     read_to_end(watch)
+    assert status_of(idle, "GET", "/v1/kv/a") == 401
     assert redis.is_closed()
     wait_replicating(first, second)
     assert call(second, "GET", "/v1/kv/a").body == b"1"

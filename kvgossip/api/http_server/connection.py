@@ -102,6 +102,9 @@ class Connection(asyncio.Protocol):
         """When ``_timer`` fires, or infinity if it is not set."""
         self._task: asyncio.Task[None] | None = None
         """The running handler. The event loop holds only a weak reference to it."""
+        self.routed_request: Request | None = None
+        """The request that ``_task`` is handling."""
+        self._is_held = False
         self._on_watch_disconnect: Callable[[], None] | None = None
         self._lingering_close: LingeringClose | None = None
 
@@ -215,6 +218,11 @@ class Connection(asyncio.Protocol):
 
     def resume_reading(self) -> None:
         self._is_body_buffer_full = False
+        self._update_flow_control()
+
+    def hold_input(self, *, is_held: bool) -> None:
+        """Stop or resume reading, regardless of the handler's flow control."""
+        self._is_held = is_held
         self._update_flow_control()
 
     def close_on_client_eof(self) -> None:
@@ -362,6 +370,7 @@ class Connection(asyncio.Protocol):
             self._task = self._loop.create_task(coroutine)
 
     async def _route_and_respond(self, request: Request) -> None:
+        self.routed_request = request
         try:
             response = await respond(self._listener, request)
             if self._listener.is_shutting_down:
@@ -371,6 +380,7 @@ class Connection(asyncio.Protocol):
         except ConnectionError as error:  # the client disconnected, or the response was aborted
             drop_tracebacks(error)
             is_last = True
+        self.routed_request = None
         if not self.is_lost:
             self._on_response_sent(is_last=is_last, request=request)
 
@@ -408,7 +418,7 @@ class Connection(asyncio.Protocol):
         is_in_request = self._state in (RESPONDING, STREAMING, DISCARDING_BODY)
         is_busy = self._write_timeout.is_buffer_full or has_queued_request or is_in_request
         has_backlog = is_busy and self._reader.buffered_bytes > PIPELINED_BYTES_MAX
-        should_read = not (self._is_body_buffer_full or has_backlog)
+        should_read = not (self._is_body_buffer_full or has_backlog or self._is_held)
         if should_read == self._is_reading or self._transport is None or self._transport.is_closing():
             return
         self._is_reading = should_read

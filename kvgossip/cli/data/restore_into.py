@@ -24,8 +24,9 @@ from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.formats.text import pluralize
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.encoding.members import decode_member, encode_member
-from kvgossip.model.member import MemberRow, MemberState
+from kvgossip.model.member import AccountMode, MemberRow, MemberState, SuspensionCause
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
+from kvgossip.node.membership.handshake import META_ACCOUNTS, encode_account_mode
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
@@ -169,8 +170,9 @@ def _member_metadata(reader: BackupReader, members: dict[str, MemberRow]) -> Met
 
 
 def _node_metadata(reader: BackupReader) -> MetadataRecords:
-    """Return the backup's metadata records, excluding the member table."""
-    return {name: data for name, data in reader.meta.items() if not name.startswith(META_MEMBERS)}
+    """Return the backup's metadata records, excluding the member table, and mark its accounts as outdated."""
+    records = {name: data for name, data in reader.meta.items() if not name.startswith(META_MEMBERS)}
+    return {**records, META_ACCOUNTS: encode_account_mode(AccountMode.UNKNOWN, SuspensionCause.BACKUP)}
 
 
 def _members(reader: BackupReader) -> Iterator[tuple[str, MemberRow]]:

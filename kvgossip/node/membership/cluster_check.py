@@ -125,16 +125,22 @@ class ClusterCheck:
 
     # -- incoming Hellos
 
-    def admit(self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int) -> bool:
+    def admit(
+        self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int, *, is_quarantined: bool
+    ) -> bool:
         """Handle a Hello. Return True if ``sender`` is admitted.
 
         ``local_start`` identifies this run of the process, so that a merge proposed to an earlier run at this
         address is ignored.
+
+        A *quarantined* node has accounts from a backup that nobody has confirmed. It joins no other cluster,
+        whose nodes would notice no merge, and would accept those accounts at once.
         """
         self.seed_discovery.record_sender(sender)
         verdict = self._decide(sender, hello, local_start)
-        if verdict is Verdict.REJECT:
-            self.foreign_nodes.record(sender, hello.cluster, now_ms)
+        is_barred = is_quarantined and verdict is Verdict.ADOPT and self._is_outsider(hello)
+        if verdict is Verdict.REJECT or is_barred:
+            self.foreign_nodes.record(sender, hello.cluster, now_ms, is_barred=is_barred)
             return False
 
         self.foreign_nodes.remove(sender)
@@ -146,6 +152,11 @@ class ClusterCheck:
         if self.local_cluster.is_changing:  # an adopted identity is not on disk yet
             self.local_cluster.notify_after_adoption([sender])
         return self._can_admit_now(hello)
+
+    def _is_outsider(self, hello: Hello) -> bool:
+        replica, cluster = hello.sender.replica, self.local_cluster
+        is_known = replica in self._table.peers or cluster.was_introduced_by(replica)
+        return not is_known and hello.cluster != cluster.identity.id
 
     def _can_admit_now(self, hello: Hello) -> bool:
         """Return False if a peer that was not rejected must still wait for a later handshake."""
@@ -289,6 +300,8 @@ class _ForeignNode:
     cluster: bytes
     log_at_ms: int | None
     """When to log the node, or None if it has been logged."""
+    is_barred: bool
+    """True if only the local node's unconfirmed accounts prevent the merge."""
 
 
 class ForeignNodes:
@@ -308,11 +321,11 @@ class ForeignNodes:
         """Return True if dialing ``address`` leads to a node whose last Hello was rejected."""
         return any(self._seed_discovery.is_among(advertised, (address,)) for advertised in self._nodes)
 
-    def record(self, sender: Address, cluster: bytes, now_ms: int) -> None:
+    def record(self, sender: Address, cluster: bytes, now_ms: int, *, is_barred: bool = False) -> None:
         self._effects.count("strangers_met")
         known = self._nodes.get(sender)
-        if known is None or known.cluster != cluster:
-            self._nodes[sender] = _ForeignNode(cluster, now_ms + LOG_DELAY_MS)
+        if known is None or known.cluster != cluster or (is_barred and not known.is_barred):
+            self._nodes[sender] = _ForeignNode(cluster, now_ms + LOG_DELAY_MS, is_barred)
         if len(self._nodes) > REMEMBERED_MAX:
             del self._nodes[next(iter(self._nodes))]
 
@@ -343,4 +356,9 @@ class ForeignNodes:
             f"it belongs to another cluster that is also called {self._cluster_name}, and {explanation};"
             f" if they belong together, run kvgossip join {quote(sender)}"
         )
+        if self._nodes[sender].is_barred:
+            reason = (
+                "it belongs to another cluster, which would accept the unconfirmed accounts from this node's"
+                f" backup; review them, run kvgossip account confirm, and then kvgossip join {quote(sender)}"
+            )
         self._effects.log("cluster-differs", peer=sender, reason=reason)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import kvgossip
 from kvgossip.model.ids import Address
-from kvgossip.model.member import AccountMode, Member
+from kvgossip.model.member import AccountMode, Member, SuspensionCause
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -25,7 +25,7 @@ from kvgossip.wire import messages
 from kvgossip.wire.messages import ReplicaInfo
 
 META_ACCOUNTS = "accounts"
-"""The ``AccountMode`` as one byte, once the cluster replicates its accounts."""
+"""The ``AccountMode`` as one byte if it is replicated, and otherwise 0. A ``SuspensionCause`` may follow."""
 META_ADDRESS = "address"
 """The peer address that this node last advertised."""
 BUFFERED_MESSAGES_MAX = 32
@@ -39,6 +39,11 @@ MEMBER_MESSAGES = (messages.Ping, messages.Ack, messages.PingReq, messages.Nack,
 AGGREGATE_MESSAGES = (messages.AggregatePush, messages.AggregateAnswer)
 PRE_HANDSHAKE_MESSAGES = (messages.Hello, *MEMBER_MESSAGES, *AGGREGATE_MESSAGES)
 """The messages that may be sent before the Hello handshake is complete. None of them carries data."""
+
+
+def encode_account_mode(mode: AccountMode, cause: SuspensionCause) -> bytes:
+    """Return the record ``META_ACCOUNTS``."""
+    return bytes([mode if mode.is_replicated else AccountMode.UNKNOWN, *([cause] if cause else [])])
 
 
 class HelloOutcome(NamedTuple):
@@ -58,21 +63,28 @@ class LocalMember:
         self._group_commit = group_commit
         self._profile = profile
         self._rng = rng
-        stored_mode = group_commit.find_meta(META_ACCOUNTS)
-        self.account_mode = AccountMode.UNKNOWN if stored_mode is None else AccountMode(stored_mode[0])
+        mode, cause = (group_commit.find_meta(META_ACCOUNTS) or b"").ljust(2, b"\0")[:2]
+        self.account_mode, self.suspension_cause = AccountMode(mode), SuspensionCause(cause)
         self.accounts_digest = 0
         stored_address = group_commit.find_meta(META_ADDRESS)
         self.former_address = Address(stored_address.decode(errors="replace")) if stored_address else None
 
-    def set_account_mode(self, mode: AccountMode) -> None:
+    def set_account_mode(self, mode: AccountMode, cause: SuspensionCause) -> None:
         """Change the mode. It is staged at once, so no row that arrives later is durable before it."""
-        if mode is not self.account_mode:
-            self.account_mode = mode
+        if (mode, cause) != (self.account_mode, self.suspension_cause):
+            if self.suspension_cause:
+                self._group_commit.stage_meta(META_ACCOUNTS, None)
+            self.account_mode, self.suspension_cause = mode, cause
             self.stage()
 
+    @property
+    def has_unconfirmed_backup(self) -> bool:
+        return self.account_mode.is_replicated and self.suspension_cause is SuspensionCause.BACKUP
+
     def stage(self) -> None:
-        if self.account_mode.is_replicated:
-            self._group_commit.stage_meta(META_ACCOUNTS, bytes([self.account_mode]))
+        if self.account_mode.is_replicated or self.suspension_cause:
+            record = encode_account_mode(self.account_mode, self.suspension_cause)
+            self._group_commit.stage_meta(META_ACCOUNTS, record)
         self._group_commit.stage_meta(META_ADDRESS, self._profile.peer.encode())
         for name, data in self.identity.records().items():
             self._group_commit.stage_meta(name, data)
@@ -145,9 +157,13 @@ class Handshake:
         local = self._local_member.replica_info()
         if hello.sender.replica == local.replica:
             return HelloOutcome(is_new=False, clone_reason=f"the node at {sender} has the same replica ID")
-        is_admitted = self._cluster_check.admit(sender, hello, local.start_number, now_ms)
+        member = self._local_member
+        is_quarantined = hello.requires_accounts and member.has_unconfirmed_backup
+        is_admitted = self._cluster_check.admit(
+            sender, hello, local.start_number, now_ms, is_quarantined=is_quarantined
+        )
         if hello.requires_accounts and sender not in self._cluster_check.foreign_nodes.addresses:
-            self._local_member.set_account_mode(max(self._local_member.account_mode, AccountMode.SUSPENDED))
+            member.set_account_mode(max(member.account_mode, AccountMode.SUSPENDED), member.suspension_cause)
         if not is_admitted:
             if self._cluster.will_notify(sender):
                 # This node is switching clusters, and will greet the sender once the switch is on disk.

@@ -67,11 +67,6 @@ def reset(client: RedisClient) -> Reply:
 async def auth(client: RedisClient, *arguments: bytes) -> Reply:
     if len(arguments) > 2:
         raise CommandError(SYNTAX_ERROR)
-    if len(arguments) == 1 and client.node.guard is None:
-        raise CommandError(
-            "ERR AUTH <password> called without any password configured for the default user. This node has"
-            " no --accounts, so it needs no password."
-        )
     name = arguments[0] if len(arguments) == 2 else b"default"
     await _authenticate(client, name, secret=arguments[-1])
     return OK
@@ -218,6 +213,22 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
         raise CommandError("ERR unsubscribe before you authenticate again")
     access.release(caller.permit)
     caller.permit, client.needs_auth = permit, False
+    client.unchecked_login = (name, secret) if client.node.guard is None else None
+
+
+async def _check_login(client: RedisClient) -> Reply:
+    """Check the credentials that the client sent while the node was open. It expects no reply."""
+    assert client.unchecked_login is not None
+    (name, secret), client.unchecked_login = client.unchecked_login, None
+    try:
+        await _authenticate(client, name, secret)
+    except OperationError as error:
+        client.output.close_gracefully(error_text(error))
+    client.skipped_replies += 1
+    return OK
+
+
+CHECK_LOGIN = COMMANDS[b"auth"]._replace(handler=_check_login)
 
 
 def _set_label(client: RedisClient, label: str, text: bytes) -> None:
