@@ -37,7 +37,7 @@ it omits writes that the node has; it never claims a write that the node lacks."
 
 WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different versions reject each other."""
-FEATURES = 9
+FEATURES = 10
 """The protocol feature level of this release.
 
 Each node publishes it as ``wire_version`` in its member record. Release 0.3.0, the oldest that can connect,
@@ -70,6 +70,8 @@ ACCOUNTS_SINCE = 9
 """A node with at least this feature level enforces replicated accounts, and publishes its account mode."""
 LEAF_RANGES_SINCE = 9
 """A node with at least this feature level compares ranges at any Merkle tree level, and long listings."""
+LEDGER_SYNC_SINCE = 10
+"""A node with at least this feature level compares the changes to an account directly with a peer."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

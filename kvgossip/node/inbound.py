@@ -13,8 +13,9 @@ from typing import NamedTuple, get_args
 
 from kvgossip.errors import CorruptRowError, RemoteError
 from kvgossip.model.ids import Address
+from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.node.components import Components
-from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.effects import LedgerMessage, LedgerRowsDropped, Now
 from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import Message
@@ -204,6 +205,9 @@ class InboundDispatcher:
                 pass  # pub/sub runs beside the replica (``runtime/pubsub.py``)
             case messages.SentinelReferral():
                 self._effects.notify(message)
+            case messages.LedgerAsk() | messages.LedgerTold():
+                if (replica := self._peers.address_book.replica_at(sender)) is not None:
+                    self._effects.notify(LedgerMessage(sender, replica, message))
             case messages.Hello():
                 raise AssertionError("received before")  # ``_receive`` handles every Hello itself
             case _:
@@ -227,6 +231,8 @@ class InboundDispatcher:
         if self._components.admission.can_merge():
             origin, corrected = RumorOrigin.of(push), self._clock.corrected(now)
             self._merger.begin(sender, origin, push.entries, push.offers, corrected, push.superseded)
+        elif dropped := tuple(entry for entry in push.entries if entry.key.startswith(ROW_PREFIX)):
+            self._effects.notify(LedgerRowsDropped(dropped))
 
 
 class DeferredMessage(NamedTuple):

@@ -57,7 +57,7 @@ from kvgossip.node.write_path.operations import Change
 from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.store.interface import Batch, Store
-from kvgossip.wire.messages import Message, SentinelReferral
+from kvgossip.wire.messages import LedgerAsk, LedgerTold, Message, SentinelReferral
 
 __all__ = ["NodeProfile", "Replica"]
 
@@ -295,15 +295,17 @@ class Replica(ReplicaQueries):
     def offer_redis(self, offer: RedisOffer) -> None:
         """Announce this node's Redis port and its role. The offer's version is assigned here.
 
-        Like ``refer``, this is allowed during a transaction, and must be followed by ``flush``.
+        Like ``send``, this is allowed during a transaction, and must be followed by ``flush``.
         """
         membership = self._peers.membership
         local = membership.table.local_member
         membership.table.set_local_member(replace(local, redis=offer._replace(version=local.version + 1)))
         membership.send_redis_offer(peer.member for peer in membership.table.live())
 
-    def refer(self, to: Address, referral: SentinelReferral) -> None:
-        self._outbox.send(to, referral)
+    def send(self, to: Address, message: SentinelReferral | LedgerAsk | LedgerTold) -> None:
+        """Queue a message of a protocol that the runtime implements."""
+        if self._admission.is_started:
+            self._outbox.send(to, message)
 
     def flush(self, now: Now) -> None:
         if self._admission.is_started:

@@ -36,6 +36,8 @@ KINDS: dict[type, str] = {
     messages.WriteAsk: "check",
     messages.RangeAsk: "check",
     messages.WriteTold: "check",
+    messages.LedgerAsk: "check",
+    messages.LedgerTold: "check",
     messages.HandoverAsk: "check",
     messages.HandoverTold: "check",
     messages.WriterAsk: "check",

@@ -2,7 +2,8 @@
 
 Two checks can reject a change before it is staged:
 
-* Disk space. A full disk allows only deleting a key, set or map, and switching version history off.
+* Disk space. A full disk allows only deleting a key, set or map, switching version history off, and
+  changing an account (``model/ledger_row.py``).
 * Peer versions, during a rolling upgrade. ``feature_rejection()`` returns a rejection if some member is too
   old for counters, sets and maps, and ``feature_rejection(HISTORY_SINCE)`` if one is too old for history.
 """
@@ -15,6 +16,7 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.database_names import RESERVED_PREFIX
 from kvgossip.model.ids import COLLECTIONS, Key, Kind
+from kvgossip.model.ledger_row import is_urgent_change
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Rejected, WriteOutcome
@@ -63,6 +65,8 @@ def stage_changes(
                 outcomes.append(_stage_other(components, write, disk_full, prefetched, now))
                 continue
             rejection = None if write.value is None else disk_full  # a delete frees space
+            if rejection is not None and write.value and is_urgent_change(write.key, write.value.body):
+                rejection = None
             kind = write.key[0]
             if rejection is None and kind > _LAST_LEGACY_KIND and not has_passed_version_check:
                 rejection = components.peers.feature_rejection()

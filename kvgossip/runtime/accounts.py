@@ -20,7 +20,7 @@ from kvgossip.runtime.ledger_rows import LedgerRows, other_members
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
-from kvgossip.security.auth.ledger import Ledger, copy_of, is_administrator
+from kvgossip.security.auth.ledger import AccountChange, Ledger, copy_of, is_administrator
 from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, CopyState, Peer
 from kvgossip.store.interface import RowChange
 
@@ -117,6 +117,11 @@ class NodeAccounts:
             self._enforce()
         while self._is_holding:
             await asyncio.sleep(POLL_S / 4)
+
+    def hold(self, bodies: Iterable[bytes]) -> None:
+        """Enforce changes that are not stored yet."""
+        if merged := self.rows.hold(bodies):
+            self._handle_merged(merged)
 
     async def run(self) -> None:
         """Opt in, or end a suspension, as soon as that is possible. Runs until canceled."""
@@ -292,8 +297,10 @@ class NodeAccounts:
             self._seen_since_ms = {}
             self._enforce()
         merged = self.rows.receive(changes)
-        if merged is None:
-            return
+        if merged is not None:
+            self._handle_merged(merged)
+
+    def _handle_merged(self, merged: Sequence[AccountChange]) -> None:
         self._update_copy()
         self._modes.handle_rows(is_damaged=self.rows.is_damaged)
         if self.rows.is_damaged:

@@ -19,7 +19,7 @@ An exception in one input or effect is logged and counted, and does not affect t
 import asyncio
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import ParamSpec
 
@@ -32,7 +32,16 @@ from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
-from kvgossip.node.interface.effects import Commit, Done, Effect, Event, Notify, Send
+from kvgossip.node.interface.effects import (
+    Commit,
+    Done,
+    Effect,
+    Event,
+    LedgerMessage,
+    LedgerRowsDropped,
+    Notify,
+    Send,
+)
 from kvgossip.node.interface.results import Rejected, RejectReason, Ticket, WriteOutcomes
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
@@ -61,7 +70,7 @@ from kvgossip.runtime.write_batcher import (
     WriteBatcher,
 )
 from kvgossip.store.interface import Batch, RowChange, Store
-from kvgossip.wire.messages import SentinelReferral
+from kvgossip.wire.messages import LedgerAsk, LedgerTold, SentinelReferral
 
 COMMIT_RETRY_S = 0.2
 """The delay after a failed commit. Without it, a full disk would cause a busy loop."""
@@ -104,6 +113,9 @@ class Engine:
         self.on_accounts_required: Callable[[], None] = lambda: None
         """Called when a peer's Hello changes the account mode."""
         self.on_referral: Callable[[SentinelReferral], None] = lambda referral: None
+        self.on_ledger_message: Callable[[LedgerMessage], None] = lambda message: None
+        self.on_unstored: Callable[[Collection[tuple[bytes, bytes | None]]], None] = lambda rows: None
+        """Receives the keys and entries of a failed or stalled commit, and dropped rows of the ledger."""
         self.internal_errors = 0
         self.nx_conflicts = NxConflicts(log.write)
         self.replaced_collections = ReplacedCollections(
@@ -159,6 +171,7 @@ class Engine:
         self._on_commit = on_commit
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._commits_in_flight = 0
+        self._rows_in_flight: Sequence[RowChange] = ()
         self._between_commits: list[Callable[[], None]] = []
         """Callbacks to run as soon as no commit is in flight."""
         self._has_commit_failed = False
@@ -265,12 +278,12 @@ class Engine:
             self._replica.offer_redis(offer)
             self._flush_soon()
 
-    def refer(self, to: Address, referral: SentinelReferral) -> None:
-        self._replica.refer(to, referral)
+    def send(self, to: Address, message: SentinelReferral | LedgerAsk | LedgerTold) -> None:
+        self._replica.send(to, message)
         self._flush_soon()
 
     def _flush_soon(self) -> None:
-        """Send what was queued by a Redis command, which may be running inside a transaction."""
+        """Send what was queued. The caller may be a Redis command that is running inside a transaction."""
         self._loop.call_soon(lambda: self._feed(self._replica.flush, read_now()))
 
     def change_address(self, peer: Address, api: str) -> None:
@@ -342,6 +355,7 @@ class Engine:
     def _handle_commit_stalled(self) -> None:
         self._stalled_at_s = time.monotonic()
         self._feed(self._replica.handle_commit_stalled, read_now())
+        self._report_unstored(self._rows_in_flight)
         reason = self._replica.read_only_because or ""
         self._log.write(Event("disk-stalled", {"duration_ms": self._commit_timeout_ms, "reason": reason}))
         self.disk_changed.set()
@@ -356,6 +370,7 @@ class Engine:
 
     def _handle_commit_done(self, batch: Batch, error: StoreError | None) -> None:
         self._commits_in_flight -= 1
+        self._rows_in_flight = ()
         self._has_commit_failed = error is not None
         if error is None:
             self._read_cache.invalidate(batch.changes)
@@ -369,6 +384,7 @@ class Engine:
         else:
             self._read_cache.clear()  # the store may be reopened, with or without this batch
             self._feed_even_if_closing(self._replica.handle_commit_failed, batch, error, read_now())
+            self._report_unstored(batch.changes)
         if self._stalled_at_s is not None:
             self._end_stall(self._stalled_at_s)
         self._update_disk_state()
@@ -377,6 +393,9 @@ class Engine:
             for callback in pending:
                 callback()
         self._mark_started()
+
+    def _report_unstored(self, rows: Sequence[RowChange]) -> None:
+        self._feed(self.on_unstored, [(row.key, row.data) for row in rows])
 
     def _mark_started(self) -> None:
         if not self.is_started:
@@ -515,6 +534,7 @@ class Engine:
                     reply(result)
             case Commit(batch):
                 self._commits_in_flight += 1
+                self._rows_in_flight = batch.changes
                 self._batcher.handle_commit_started()
                 if self._has_commit_failed:
                     self._loop.call_later(COMMIT_RETRY_S, self._writer.submit, batch)
@@ -524,6 +544,10 @@ class Engine:
                     self._on_commit(len(batch.changes))
             case Notify(SentinelReferral() as referral):
                 self.on_referral(referral)
+            case Notify(LedgerMessage() as message):
+                self.on_ledger_message(message)
+            case Notify(LedgerRowsDropped(entries)):
+                self.on_unstored(entries)
             case Notify():
                 self._reporter.report(effect)
 

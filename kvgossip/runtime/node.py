@@ -12,8 +12,10 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from random import SystemRandom
 
+from kvgossip.errors import EncodingError
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import EPHEMERAL_TAG
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.node.interface.effects import Event, Now
 from kvgossip.node.interface.results import Rejected
@@ -34,6 +36,7 @@ from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.disk.file_monitor import monitor_files
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
+from kvgossip.runtime.ledger_sync import LedgerSync
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.pause_detector import PauseDetector
@@ -97,6 +100,7 @@ class Node(ClientWrites):
     compactor: Compactor
     pubsub: ClusterPubSub
     key_feed: WatchFeed
+    ledger_sync: LedgerSync
     is_declared_complete = False
     """True if an operator has declared the data complete since the start."""
     _store: MemoryStore | RocksStore
@@ -208,7 +212,7 @@ class Node(ClientWrites):
 
     def refer(self, to: Address, host: str, service: bytes, *, is_named: bool) -> None:
         """Tell a member about a Sentinel client (``SentinelReferral``)."""
-        self._require_engine().refer(to, SentinelReferral(host, service, is_named))
+        self._require_engine().send(to, SentinelReferral(host, service, is_named))
 
     def on_referral(self, hook: Callable[[str, bytes, bool], None]) -> None:
         self._require_engine().on_referral = lambda told: hook(told.host, told.service, told.is_named)
@@ -464,6 +468,7 @@ class Node(ClientWrites):
         )
         self.pubsub = self._network.pubsub
         self.key_feed = WatchFeed(engine)
+        self.ledger_sync = LedgerSync(self.accounts, self.replica, engine)
         return engine
 
     def _start_maintenance(self, engine: Engine) -> None:
@@ -471,6 +476,7 @@ class Node(ClientWrites):
         start(Activity.RESOURCES, partial(self._report_resource_usage, engine))
         start(Activity.COMPACTION, self.compactor.run)
         start(Activity.ACCOUNTS, self.accounts.run)
+        start(Activity.ACCOUNTS, self.ledger_sync.run)
         if isinstance(self._store, RocksStore):
             on_change = engine.disk_changed.set
             start(Activity.DATA_FILES, partial(monitor_files, self._store, self._log.write, on_change))
@@ -500,6 +506,11 @@ class Node(ClientWrites):
         await asyncio.shield(self._drain_task)
 
     async def _leave(self, engine: Engine) -> None:
+        if self.settings.data_dir is None and self.accounts.mode.is_replicated:
+            # This replica can never return, so no revocation needs to wait for it.
+            tags = dict((*self.replica.members(self.now())[0].member.tags, EPHEMERAL_TAG))
+            with suppress(EncodingError):  # it has too many tags, and counts until it is forgotten
+                engine.set_tags(tuple(sorted(tags.items())))
         try:
             left = await leave_cluster(engine, self.replica, self._network)
         finally:

@@ -1,26 +1,23 @@
 """Changes a replicated account, and finds out which members enforce the change."""
 
-import asyncio
-from typing import NamedTuple
-
-from kvgossip.config import ACCOUNTS_SINCE
-from kvgossip.model.causality.dot import Dot
-from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.runtime.abandoned_writes import Origin
-from kvgossip.runtime.ledger_rows import other_members
+from kvgossip.node.interface.results import Rejected, RejectReason
+from kvgossip.runtime.abandoned_writes import SETTLE_S, Origin
+from kvgossip.runtime.clock import wait_until
+from kvgossip.runtime.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.node import Node
-from kvgossip.security.auth.ledger import Edit, EditError, NotFoundError
+from kvgossip.runtime.write_batcher import ABANDONED
+from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFoundError
 from kvgossip.service import operations
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import Caller, check_ready
+from kvgossip.service.confirmation import Poll, Unconfirmed, find_conflict
 from kvgossip.service.errors import OperationError, Reason
 
-
-class Unconfirmed(NamedTuple):
-    """A member that may not enforce a change. ``reason`` follows its name."""
-
-    name: str
-    reason: str
+CATCH_UP_S_MAX = 1.0
+"""How long a revocation is delayed to learn of changes that it should cover. Later ones make it fail."""
+_TOO_MANY_HELD = Rejected(
+    RejectReason.OVERLOADED, "too many changes to accounts are waiting for the disk: use another node"
+)
 
 
 async def edit_account(
@@ -28,8 +25,22 @@ async def edit_account(
 ) -> list[Unconfirmed]:
     """Store the change, and wait up to ``wait_s`` for the members. Raises ``KvGossipError``.
 
-    A revocation also waits for the account's earlier ones, so it can be repeated until it is confirmed.
+    A revocation also waits for the account's earlier ones, so it can be repeated until it is confirmed. It
+    is enforced and passed on even if this node cannot store it, which the result then reports.
     """
+    check_replicated(node)
+    poll = Poll(node, edit.name, is_revocation=edit.is_revocation)
+    with node.ledger_sync.listening(poll.handle_told):
+        if edit.is_revocation:
+            await poll.catch_up(min(wait_s / 2, CATCH_UP_S_MAX))
+            await wait_until(lambda: not node.abandoned_writes.is_settling, SETTLE_S)
+        await _make_change(node, edit, permit, origin, poll)
+        unconfirmed = await poll.confirm(wait_s)
+    conflict = find_conflict(edit, node.accounts.ledger, node.settings.node)
+    return unconfirmed if conflict is None else [conflict, *unconfirmed]
+
+
+async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | None, poll: Poll) -> None:
     accounts = node.accounts
     async with accounts.edit_lock:
         check_replicated(node)
@@ -45,16 +56,28 @@ async def edit_account(
         permit.check()
         permit.exempt_from_revocation()
         author = permit.account_name
-        caller = Caller(node, origin=origin)
-        written = change and await operations.write(caller, accounts.rows.write_for(change, author))
-    dots = {written.dot} if written else set()
-    if edit.is_revocation:
-        dots.update(accounts.rows.revocations.get(edit.name, ()))
-    unconfirmed = await _find_unconfirmed(node, dots, wait_s)
-    if not unconfirmed and (pending := accounts.rows.revocations.get(edit.name)):
-        # The last one stays, so that a repeated command still hears from every member.
-        pending[:-1] = [dot for dot in pending[:-1] if dot not in dots]
-    return unconfirmed
+        if change is not None:
+            poll.change = await _apply(node, change, author, origin)
+
+
+async def _apply(node: Node, change: AccountChange, author: str, origin: Origin | None) -> ChangeId:
+    """Store a grant. Enforce a revocation at once, and start to store it."""
+    rows = node.accounts.rows
+    body = rows.body_for(change, author)
+    caller, write = Caller(node, origin=origin), write_of(body)
+    if not change.is_revocation:
+        rejection = node.replica.put_rejection()  # the space that a full disk has left is for revocations
+        if rejection is None:
+            await operations.write(caller, write)
+    elif origin is not None and not origin.may_stage():
+        rejection = ABANDONED
+    else:
+        node.ledger_sync.hold([body])
+        node.ledger_sync.store()
+        rejection = None if id_of(body) in rows else _TOO_MANY_HELD
+    if rejection is not None:
+        raise operations.rejection_error(caller, write.key, rejection)
+    return id_of(body)
 
 
 def check_replicated(node: Node) -> None:
@@ -67,21 +90,3 @@ def check_replicated(node: Node) -> None:
         remedy = "to opt in, run `kvgossip account replicate --accounts FILE` on the host of one node"
         detail = f"the node {problem}" if problem else f"this cluster does not replicate accounts: {remedy}"
         raise OperationError(Reason.ACCOUNT_CONFLICT, detail)
-
-
-async def _find_unconfirmed(node: Node, dots: set[Dot], wait_s: float) -> list[Unconfirmed]:
-    present_count = sum(status.state in ("alive", "suspect") for status in node.replica.members(node.now()))
-    goal, wait_ms = AckGoal(present_count), round(wait_s * 1_000)
-    reports = await asyncio.gather(*(node.find_copies(dot, goal=goal, wait_ms=wait_ms) for dot in dots))
-    holders = [{ack.replica for ack in report.members if ack.has_write} for report in reports]
-    unconfirmed = []
-    for status in other_members(node.replica):
-        member = status.member
-        if member.features < ACCOUNTS_SINCE:
-            reason = f"runs kvgossip {member.software}, which ignores replicated accounts"
-        elif all(member.replica in replicas for replicas in holders):
-            continue
-        else:
-            reason = {"down": "is down", "left": "has left"}.get(status.state, "is unreachable or slow")
-        unconfirmed.append(Unconfirmed(member.name, reason))
-    return unconfirmed

@@ -886,6 +886,35 @@ class SentinelReferral:
     is_named: bool
 
 
+# -- replicated accounts (``runtime/ledger_sync.py``) ----------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerAsk:
+    """Lists the sender's changes to ``account``, or all its revocations if that is empty.
+
+    ``changes`` has the bodies of some that the receiver may lack.
+    """
+
+    number: int
+    account: str
+    ids: tuple[int, ...]
+    changes: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerTold:
+    """The response to ``LedgerAsk``. ``changes`` is empty only if the request listed all of them."""
+
+    number: int
+    unstored: tuple[int, ...]
+    """The IDs from the request whose changes are not durable on the sender."""
+    changes: tuple[bytes, ...]
+    members: tuple[ReplicaId, ...] = ()
+    """The other members that the sender expects to enforce a revocation."""
+    disk_problem: str = ""
+
+
 MemberMessage = Ping | Ack | PingReq | Nack | MemberSyn | MemberAck | MemberAck2 | MemberNews
 ChannelMessage = ChannelPush | ChannelProbe | ChannelAck
 GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
@@ -919,4 +948,6 @@ Message = (
     | AggregateAnswer
     | ChannelMessage
     | SentinelReferral
+    | LedgerAsk
+    | LedgerTold
 )

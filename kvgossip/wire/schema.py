@@ -77,6 +77,8 @@ CHANNEL_RELAYS_MAX = 4
 EPOCH_MAX = (1 << 48) - 1
 EPOCH_MS_MAX = 60_000
 """The maximum remaining duration of an aggregation epoch."""
+LEDGER_IDS_MAX = 16_384
+"""The most changes to accounts that one message lists."""
 WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
@@ -259,6 +261,7 @@ _via = appended(list_of(_process, items_max=CHANNEL_RELAYS_MAX), ())  # the rela
 _stream = struct_of(messages.StreamId, (_process, _process, _u64))  # origin, target, serial number
 _topic = struct_of(Topic, (enum_of(TopicKind, "a kind of topic"), blob(TOPIC_BYTES_MAX)))
 _write_range = optional_struct_of(WriteRange, (_replica, _u64, _u64))  # writer, first and last counter
+_change_ids = list_of(_u64, items_max=LEDGER_IDS_MAX)
 _message_part = struct_of(messages.MessagePart, (_topic, _any_blob, flag, _write_range))
 
 MESSAGE_TYPES: tuple[MessageType, ...] = (
@@ -481,4 +484,17 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     _message(92, messages.ChannelAck, stream=_stream, next_sequence=_u64, failed_attempt=_u64, via=_via),
     # Redis Sentinel
     _message(95, messages.SentinelReferral, host=_address, service=blob(SERVICE_BYTES_MAX), is_named=flag),
+    # Replicated accounts
+    _message(
+        96, messages.LedgerAsk, number=_u64, account=_address, ids=_change_ids, changes=list_of(_any_blob)
+    ),
+    _message(
+        97,
+        messages.LedgerTold,
+        number=_u64,
+        unstored=_change_ids,
+        changes=list_of(_any_blob),
+        members=list_of(_replica),
+        disk_problem=text(HEALTH_PROBLEM_CHARS_MAX),
+    ),
 )

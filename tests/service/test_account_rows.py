@@ -12,11 +12,11 @@ from kvgossip.cli.main import main
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
+from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.accounts import DAMAGED_REASON
-from kvgossip.runtime.ledger_rows import ROW_PREFIX
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller

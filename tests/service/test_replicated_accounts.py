@@ -130,7 +130,9 @@ def test_a_removal_returns_once_all_members_enforce_it(cluster: AccountCluster) 
 
 
 def test_a_removal_names_the_members_that_may_not_enforce_it(cluster: AccountCluster) -> None:
-    first, partitioned, stopped = cluster.replicating(3)
+    first, partitioned = cluster.replicating(2)
+    stopped = cluster.start("n2", first, is_on_disk=True)
+    wait_replicating(first, partitioned, stopped)
 
     def remove(wait_s: float) -> tuple[int, dict[str, str]]:
         response = call(first, "DELETE", f"/v1/accounts/app?max-wait={wait_s}")
@@ -148,13 +150,6 @@ def test_a_removal_names_the_members_that_may_not_enforce_it(cluster: AccountClu
     call(first, "DELETE", "/v1/faults")
     until(lambda: remove(0.2) == (202, {"n2": "has left"}), "the partition has healed")
     assert login_statuses("app", partitioned) == [401]
-
-
-def test_rotations_do_not_pile_up_confirmations(cluster: AccountCluster) -> None:
-    first, _ = cluster.replicating(2)
-    for _ in range(4):
-        assert call(first, "PATCH", "/v1/accounts/app", {"token": True}).status == 200
-    assert len(first.node.accounts.rows.revocations["app"]) == 1
 
 
 def test_the_digest_of_many_accounts_is_published(

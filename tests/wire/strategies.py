@@ -233,6 +233,17 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.SentinelReferral: st.builds(
         m.SentinelReferral, st.text(max_size=8), st.binary(max_size=8), st.booleans()
     ),
+    m.LedgerAsk: st.builds(
+        m.LedgerAsk, u64, st.text(max_size=8), st.tuples(u64), st.tuples(st.binary(max_size=8))
+    ),
+    m.LedgerTold: st.builds(
+        m.LedgerTold,
+        u64,
+        st.tuples(u64),
+        st.tuples(st.binary(max_size=8)),
+        st.tuples(u64),
+        st.text(max_size=8),
+    ),
     m.RouteAnswer: st.builds(m.RouteAnswer, st.text(max_size=8), st.booleans()),
     m.ChannelPush: st.builds(
         m.ChannelPush,

@@ -106,6 +106,8 @@ MESSAGES: dict[str, messages.Message] = {
     "GatewayAnswer": messages.GatewayAnswer("eu", messages.GatewayOutcome.FAILED),
     "RouteAsk": messages.RouteAsk("eu"),
     "SentinelReferral": messages.SentinelReferral("::1", b"a", is_named=True),
+    "LedgerAsk": messages.LedgerAsk(1, "a", (2,), (b"c",)),
+    "LedgerTold": messages.LedgerTold(1, (2,), (b"c",), (3,), "d"),
     "RouteAnswer": messages.RouteAnswer("eu", is_reachable=True),
     "RumorPush to relay": messages.RumorPush(7, (), (), relay_to=("eu",)),
     "ChannelPush": messages.ChannelPush(
@@ -198,6 +200,8 @@ GOLDEN: dict[str, str] = {
     "GatewayAnswer": "019355a2657502",
     "RouteAsk": "019257a26575",
     "SentinelReferral": "01945fa33a3a31c40161c3",
+    "LedgerAsk": "01956001a161910291c40163",
+    "LedgerTold": "01966101910291c401639103a164",
     "RouteAnswer": "019358a26575c3",
     "RumorPush to relay": "019714079090909091a26575",
     "ChannelPush": "01965a93920102920304050691929200c4016307c391949200c40163c4016dc393010809",

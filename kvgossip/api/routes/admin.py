@@ -61,7 +61,9 @@ def _event_stream_routes(path: str, handler: Handler, summary: str) -> tuple[Rou
 def _account_route(method: str, adapter: AdminAdapter, summary: str, schema: str | None = None) -> Route:
     responses = (
         _json_spec(200, "All members enforce the change. `token` is a new token, which is shown only once"),
-        _json_spec(202, "The change is stored, but the members in `unconfirmed` may not enforce it"),
+        _json_spec(
+            202, "The change is in effect here, but the members in `unconfirmed` have not confirmed it"
+        ),
     )
     problems: tuple[Problem, ...] = (*_ACCOUNT_PROBLEMS, *WRITE_PROBLEMS, Problem.NO_SUCH_ACCOUNT)
     if schema is not None:

@@ -69,6 +69,12 @@ def _forget_all_down(client: "Client") -> None:
             f"skipped members that are suspect but not yet down: {', '.join(suspects)}; run this again once"
             f" they are down"
         )
+    left = sorted({str(member["name"]) for member in members if member["state"] == "left"})
+    if left:
+        print_note(
+            f"skipped members that have left, because they may be restarting: {', '.join(left)}; run"
+            " `kvgossip forget NAME` for each one that will not return"
+        )
 
 
 def _warn_about_same_name(client: "Client", name: str) -> None:

@@ -24,13 +24,13 @@ from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.formats.text import pluralize
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.encoding.members import decode_member, encode_member
+from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode, MemberRow, MemberState, SuspensionCause
 from kvgossip.node.lifecycle.bootstrap import META_RESTORED
 from kvgossip.node.membership.handshake import META_ACCOUNTS, encode_account_mode
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
-from kvgossip.runtime.ledger_rows import ROW_PREFIX
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.store.backup_format import BackupReader, BackupRow
 from kvgossip.store.rocks.files import JOINED, SECRET

@@ -21,6 +21,12 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_note
 
 PATH = "/v1/accounts"
+ADVICE_MAX = 4
+_ADVICE_FOR_0_6 = (
+    "Start or reconnect them, and use --url with an upgraded node that reaches all members. Run kvgossip"
+    " forget only for one that is stopped for good."
+)
+"""Nodes of 0.6.0 give no advice of their own."""
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
@@ -89,7 +95,10 @@ def _rotate(client: Client, arguments: argparse.Namespace, kind: str) -> None:
         text = f"{name} has a new {kind}{f'; older {kind}s work too' if arguments.keep_old else ''}"
     result = _send(client, "PATCH", name, body)
     _print_change(text, result)
-    _report_unconfirmed(result, retry=None if arguments.keep_old else _wait_advice(name))
+    retry = _wait_advice(name)
+    if arguments.drop_old:  # a member may have a credential that this node has not seen
+        retry += f" and check the remaining {kind}s with `kvgossip account list --cluster`"
+    _report_unconfirmed(result, retry=None if arguments.keep_old else retry)
 
 
 def _check_would_not_guess(client: Client, name: str, kind: str) -> None:
@@ -145,12 +154,19 @@ def _send(client: Client, method: str, name: str, body: object = None) -> dict[s
 
 def _report_unconfirmed(result: dict[str, Any], retry: str | None) -> None:
     """Name the members that may lack a change. For a revocation, fail and say how to ``retry``."""
-    members = ", ".join(f"{member['name']} {member['reason']}" for member in result["unconfirmed"])
+    unconfirmed = result["unconfirmed"]
+    members = ", ".join(f"{member['name']} {member['reason']}" for member in unconfirmed)
     if members and retry is None:
         print_note(f"the change is stored, but not every member has it yet: {members}")
     elif members:
+        causes = {member.get("cause") for member in unconfirmed}
+        summary = "the revocation is stored, but not every member enforces it yet"
+        if "conflict" in causes:
+            summary = "the revocation is incomplete"
+        elif "disk" in causes:
+            summary = "not every member has stored the revocation yet"
+        advice = list(dict.fromkeys(member.get("advice") or _ADVICE_FOR_0_6 for member in unconfirmed))
         raise CommandError(
-            f"the revocation is stored, but not every member enforces it yet: {members}. Reconnect or upgrade"
-            f" them, or run kvgossip forget for one that will not return, and then {retry} to confirm it",
+            f"{summary}: {members}. {' '.join(advice[:ADVICE_MAX])} Then {retry} to confirm it",
             ExitCode.UNDER_REPLICATED,
         )

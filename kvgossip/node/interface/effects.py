@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, EncodingError, ReadFailedError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.ids import Address, Key
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import Member, MemberClaim
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.store.interface import Batch
-from kvgossip.wire.messages import SentinelReferral
+from kvgossip.wire.messages import InlineEntry, LedgerAsk, LedgerTold, SentinelReferral
 
 
 class Now(NamedTuple):
@@ -124,10 +124,29 @@ class MemberEvent(Event):
 
 
 @dataclass(frozen=True, slots=True)
+class LedgerMessage:
+    """A peer's message about replicated accounts, which the runtime handles."""
+
+    sender: Address
+    replica: ReplicaId
+    message: LedgerAsk | LedgerTold
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerRowsDropped:
+    """Gossip has brought changes to accounts while the node could not stage anything."""
+
+    entries: tuple[InlineEntry, ...]
+
+
+Notification = Event | Visible | Replicated | Arrived | SentinelReferral | LedgerMessage | LedgerRowsDropped
+
+
+@dataclass(frozen=True, slots=True)
 class Notify:
     """Pass ``event`` to the driver, for logs, metrics or traces."""
 
-    event: Event | Visible | Replicated | Arrived | SentinelReferral
+    event: Notification
 
 
 Effect = Commit | Done | Send | Notify
@@ -146,7 +165,7 @@ class EffectQueue:
     def add(self, effect: Effect) -> None:
         self._effects.append(effect)
 
-    def notify(self, event: Event | Visible | Replicated | Arrived | SentinelReferral) -> None:
+    def notify(self, event: Notification) -> None:
         self._effects.append(Notify(event))
 
     def log(self, name: str, **fields: str | int) -> None:

@@ -26,7 +26,7 @@ from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
 from kvgossip.node.membership.ttl_format import TtlFormat
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.protocol.anti_entropy.full_disk_filter import is_delete
+from kvgossip.protocol.anti_entropy.full_disk_filter import fits_full_disk
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.address_book import AddressBook
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, MemberChange
@@ -405,9 +405,9 @@ def without_values(push: RumorPush) -> RumorPush | None:
 
     Such a member would discard the values. A push that loses a value also loses its sequence number. The
     sender then gets no acknowledgment, just as if the peer had received the value and rejected it. Offers are
-    never deletes, and are always removed.
+    never deletes, and are always removed. Changes to accounts are kept, like deletes.
     """
-    delete_indexes = [index for index, entry in enumerate(push.entries) if is_delete(entry)]
+    delete_indexes = [index for index, entry in enumerate(push.entries) if fits_full_disk(entry)]
     if len(delete_indexes) == len(push.entries) and not push.offers:
         return push
     if not delete_indexes:

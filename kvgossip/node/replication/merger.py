@@ -19,7 +19,8 @@ left unacknowledged, so that its sender treats it as lost::
     the version has gone, without a successor     only if the push is from another zone
     a later push has offered the key again        yes
 
-A full disk still accepts deletes, since they free space. Anti-entropy delivers the rest once there is room.
+A full disk still accepts deletes, since they free space, and changes to accounts (``model/ledger_row.py``).
+Anti-entropy delivers the rest once there is room.
 """
 
 from collections.abc import Iterable
@@ -33,6 +34,7 @@ from kvgossip.model.encoding.counters import COUNTER_FORMAT
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry
 from kvgossip.model.encoding.registers import TOUCH_FLAG
 from kvgossip.model.ids import Address, Key, Kind, check_key, is_history
+from kvgossip.model.ledger_row import is_urgent_entry
 from kvgossip.model.version_lineage import SUPERSEDED_DOTS_MAX
 from kvgossip.node.history.backfill import HistoryBackfill
 from kvgossip.node.interface.effects import EffectQueue, Now
@@ -386,7 +388,8 @@ class EntryStager:
 
         merge = _merge_row(group_commit, key, remote, data, summary=summary, local=local, wall_ms=now.wall_ms)
         merged = merge.new_entry
-        if merged is not None and not remote.is_tombstone and group_commit.disk_full_reason is not None:
+        is_new_value = merged is not None and not remote.is_tombstone
+        if is_new_value and group_commit.disk_full_reason is not None and not is_urgent_entry(key, data):
             _reject_for_full_disk(job)
             return
         if merged is None and not group_commit.has_applied(remote.dots()):

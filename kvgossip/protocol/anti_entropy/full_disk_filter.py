@@ -16,6 +16,7 @@ from typing import TypeVar
 from kvgossip.errors import EncodingError
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address
+from kvgossip.model.ledger_row import is_urgent_entry
 from kvgossip.wire.messages import Compared, Fetched, Give, InlineEntry, Offer
 
 IsDiskFull = Callable[[Address], bool]
@@ -23,10 +24,10 @@ IsDiskFull = Callable[[Address], bool]
 A = TypeVar("A", Compared, Fetched)
 
 
-def is_delete(entry: InlineEntry) -> bool:
-    """True for an entry that a node with a full disk accepts."""
+def fits_full_disk(entry: InlineEntry) -> bool:
+    """True for an entry that a node with a full disk accepts: a delete, or a change to an account."""
     try:
-        return decode_entry(entry.key, entry.data).is_tombstone
+        return is_urgent_entry(*entry) or decode_entry(entry.key, entry.data).is_tombstone
     except EncodingError:
         return False
 
@@ -64,7 +65,9 @@ class FullDiskFilter:
 
     def _admit(self, item: InlineEntry | Offer) -> bool:
         """Return True to send ``item``, and record whether it was the probe or was withheld."""
-        if isinstance(item, InlineEntry) and is_delete(item):  # only values are large enough to be offered
+        if isinstance(item, InlineEntry) and fits_full_disk(
+            item
+        ):  # only values are large enough to be offered
             return True
         if self._has_probed:
             self.has_withheld = True

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Member, MemberRow, MemberState
+from kvgossip.model.member import EPHEMERAL_TAG, Member, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_by_zone
 from kvgossip.protocol.swim.dissemination import MemberUpdateQueue
@@ -94,7 +94,10 @@ class Membership:
 
     def leave(self) -> None:
         """Announce that this node is leaving, directly to all live peers and by gossip."""
-        message = messages.MemberNews(records=(), claims=(self.table.leave(),))
+        claim, local = self.table.leave(), self.table.local_member
+        # A node may add this tag just before it leaves, too late for gossip.
+        records = (messages.Record(local, self.table.claim),) if EPHEMERAL_TAG in local.tags else ()
+        message = messages.MemberNews(records=records, claims=(claim,))
         for address in self.live_addresses():
             self._outbox.send(address, message)
 

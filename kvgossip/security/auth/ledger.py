@@ -153,10 +153,10 @@ class _AccountState:
         return [
             line
             for index, line in enumerate(lines)
-            if not any(self._follows(later, line, grants) for later in lines[index + 1 :])
+            if not any(self.follows(later, line, grants) for later in lines[index + 1 :])
         ]
 
-    def _follows(self, later: str, line: str, grants: Mapping[str, AccountChange]) -> bool:
+    def follows(self, later: str, line: str, grants: Mapping[str, AccountChange]) -> bool:
         """Return True if the credential ``later`` was created with knowledge of ``line``."""
         first, second = grants[line], grants[later]
         if second.seen_ids is not None:
@@ -200,6 +200,20 @@ class Ledger:
             CredentialInfo(_id_of(line), _credential_type(line), change.time_ms, change.node)
             for line, change in self._states[name].grants().items()
         ]
+
+    def missed_by_rotation(self, name: str) -> set[str]:
+        """Return the types of which one of ``accounts`` has a credential that a rotation did not see."""
+        state = self._states[name]
+        grants = state.grants()
+        return {
+            kind
+            for new, change in grants.items()
+            for old in change.lines
+            if (kind := _credential_type(old)) == _credential_type(new) and not _exists(change.lines[old])
+            for other in grants
+            if _credential_type(other) == kind and other != new
+            if _id_of(other) not in (change.seen_ids or ()) and not state.follows(other, new, grants)
+        }
 
     def merge(self, changes: Iterable[AccountChange]) -> None:
         """Add changes, in any order and any number of times."""

@@ -156,7 +156,9 @@ def test_status_lists_down_members_and_forget_all_down_restores_the_majority(
     assert re.search(r"members: +1 of 3 alive \(alpha, beta down\)\n", out)
     assert re.search(r"warning: +automatic removal.*blocked.*forget\s+--all-down", out, re.DOTALL)
     assert main(["forget", "--all-down"]) == ExitCode.OK
-    assert re.findall(r"forgotten: (\w+)", capfd.readouterr().out) == ["alpha", "beta"]
+    out, err = capfd.readouterr()
+    assert re.findall(r"forgotten: (\w+)", out) == ["alpha", "beta"]
+    assert "may be restarting: gamma" in err
     assert set(members_of(n1)) == {"n1", "gamma"}
     assert main(["forget", "--all-down"]) == main(["status"]) == ExitCode.OK
     out = capfd.readouterr().out

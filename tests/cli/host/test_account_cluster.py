@@ -12,7 +12,7 @@ import pytest
 from kvgossip.api.admin import accounts as api
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.service.accounts import Unconfirmed
+from kvgossip.service.confirmation import Unconfirmed
 from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import RunningServer, memory_node, serving
 from tests.cli.host.test_account import cheap_password_hashes  # noqa: F401
@@ -101,7 +101,7 @@ def test_only_an_unconfirmed_revocation_fails(
     async def find_unconfirmed(*_: object) -> list[Unconfirmed]:
         return [Unconfirmed("n3", "is down")]
 
-    monkeypatch.setattr("kvgossip.service.accounts._find_unconfirmed", find_unconfirmed)
+    monkeypatch.setattr("kvgossip.service.confirmation.Poll.confirm", find_unconfirmed)
     for argv, expected in (
         (("add", "app", "--token", "--observe"), ExitCode.OK),
         (("token", "app", "--keep-old"), ExitCode.OK),

@@ -1,0 +1,138 @@
+"""Exchanges changes to accounts directly with peers, and keeps trying to store the held ones.
+
+Replication cannot do this, because nothing leaves the replica before it is durable, and nothing enters it
+while the disk fails. A change has no dot or timestamp of its own, so it is safe to pass on before it is
+stored: each node that holds it (``ledger_rows.py``) writes the row itself, unless gossip brings it first.
+
+One round trip compares the changes to an account::
+
+    LedgerAsk    the IDs of the sender's changes, and the bodies of those that the receiver may lack
+    LedgerTold   the IDs among them that the receiver has not stored, and the changes that the sender lacks
+
+A revocation polls all members in this way (``service/confirmation.py``). A node with a disk problem also
+compares all revocations with each peer whose accounts differ, so it neither misses one nor keeps one to
+itself.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from secrets import randbits
+
+from kvgossip.config import LEDGER_SYNC_SINCE
+from kvgossip.errors import KvGossipError
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.member import Member
+from kvgossip.node.interface.effects import LedgerMessage
+from kvgossip.node.interface.results import Rejected, Result, WriteOutcomes, Written
+from kvgossip.node.replica import Replica
+from kvgossip.runtime.accounts import NodeAccounts
+from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.engine import Engine
+from kvgossip.runtime.ledger_rows import ALL_REVOCATIONS, ChangeId, find_revocations, other_members, write_of
+from kvgossip.wire.messages import LedgerAsk, LedgerTold
+from kvgossip.wire.schema import LEDGER_IDS_MAX
+
+GOSSIP_GRACE_S = 0.2
+"""How long gossip has to deliver the row of a held change, before this node writes it."""
+RETRY_S = 0.8
+
+OnTold = Callable[[ReplicaId, LedgerTold], None]
+
+
+class LedgerSync:
+    def __init__(self, accounts: NodeAccounts, replica: Replica, engine: Engine) -> None:
+        self.failure = ""
+        """Why the last attempt to store the held changes failed, or empty."""
+        self.writing: set[ChangeId] = set()
+        """The held changes whose write has no result yet."""
+        self._accounts, self._rows = accounts, accounts.rows
+        self._replica, self._engine = replica, engine
+        self._has_work = asyncio.Event()
+        self._numbers = count(randbits(62))
+        """Starts at random, so that a response to an earlier process matches no request."""
+        self._listeners: list[OnTold] = []
+        engine.on_ledger_message = self._handle_message
+        engine.on_unstored = self._handle_unstored
+
+    def hold(self, bodies: Iterable[bytes]) -> None:
+        """Enforce changes at once, and store them as soon as possible."""
+        self._accounts.hold(bodies)
+        if self._rows.unstored:
+            self._has_work.set()
+
+    def store(self) -> None:
+        """Start to write the held changes."""
+        if ids := [each for each in self._rows.unstored if each not in self.writing]:
+            self.writing.update(ids)
+            writes = [write_of(self._rows.unstored[each]) for each in ids]
+            self._engine.write(writes, partial(self._handle_written, ids))
+
+    def can_ask(self, member: Member, account: str) -> bool:
+        return member.features >= LEDGER_SYNC_SINCE and len(self._rows.ids(account)) <= LEDGER_IDS_MAX
+
+    def ask(self, member: Member, account: str, pushed: Iterable[ChangeId]) -> LedgerAsk:
+        """Send a request, and return it. Check ``can_ask`` first."""
+        ask = self._rows.ask(account, next(self._numbers), pushed)
+        self._engine.send(member.peer, ask)
+        return ask
+
+    @contextmanager
+    def listening(self, on_told: OnTold) -> Iterator[None]:
+        """Pass every response to ``on_told``, after its changes were merged."""
+        self._listeners.append(on_told)
+        try:
+            yield
+        finally:
+            self._listeners.remove(on_told)
+
+    async def run(self) -> None:
+        """Store the held changes, and stand in for replication during a disk problem. Runs until canceled."""
+        for turn in count():
+            await self._has_work.wait()
+            await asyncio.sleep(GOSSIP_GRACE_S)
+            if not self._replica.is_bootstrapping:
+                self.store()
+            if self._replica.disk_problem is not None:
+                self._compare_revocations(turn)
+                await asyncio.sleep(RETRY_S)
+            elif not self._rows.unstored:
+                self._has_work.clear()
+
+    def _compare_revocations(self, turn: int) -> None:
+        local, *others = self._replica.members(read_now())
+        peers = [
+            status.member
+            for status in others
+            if status.state == "alive"
+            and status.member.accounts_digest != local.member.accounts_digest
+            and self.can_ask(status.member, ALL_REVOCATIONS)
+        ]
+        if peers and local.member.account_mode.is_replicated:
+            self.ask(peers[turn % len(peers)], ALL_REVOCATIONS, reversed(self._rows.unstored))
+
+    def _handle_message(self, received: LedgerMessage) -> None:
+        message = received.message
+        self.hold(message.changes)
+        if isinstance(message, LedgerAsk):
+            members = tuple(status.member.replica for status in other_members(self._replica))
+            problem = self._replica.disk_problem or ""
+            told = replace(self._rows.answer(message), members=members, disk_problem=str(problem))
+            self._engine.send(received.sender, told)
+        else:
+            for on_told in self._listeners:
+                on_told(received.replica, message)
+
+    def _handle_unstored(self, rows: Collection[tuple[bytes, bytes | None]]) -> None:
+        # A grant is not held, because its client was told that it has failed.
+        self.hold(find_revocations(rows))
+        self._has_work.set()
+
+    def _handle_written(self, ids: list[ChangeId], result: Result | KvGossipError) -> None:
+        self.writing.difference_update(ids)
+        outcomes = result.per_change if isinstance(result, WriteOutcomes) else [result]
+        failure = next((each for each in outcomes if not isinstance(each, Written)), "")
+        self.failure = failure.detail if isinstance(failure, Rejected) else str(failure)
