@@ -9,6 +9,7 @@ from urllib.parse import quote as quote_url
 from kvgossip.cli.host.account_text import (
     check_password_file,
     credential_ids_of,
+    describe_credential_ids,
     describe_permissions,
     name_of,
     permissions_of,
@@ -122,6 +123,12 @@ def _wait(client: Client, name: str) -> None:
     result = _send(client, "PATCH", name, {"wait": True})
     _report_unconfirmed(result, retry=_wait_advice(name))
     print_result(f"every member enforces the revocations of {name}")
+    # A replacement revokes only the credentials that its node knew, so a concurrent one survives it.
+    if (account := result["account"]) and max(account["tokens"], account["passwords"]) > 1:
+        print_note(
+            f"all of these still work: {describe_credential_ids(account)}; revoke any unwanted one with"
+            f" `kvgossip account revoke {quote(name)} ID --cluster`"
+        )
 
 
 def _wait_advice(name: str) -> str:

@@ -102,13 +102,18 @@ def print_accounts(accounts: Sequence[dict[str, Any]], output: str, *, shows_sco
     rows = [
         [account["name"], _describe_credentials(account), describe_permissions(account["rights"])]
         + (["cluster" if account["is_replicated"] else "this node"] if shows_scope else [])
-        + [", ".join(map(_describe_credential, account.get("credentials", ())))]
+        + [describe_credential_ids(account)]
         for account in accounts
     ]
     print_rows(output, ["NAME", "CREDENTIALS", "PERMISSIONS", *["SCOPE"] * shows_scope, "IDS"], rows)
 
 
-def _describe_credential(credential: dict[str, Any]) -> str:
+def describe_credential_ids(account: dict[str, Any]) -> str:
+    """Return each credential's ID, type, time and node. A node of 0.6.0 reports none."""
+    return ", ".join(map(_describe_id, account.get("credentials", ())))
+
+
+def _describe_id(credential: dict[str, Any]) -> str:
     origin = ""
     if credential["created_ms"] is not None:
         origin = f", {strftime('%Y-%m-%d %H:%M:%S', gmtime(credential['created_ms'] // 1_000))} UTC"

@@ -141,11 +141,14 @@ def test_credentials_are_listed_and_revoked_by_their_ids(run: Run, server: Runni
     assert (code, first in err) == (ExitCode.USAGE, False)
 
 
-def test_waiting_changes_nothing(run: Run, server: RunningServer) -> None:
+def test_waiting_changes_nothing_and_names_the_surviving_tokens(run: Run, server: RunningServer) -> None:
     run("add", "app", "--token")
-    run("token", "app", "--keep-old")
-    root = server.node.replica.status().root
     assert run("wait", "app") == (ExitCode.OK, "every member enforces the revocations of app", "")
+    second = created_id(run("token", "app", "--keep-old")[2])
+    root = server.node.replica.status().root
+    code, _, err = run("wait", "app")
+    assert code == ExitCode.OK
+    assert re.search(f"all of these still work: .*{second}", err)
     assert run("wait", "nobody")[0] == ExitCode.NOT_FOUND
     assert server.node.replica.status().root == root
 

@@ -43,6 +43,10 @@ def test_stored_revocations_outlast_an_outdated_file_and_member(old: Release, tm
         for node in cluster.nodes:
             check_replicated_accounts(node, tokens)
             assert error_lines(node) == []
+        listed = [ask(node, "GET", "/v1/accounts")[1]["accounts"] for node in cluster.nodes]
+        credentials = [credential for account in listed[0] for credential in account["credentials"]]
+        assert listed[0] == listed[1]
+        assert {(each["node"], each["created_ms"] > 0) for each in credentials} == {(REVOKER, True)}
 
 
 def test_revocations_cross_versions_and_survive_a_downgrade(shared: Path, tmp_path: Path) -> None:
