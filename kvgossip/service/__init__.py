@@ -19,4 +19,5 @@ In reading order:
 * ``cached_reads`` and ``read_recorder``: the read cache.
 * ``keyspace`` is the Redis data model, ``history`` has versions and reverts, and ``mirror_markers`` records
   which prefixes are mirrored. ``accounts`` changes the replicated accounts.
+* ``unknown_accounts`` finds the members that may have an account that this node lacks.
 """
