@@ -117,6 +117,7 @@ def _describe_id(credential: dict[str, Any]) -> str:
     origin = ""
     if credential["created_ms"] is not None:
         origin = f", {strftime('%Y-%m-%d %H:%M:%S', gmtime(credential['created_ms'] // 1_000))} UTC"
+    if credential["node"]:
         origin += f", {credential['node']}"
     return f"{credential['id']} ({credential['type']}{origin})"
 

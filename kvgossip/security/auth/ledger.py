@@ -64,7 +64,7 @@ class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
     seen_ids: tuple[str, ...] | None = None
     """If it grants a credential, the others that its node knew and left valid. Release 0.6.0 omits this."""
     time_ms: int = 0
-    """Not stored, but taken from the timestamp of the row."""
+    """Not stored, but taken from the timestamp of the row. It is 0 until there is a row."""
 
     @property
     def is_revocation(self) -> bool:
@@ -197,7 +197,7 @@ class Ledger:
     def credentials(self, name: str) -> list[CredentialInfo]:
         """Describe the valid credentials of one of ``accounts``."""
         return [
-            CredentialInfo(_id_of(line), _credential_type(line), change.time_ms, change.node)
+            CredentialInfo(_id_of(line), _credential_type(line), change.time_ms or None, change.node)
             for line, change in self._states[name].grants().items()
         ]
 

@@ -83,7 +83,7 @@ def test_a_credential_that_has_seen_both_sides_of_a_partition_is_the_latest() ->
         here.plan(DROP_OLD, {})
     apply(here, adding("last"), "c")
     apply(here, DROP_OLD)
-    assert [credential.id for credential in here.credentials("app")] == [id_of("last")]
+    assert here.credentials("app") == [(id_of("last"), "token", None, "c")]
 
 
 def test_revoking_by_id_can_be_repeated_even_after_a_removal() -> None:
