@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 
-from kvgossip.config import ACCOUNTS_SINCE
+from kvgossip.config import ACCOUNTS_SINCE, LEDGER_SYNC_SINCE
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.node.interface.results import Rejected, WriteOutcomes
@@ -83,7 +83,9 @@ class NodeAccounts:
 
     @property
     def mode(self) -> AccountMode:
-        return AccountMode.SUSPENDED if self._modes.doubts_file(self.authenticator.file) else self._modes.mode
+        """The mode as clients see it. Peers are not told of doubts that concern this node alone."""
+        has_doubts = self._modes.newcomers or self._modes.doubts_file(self.authenticator.file)
+        return AccountMode.SUSPENDED if has_doubts else self._modes.mode
 
     @property
     def refuses_clients(self) -> bool:
@@ -108,7 +110,6 @@ class NodeAccounts:
             self.rows.load(self._replica)
         self.rows.is_damaged = False
         self._modes.confirm()
-        self._seen_since_ms = {}
         self._enforce()
 
     async def hold_login(self) -> None:
@@ -220,7 +221,7 @@ class NodeAccounts:
             awaited = (
                 (AccountMode.CLUSTER,) if modes.mode.is_replicated else (AccountMode.OPEN, AccountMode.FILE)
             )
-            if any(mode in awaited for _, mode in self._seen_since_ms):
+            if modes.newcomers or any(mode in awaited for _, mode in self._seen_since_ms):
                 self._engine.refresh()
 
     def _survey(self) -> list[Peer]:
@@ -233,9 +234,9 @@ class NodeAccounts:
                 since_ms[seen] = self._seen_since_ms.get(seen, now_ms)
                 is_synced = member.replica in synced(since_ms[seen])
             is_present = status.state in ("alive", "suspect")
-            peers.append(
-                Peer(member.replica, member.account_mode, member.accounts_digest, is_present, is_synced)
-            )
+            mode, digest = member.account_mode, member.accounts_digest
+            is_recent = member.features >= LEDGER_SYNC_SINCE
+            peers.append(Peer(member.replica, mode, digest, is_present, is_synced, is_recent))
         self._seen_since_ms = since_ms
         return peers
 
@@ -302,6 +303,7 @@ class NodeAccounts:
 
     def _handle_merged(self, merged: Sequence[AccountChange]) -> None:
         self._update_copy()
+        self._modes.await_newcomers(self.authenticator.accounts.definitions, self._survey())
         self._modes.handle_rows(is_damaged=self.rows.is_damaged)
         if self.rows.is_damaged:
             self._seen_since_ms = {}

@@ -42,6 +42,8 @@ class Peer(NamedTuple):
     """True if it is alive or suspect."""
     is_synced: bool
     """True if this node has received all the peer's data since it first saw it alive in ``mode``."""
+    publishes_cause: bool = True
+    """False for release 0.6.0."""
 
     @property
     def can_vouch(self) -> bool:
@@ -73,7 +75,10 @@ class AccountModes:
         """The members in the backup, or those from before a merge."""
         self._kept: Accounts = {}
         """The accounts from before a merge, which keep working during it."""
-        self._has_foreign_rows = False
+        self._has_foreign_rows: bool | None = None
+        """Whether rows have arrived since a merge began, or None if that was before a restart."""
+        self.newcomers: set[ReplicaId] = set()
+        """The members that have merged into this node's cluster, and whose rows it has only in part."""
 
     def start(
         self,
@@ -114,7 +119,7 @@ class AccountModes:
     def is_settled(self) -> bool:
         """True if ``poll`` has nothing to decide."""
         is_unsure = self.cause is not SuspensionCause.NONE or self.copy.is_waiting_for_seeds
-        return not is_unsure and self.mode is not AccountMode.SUSPENDED
+        return not is_unsure and not self.newcomers and self.mode is not AccountMode.SUSPENDED
 
     def wants_copy(self, file: Accounts) -> bool:
         """Return True if the ledger has yet to be filled from the file.
@@ -131,7 +136,7 @@ class AccountModes:
         lacks_rows = not self._ledger or (self.copy.is_incomplete and not self.copy.is_restoring)
         if self.doubts_file(file) or (self.trust is Trust.NONE and lacks_rows):
             file = {name: account for name, account in file.items() if not account.is_replicated}
-        active = self._ledger.resolve(file, self.trust)
+        active = self._ledger.resolve(file, Trust.NONE if self.newcomers else self.trust)
         for name, account in self._kept.items():
             if (current := self._ledger.accounts.get(name)) is not None:
                 active[name] = _intersect(account, current)
@@ -142,7 +147,7 @@ class AccountModes:
     def confirm(self) -> None:
         """Accept the ledger as current."""
         self.mode, self.cause, self.trust = AccountMode.CLUSTER, SuspensionCause.NONE, Trust.LEDGER
-        self._former_members, self._kept = frozenset(), {}
+        self._former_members, self._kept, self.newcomers = frozenset(), {}, set()
 
     def handle_hello(self) -> None:
         """A node that learns of the ledger from a Hello has missed the opt-in, so its file may be stale."""
@@ -159,11 +164,25 @@ class AccountModes:
                 self.trust = Trust.NONE  # it has not compared its file with those of the members
             self.mode, self._former_members = AccountMode.SUSPENDED, frozenset()
 
+    def await_newcomers(self, accepted: Accounts, peers: Sequence[Peer]) -> None:
+        """Call this when rows arrive. ``accepted`` are the accounts from before them.
+
+        The side of a merge that keeps its identity may receive a grant before its revocation. It therefore
+        accepts nothing new until it has synced with the other side.
+        """
+        if self.mode is not AccountMode.CLUSTER:
+            return
+        merging = (peer for peer in peers if peer.has_cause(SuspensionCause.MERGE))
+        newcomers = {peer.replica for peer in merging if peer.is_present and not peer.is_synced}
+        if newcomers and not self.newcomers:
+            self._kept = accepted
+        self.newcomers |= newcomers
+
     def handle_adoption(self, members: Set[ReplicaId]) -> None:
         """Handle a new cluster identity. ``members`` are those from before the merge."""
         if self.mode is AccountMode.CLUSTER:
             # A ledger with nothing but copies of files may be that of a node that lost its data.
-            self._kept = dict(self._ledger.accounts) if self._ledger.is_edited else {}
+            self._kept = (self._kept or dict(self._ledger.accounts)) if self._ledger.is_edited else {}
             self._former_members, self._has_foreign_rows = members, False
             self._suspend(SuspensionCause.MERGE)
 
@@ -173,7 +192,8 @@ class AccountModes:
             return self._poll_suspended(peers)
         if self.cause is SuspensionCause.BACKUP:
             self._poll_restored(file, peers)
-        return False
+        awaited = [peer for peer in peers if peer.replica in self.newcomers and peer.is_present]
+        return bool(self.newcomers) and all(peer.is_synced for peer in awaited)
 
     def _poll_suspended(self, peers: Sequence[Peer]) -> bool:
         # Until the copy is complete, a former member may still show the mode that it had before the merge.
@@ -189,6 +209,8 @@ class AccountModes:
         if any(peer.can_vouch for peer in peers):
             return True
         # Release 0.6.0 publishes no cause, so new rows may be from a backup, unless their side was current.
+        if self._has_foreign_rows is None:
+            return is_merging and all(peer.publishes_cause for peer in peers)
         was_other_side_current = any(peer.has_cause(SuspensionCause.MERGE) for peer in others)
         return is_merging and (was_other_side_current or not self._has_foreign_rows)
 
@@ -206,6 +228,7 @@ class AccountModes:
 
     def _suspend(self, cause: SuspensionCause) -> None:
         self.mode, self.cause, self.trust = AccountMode.SUSPENDED, cause, Trust.NONE
+        self.newcomers = set()
 
     def _cause_after_damage(self) -> SuspensionCause:
         """A node that has lost a row cannot end a merge on its own authority."""

@@ -1,0 +1,47 @@
+"""Neither side of a merge trusts rows that may lack a revocation."""
+
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.member import AccountMode, SuspensionCause
+from kvgossip.security.auth.ledger import AccountChange, Ledger
+from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, Peer
+from tests.security.accounts import token
+
+NEWCOMER = Peer(ReplicaId(1), AccountMode.SUSPENDED, CAUSE_DIGESTS[SuspensionCause.MERGE], True, False)
+
+
+def test_a_grant_that_overtakes_its_revocation_in_a_merge_does_not_work() -> None:
+    ledger = Ledger()
+    modes = AccountModes(ledger)
+    ledger.merge([AccountChange("own", 1, {token("own"): 1})])
+    modes.confirm()
+
+    def receive(change: AccountChange) -> None:
+        accepted = modes.resolve({})
+        ledger.merge([change])
+        modes.await_newcomers(accepted, [NEWCOMER])
+        modes.handle_rows(is_damaged=False)
+
+    for name in ("leaked", "valid"):
+        receive(AccountChange(name, 1, {token(name): 1}))
+        assert list(modes.resolve({})) == ["own"]
+        assert not modes.poll({}, [NEWCOMER])
+    receive(AccountChange("leaked", 2, {token("leaked"): 2}))
+    assert modes.poll({}, [NEWCOMER._replace(is_synced=True)])
+    modes.confirm()
+    assert sorted(modes.resolve({})) == ["own", "valid"]
+
+
+def test_after_a_restart_a_merge_ends_only_if_no_member_can_hide_a_backup() -> None:
+    modes = AccountModes(Ledger())
+    modes.start(
+        AccountMode.SUSPENDED,
+        SuspensionCause.MERGE,
+        members=set(),
+        has_file=False,
+        has_rows=True,
+        is_damaged=False,
+    )
+    member = NEWCOMER._replace(digest=0)
+    assert not modes.poll({}, [member._replace(publishes_cause=False)])
+    assert modes.poll({}, [member])
+    assert not modes.poll({}, [member._replace(digest=CAUSE_DIGESTS[SuspensionCause.BACKUP])])
