@@ -15,12 +15,13 @@ itself.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import count
 from secrets import randbits
+from typing import NamedTuple
 
 from kvgossip.config import LEDGER_SYNC_SINCE
 from kvgossip.errors import KvGossipError
@@ -40,7 +41,34 @@ GOSSIP_GRACE_S = 0.2
 """How long gossip has to deliver the row of a held change, before this node writes it."""
 RETRY_S = 0.8
 
-OnTold = Callable[[ReplicaId, LedgerTold], None]
+
+class Evidence(NamedTuple):
+    """What a member has shown in a response."""
+
+    stored: frozenset[int] = frozenset()
+    has_no_other_change: bool = False
+    members: Sequence[ReplicaId] = ()
+    disk_problem: str = ""
+
+
+def evidence_of(ask: LedgerAsk, told: LedgerTold) -> Evidence:
+    stored = frozenset(ask.ids).difference(told.unstored)
+    return Evidence(stored, not told.changes, told.members, told.disk_problem)
+
+
+class Inquiry:
+    """Keeps each member's latest response to the requests of one command."""
+
+    def __init__(self) -> None:
+        self.evidence: dict[ReplicaId, Evidence] = {}
+        self._asks: dict[int, LedgerAsk] = {}
+
+    def expect(self, ask: LedgerAsk) -> None:
+        self._asks[ask.number] = ask
+
+    def handle_told(self, replica: ReplicaId, told: LedgerTold) -> None:
+        if (ask := self._asks.pop(told.number, None)) is not None:
+            self.evidence[replica] = evidence_of(ask, told)
 
 
 class LedgerSync:
@@ -54,7 +82,7 @@ class LedgerSync:
         self._has_work = asyncio.Event()
         self._numbers = count(randbits(62))
         """Starts at random, so that a response to an earlier process matches no request."""
-        self._listeners: list[OnTold] = []
+        self._inquiries: list[Inquiry] = []
         engine.on_ledger_message = self._handle_message
         engine.on_unstored = self._handle_unstored
 
@@ -81,13 +109,13 @@ class LedgerSync:
         return ask
 
     @contextmanager
-    def listening(self, on_told: OnTold) -> Iterator[None]:
-        """Pass every response to ``on_told``, after its changes were merged."""
-        self._listeners.append(on_told)
+    def open_inquiry(self) -> Iterator[Inquiry]:
+        """Return an inquiry that receives responses, after their changes were merged."""
+        self._inquiries.append(inquiry := Inquiry())
         try:
-            yield
+            yield inquiry
         finally:
-            self._listeners.remove(on_told)
+            self._inquiries.remove(inquiry)
 
     async def run(self) -> None:
         """Store the held changes, and stand in for replication during a disk problem. Runs until canceled."""
@@ -123,8 +151,8 @@ class LedgerSync:
             told = replace(self._rows.answer(message), members=members, disk_problem=str(problem))
             self._engine.send(received.sender, told)
         else:
-            for on_told in self._listeners:
-                on_told(received.replica, message)
+            for inquiry in self._inquiries:
+                inquiry.handle_told(received.replica, message)
 
     def _handle_unstored(self, rows: Collection[tuple[bytes, bytes | None]]) -> None:
         # A grant is not held, because its client was told that it has failed.

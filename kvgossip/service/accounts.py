@@ -29,8 +29,8 @@ async def edit_account(
     is enforced and passed on even if this node cannot store it, which the result then reports.
     """
     check_replicated(node)
-    poll = Poll(node, edit.name, is_revocation=edit.is_revocation)
-    with node.ledger_sync.listening(poll.handle_told):
+    with node.ledger_sync.open_inquiry() as inquiry:
+        poll = Poll(node, edit.name, inquiry, is_revocation=edit.is_revocation)
         if edit.is_revocation:
             await poll.catch_up(min(wait_s / 2, CATCH_UP_S_MAX))
             await wait_until(lambda: not node.abandoned_writes.is_settling, SETTLE_S)

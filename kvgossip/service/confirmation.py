@@ -24,10 +24,10 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.runtime.ledger_rows import ChangeId, other_members
+from kvgossip.runtime.ledger_sync import Evidence, Inquiry
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
 from kvgossip.security.auth.ledger import Edit, Ledger
-from kvgossip.wire.messages import LedgerAsk, LedgerTold
 
 POLL_S = 0.005
 ASK_INTERVAL_S_MAX = 0.25
@@ -58,20 +58,6 @@ class Unconfirmed(NamedTuple):
     cause: Cause = Cause.UNREACHABLE
     advice: str = ""
     """What an operator can safely do about it, as a sentence."""
-
-
-class Evidence(NamedTuple):
-    """What a member has shown since the command began."""
-
-    stored: frozenset[int] = frozenset()
-    has_no_other_change: bool = False
-    members: Sequence[ReplicaId] = ()
-    disk_problem: str = ""
-
-
-def evidence_of(ask: LedgerAsk, told: LedgerTold) -> Evidence:
-    stored = frozenset(ask.ids).difference(told.unstored)
-    return Evidence(stored, not told.changes, told.members, told.disk_problem)
 
 
 def is_confirmed(evidence: Evidence | None, required: Collection[ChangeId]) -> bool:
@@ -152,23 +138,18 @@ def _disk_advice(name: str) -> str:
 
 
 class Poll:
-    """Gathers the evidence for one command. Pass ``handle_told`` to ``LedgerSync.listening``."""
+    """Gathers the evidence for one command."""
 
-    def __init__(self, node: Node, account: str, *, is_revocation: bool) -> None:
+    def __init__(self, node: Node, account: str, inquiry: Inquiry, *, is_revocation: bool) -> None:
         self.change: ChangeId | None = None
         """The change that the command has made."""
         self._node, self._account, self._is_revocation = node, account, is_revocation
         self._rows, self._sync = node.accounts.rows, node.ledger_sync
         self._began_ms = node.now().monotonic_ms
         self._first_digests = {each.member.replica: each.member.accounts_digest for each in self._members()}
-        self._asks: dict[int, LedgerAsk] = {}
-        self._evidence: dict[ReplicaId, Evidence] = {}
+        self._inquiry, self._evidence = inquiry, inquiry.evidence
         self._level: set[ReplicaId] = set()
         """The members that cannot be asked, and have shown that they had no change which this node lacks."""
-
-    def handle_told(self, replica: ReplicaId, told: LedgerTold) -> None:
-        if (ask := self._asks.pop(told.number, None)) is not None:
-            self._evidence[replica] = evidence_of(ask, told)
 
     async def catch_up(self, wait_s: float) -> None:
         """Fetch the changes that this node lacks, from the members that respond within ``wait_s``."""
@@ -261,8 +242,7 @@ class Poll:
                 continue
             evidence = self._evidence.get(member.replica)
             pushed = [each for each in required if each not in evidence.stored] if evidence else required[-1:]
-            ask = self._sync.ask(member, self._account, pushed)
-            self._asks[ask.number] = ask
+            self._inquiry.expect(self._sync.ask(member, self._account, pushed))
 
     async def _collect_acks(self, wait_s: float) -> None:
         """Add the evidence of the members that cannot be asked."""

@@ -162,7 +162,7 @@ def test_a_node_that_is_behind_does_not_confirm_a_rotation_that_missed_a_token(
     with ThreadPoolExecutor(1) as pool:
         rotation = pool.submit(causes, behind, "PATCH", APP + PATIENT, {"token": True})
         if catches_up:
-            until(lambda: behind.node.ledger_sync._listeners, "the command has begun")
+            until(lambda: behind.node.ledger_sync._inquiries, "the command has begun")
         else:
             until(lambda: login_statuses("app", behind) == [401], "the token is replaced")
         call(behind, "DELETE", "/v1/faults")
