@@ -112,9 +112,9 @@ class NodeAccounts:
         self._modes.confirm()
         self._enforce()
 
-    async def hold_login(self) -> None:
+    async def wait_out_suspension(self) -> None:
         """Wait until the suspension ends, if it is expected to end soon."""
-        if self._update_copy():
+        if self.mode is AccountMode.SUSPENDED and self._update_copy():
             self._enforce()
         while self._is_holding:
             await asyncio.sleep(POLL_S / 4)

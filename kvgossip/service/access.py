@@ -180,9 +180,8 @@ class AccessControl:
         if self._node.guard is None:
             return UNRESTRICTED
         accounts = self._node.accounts
-        is_suspended = accounts.mode is AccountMode.SUSPENDED
-        if is_suspended and credentials and not self._node.guard.authenticate_cached(credentials, address):
-            await accounts.hold_login()
+        if credentials and accounts.mode is AccountMode.SUSPENDED:
+            await self.hold_login(credentials, address)
         try:
             permit = Permit(await self._node.guard.authenticate(credentials, address))
         except AuthenticationError as error:
@@ -194,6 +193,11 @@ class AccessControl:
             raise OperationError(reason, str(error), retry_after_s=error.retry_after_s) from None
         self._active[permit] = on_revoked
         return permit
+
+    async def hold_login(self, credentials: str, address: str) -> None:
+        """Wait out a brief suspension of the accounts, unless the credentials are already accepted."""
+        if self.authenticate_cached(credentials, address) is None:
+            await self._node.accounts.wait_out_suspension()
 
     def authenticate_cached(self, credentials: str, address: str) -> Permit | None:
         """Return a currently valid permit for single-key requests, or None if ``authenticate`` is needed.

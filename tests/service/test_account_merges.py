@@ -14,7 +14,7 @@ from kvgossip.model.member import AccountMode
 from kvgossip.node.membership import cluster_check
 from kvgossip.security.auth import authenticator
 from tests.api.server import read_to_end
-from tests.resp.port import Port
+from tests.resp.port import Port, encode
 from tests.security.accounts import token
 from tests.service.account_cluster import (
     AccountCluster,
@@ -167,11 +167,12 @@ def test_securing_a_running_cluster_has_no_downtime(cluster: AccountCluster) -> 
     second = cluster.start("n1", first)
     until(lambda: second.node.is_ready and len(states(first)) == 2, "the nodes have met")
     http = second.clients.enter_context(closing(HTTPConnection("127.0.0.1", second.http.port, DEADLINE_S)))
-    redis, impostor = second.connect(), second.connect()
-    assert (redis("AUTH app"), impostor("AUTH wrong")) == ("OK", "OK")
+    redis, prompt, impostor = (second.connect() for _ in range(3))
+    assert [redis("AUTH app"), prompt("AUTH app"), impostor("AUTH wrong")] == ["OK"] * 3
     uploads = {secret: begin_upload(second, secret) for secret in ("app", "wrong")}
     is_closed = threading.Event()
     second.node.accounts.on_required(is_closed.set)
+    second.node.accounts.on_required(lambda: prompt.sock.sendall(encode("exists", "app/none")))
 
     def use_both_ports() -> bool:
         is_last = second.node.accounts.mode is AccountMode.CLUSTER
@@ -188,6 +189,7 @@ def test_securing_a_running_cluster_has_no_downtime(cluster: AccountCluster) -> 
     use_both_ports()
     cluster.file("n0", replicates=True)
     until(use_both_ports, "the node accepts the replicated accounts")
+    assert prompt.read() == 0, "a command that arrives during the suspension waits for its end"
     assert redis("SET other 1").startswith("NOPERM")
     assert impostor("GET app/redis").startswith("WRONGPASS")
     read_to_end(uploads["wrong"])

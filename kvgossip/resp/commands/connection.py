@@ -200,6 +200,8 @@ async def _authenticate(client: RedisClient, name: bytes, secret: bytes) -> None
     address = client.address[0]
     caller = client.keyspace.caller
     credentials = f"Bearer {secret.decode('latin-1')}"
+    if name == b"default":
+        await access.hold_login(credentials, address)  # until then, a token cannot be told from a password
     if name != b"default" or access.authenticate_cached(credentials, address) is None:
         credentials = f"Basic {b64encode(name + b':' + secret).decode()}"
 
