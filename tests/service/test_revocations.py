@@ -4,6 +4,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -217,3 +218,13 @@ def test_a_branch_names_the_hub_and_not_forget(
 
     until(names_the_hub, "the branch has heard from the hub")
     until(lambda: remove_at(hub)[0] == ExitCode.OK, "the hub confirms the removal")
+
+
+@pytest.mark.long
+def test_a_member_that_only_a_peer_knows_prevents_confirmation(
+    cluster: AccountCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, _ = cluster.replicating(2)
+    newcomer = SimpleNamespace(member=SimpleNamespace(replica=1))
+    monkeypatch.setattr("kvgossip.runtime.ledger_sync.other_members", lambda _: [newcomer])
+    until(lambda: causes(first, "DELETE", APP + "?max-wait=0.1") == {"n1": "unknown-member"}, "n1 is named")
