@@ -237,6 +237,14 @@ class NodeAccounts:
             mode, digest = member.account_mode, member.accounts_digest
             is_recent = member.features >= LEDGER_SYNC_SINCE
             peers.append(Peer(member.replica, mode, digest, is_present, is_synced, is_recent))
+        has_newcomer_changed = any(
+            seen[0] in self._modes.newcomers and seen not in self._seen_since_ms for seen in since_ms
+        )
+        if has_newcomer_changed:  # an earlier sync with any member may lack its rows
+            since_ms, peers = (
+                dict.fromkeys(since_ms, now_ms),
+                [peer._replace(is_synced=False) for peer in peers],
+            )
         self._seen_since_ms = since_ms
         return peers
 

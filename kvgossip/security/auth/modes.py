@@ -75,8 +75,8 @@ class AccountModes:
         """The members in the backup, or those from before a merge."""
         self._kept: Accounts = {}
         """The accounts from before a merge, which keep working during it."""
-        self._has_foreign_rows: bool | None = None
-        """Whether rows have arrived since a merge began, or None if that was before a restart."""
+        self._has_foreign_rows = True
+        """False if no row has arrived since a merge began in this run."""
         self.newcomers: set[ReplicaId] = set()
         """The members that have merged into this node's cluster, and whose rows it has only in part."""
 
@@ -192,8 +192,15 @@ class AccountModes:
             return self._poll_suspended(peers)
         if self.cause is SuspensionCause.BACKUP:
             self._poll_restored(file, peers)
-        awaited = [peer for peer in peers if peer.replica in self.newcomers and peer.is_present]
-        return bool(self.newcomers) and all(peer.is_synced for peer in awaited)
+        return bool(self.newcomers) and self._has_rows_of_newcomers(peers)
+
+    def _has_rows_of_newcomers(self, peers: Sequence[Peer]) -> bool:
+        awaited = [peer for peer in peers if peer.replica in self.newcomers]
+        if not awaited or any(peer.is_synced for peer in awaited):
+            return True
+        # A node in another zone may never sync with a newcomer, but only with those that have.
+        has_finished = any(peer.mode is AccountMode.CLUSTER for peer in awaited)
+        return has_finished and any(peer.can_vouch for peer in peers)
 
     def _poll_suspended(self, peers: Sequence[Peer]) -> bool:
         # Until the copy is complete, a former member may still show the mode that it had before the merge.
@@ -208,11 +215,8 @@ class AccountModes:
             return False
         if any(peer.can_vouch for peer in peers):
             return True
-        # Release 0.6.0 publishes no cause, so new rows may be from a backup, unless their side was current.
-        if self._has_foreign_rows is None:
-            return is_merging and all(peer.publishes_cause for peer in peers)
-        was_other_side_current = any(peer.has_cause(SuspensionCause.MERGE) for peer in others)
-        return is_merging and (was_other_side_current or not self._has_foreign_rows)
+        # Beside a member that publishes no cause, new rows may be from a backup.
+        return is_merging and (not self._has_foreign_rows or all(peer.publishes_cause for peer in peers))
 
     def _poll_restored(self, file: Accounts, peers: Sequence[Peer]) -> None:
         """Find out whether the cluster opted in after the backup. A survivor's Hello would have said so."""

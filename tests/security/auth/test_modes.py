@@ -25,6 +25,7 @@ def test_a_grant_that_overtakes_its_revocation_in_a_merge_does_not_work() -> Non
         receive(AccountChange(name, 1, {token(name): 1}))
         assert list(modes.resolve({})) == ["own"]
         assert not modes.poll({}, [NEWCOMER])
+        assert not modes.poll({}, [NEWCOMER._replace(is_present=False)])
     receive(AccountChange("leaked", 2, {token("leaked"): 2}))
     assert modes.poll({}, [NEWCOMER._replace(is_synced=True)])
     modes.confirm()
@@ -45,3 +46,11 @@ def test_after_a_restart_a_merge_ends_only_if_no_member_can_hide_a_backup() -> N
     assert not modes.poll({}, [member._replace(publishes_cause=False)])
     assert modes.poll({}, [member])
     assert not modes.poll({}, [member._replace(digest=CAUSE_DIGESTS[SuspensionCause.BACKUP])])
+
+
+def test_a_row_that_arrives_during_a_merge_does_not_prolong_it() -> None:
+    modes = AccountModes(Ledger())
+    modes.confirm()
+    modes.handle_adoption(set())
+    modes.handle_rows(is_damaged=False)
+    assert modes.poll({}, [NEWCOMER._replace(digest=0)])
