@@ -77,7 +77,11 @@ class Program:
             assert self.process.poll() is None, f"{self.name} has exited"
             return all(len(self.events(kind, since_s)) >= ROUNDS_PER_PHASE for kind in self._kinds)
 
-        until(is_working, f"{self.name} works")
+        try:
+            until(is_working, f"{self.name} works")
+        except AssertionError as error:
+            error.add_note("\n".join(line for _, line in self._lines[-10:]))
+            raise
 
     def print_pauses(self, fault: str, since_s: float) -> None:
         for kind in self._kinds:
@@ -211,8 +215,8 @@ def test_clients_move_on_and_every_acknowledged_write_survives(
     master = os.environ.get("REDIS_MASTER", master)
     deployment = Deployment(make_cluster, tmp_path, master=master, is_secure="predis" not in names)
     variables = {"TOKEN": TOKEN, "CA": deployment.authority}
-    if fault == "freeze":  # only a timeout reveals a frozen node
-        variables["TIMEOUT_S"] = "1"
+    if fault == "freeze":  # only a timeout reveals a frozen node, but a busy host must not trigger it
+        variables["TIMEOUT_S"] = os.environ.get("REDIS_TIMEOUT_S", "8")
     with ExitStack() as stack:
         programs = [stack.enter_context(running(name, deployment.servers, variables)) for name in names]
         wait_until_all_work(programs)

@@ -13,7 +13,7 @@ from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
-from tests.releases.nodes import MixedCluster, check_no_errors, stop
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
 from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, unpack
 from tests.releases.visible_state import (
@@ -35,8 +35,11 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.usefixtures("keeps_expired")
 @pytest.mark.parametrize("name", ["stopped", "killed"])
-def test_directory_of_a_release_opens_with_all_its_data(release: Release, data: Path, name: str) -> None:
+def test_directory_of_a_release_opens_with_all_its_data(
+    release: Release, data: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """After more writes, the directory that was shut down survives a crash, and the other one a shutdown."""
+    monkeypatch.setenv(GC_INTERVAL_VARIABLE, "3600000")  # the tombstones are compared too
     contents = release.read_contents()
     directory = contents.directories[name]
     with MixedCluster(contents.cluster, data, data / "secret") as cluster:
