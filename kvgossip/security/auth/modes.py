@@ -9,6 +9,7 @@ A node's ``AccountMode`` moves as follows::
     FILE          CLUSTER     its file says ``replicate``, and nothing blocks opting in
     SUSPENDED     CLUSTER     it has all the data of a member in ``CLUSTER``, or an operator confirms
     CLUSTER       SUSPENDED   a row is lost or unreadable, because it may be a revocation
+    CLUSTER       SUSPENDED   it restarts with only some of the rows of a cluster that is merging into its own
     CLUSTER       SUSPENDED   it adopts another cluster's identity
     SUSPENDED     CLUSTER     it has copied that cluster's data, and none of it is an unconfirmed backup
 
@@ -91,7 +92,9 @@ class AccountModes:
         is_damaged: bool,
     ) -> None:
         self.cause = SuspensionCause.BACKUP if self.copy.is_restoring else stored_cause
-        if stored_mode is AccountMode.CLUSTER and not is_damaged:
+        if stored_mode is AccountMode.CLUSTER and self.cause is SuspensionCause.MERGE:
+            self._suspend(SuspensionCause.NONE)  # it has only some of the rows of its newcomers
+        elif stored_mode is AccountMode.CLUSTER and not is_damaged:
             self.confirm()
         elif stored_mode.is_replicated:
             self._suspend(self._cause_after_damage() if is_damaged else self.cause)
@@ -107,8 +110,7 @@ class AccountModes:
 
         It then acts as if it were suspended. Its peers are not told, as their cluster may not have opted in.
         """
-        is_unsure = self.cause is SuspensionCause.BACKUP or self.copy.is_waiting_for_seeds
-        return is_unsure and not self.mode.is_replicated and _is_marked(file)
+        return self._may_have_missed_opt_in and _is_marked(file)
 
     @property
     def keeps_accounts(self) -> bool:
@@ -118,7 +120,7 @@ class AccountModes:
     @property
     def is_settled(self) -> bool:
         """True if ``poll`` has nothing to decide."""
-        is_unsure = self.cause is not SuspensionCause.NONE or self.copy.is_waiting_for_seeds
+        is_unsure = self.cause is not SuspensionCause.NONE or self._may_have_missed_opt_in
         return not is_unsure and not self.newcomers and self.mode is not AccountMode.SUSPENDED
 
     def wants_copy(self, file: Accounts) -> bool:
@@ -160,7 +162,7 @@ class AccountModes:
             self._kept = {}
             self._suspend(self._cause_after_damage())
         elif not self.mode.is_replicated:
-            if self.cause is SuspensionCause.BACKUP or self.copy.is_waiting_for_seeds:
+            if self._may_have_missed_opt_in:
                 self.trust = Trust.NONE  # it has not compared its file with those of the members
             self.mode, self._former_members = AccountMode.SUSPENDED, frozenset()
 
@@ -175,7 +177,7 @@ class AccountModes:
         merging = (peer for peer in peers if peer.has_cause(SuspensionCause.MERGE))
         newcomers = {peer.replica for peer in merging if peer.is_present and not peer.is_synced}
         if newcomers and not self.newcomers:
-            self._kept = accepted
+            self._kept, self.cause = accepted, SuspensionCause.MERGE
         self.newcomers |= newcomers
 
     def handle_adoption(self, members: Set[ReplicaId]) -> None:
@@ -229,6 +231,12 @@ class AccountModes:
             self.cause = SuspensionCause.NONE
         elif not survivors:
             self.handle_hello()
+
+    @property
+    def _may_have_missed_opt_in(self) -> bool:
+        """An unfinished copy counts, because its source may be a backup from before the opt-in."""
+        is_behind = self.copy.is_waiting_for_seeds or self.copy.is_incomplete
+        return (is_behind or self.cause is SuspensionCause.BACKUP) and not self.mode.is_replicated
 
     def _suspend(self, cause: SuspensionCause) -> None:
         self.mode, self.cause, self.trust = AccountMode.SUSPENDED, cause, Trust.NONE

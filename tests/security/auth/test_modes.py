@@ -1,9 +1,12 @@
 """Neither side of a merge trusts rows that may lack a revocation."""
 
+from pathlib import Path
+
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
+from kvgossip.security.auth.accounts_file import parse_accounts
 from kvgossip.security.auth.ledger import AccountChange, Ledger
-from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, Peer
+from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, CopyState, Peer
 from tests.security.accounts import token
 
 NEWCOMER = Peer(ReplicaId(1), AccountMode.SUSPENDED, CAUSE_DIGESTS[SuspensionCause.MERGE], True, False)
@@ -54,3 +57,23 @@ def test_a_row_that_arrives_during_a_merge_does_not_prolong_it() -> None:
     modes.handle_adoption(set())
     modes.handle_rows(is_damaged=False)
     assert modes.poll({}, [NEWCOMER._replace(digest=0)])
+
+
+def test_a_restart_does_not_end_the_wait_for_a_newcomer() -> None:
+    before, after = AccountModes(Ledger()), AccountModes(Ledger())
+    before.confirm()
+    before.await_newcomers({}, [NEWCOMER])
+    after.start(before.mode, before.cause, members=set(), has_file=False, has_rows=True, is_damaged=False)
+    assert after.mode is AccountMode.SUSPENDED
+    assert not after.poll({}, [NEWCOMER._replace(is_synced=True)])
+    assert after.poll({}, [NEWCOMER._replace(mode=AccountMode.CLUSTER, is_synced=True)])
+
+
+def test_a_node_doubts_its_marked_file_until_its_copy_is_complete() -> None:
+    file = parse_accounts(f"account app\n{token('app')}\nreplicate", Path("accounts"))
+    modes = AccountModes(Ledger())
+    modes.copy = CopyState(is_incomplete=True)
+    assert not modes.resolve(file)
+    assert not modes.is_settled
+    modes.copy = CopyState()
+    assert list(modes.resolve(file)) == ["app"]
