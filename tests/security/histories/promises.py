@@ -1,35 +1,41 @@
 """The oracle and its checkers, which judge a node by what it has heard. They know nothing of lengths.
 
-Each checker returns True if its promise holds.
+Each checker returns True if its promise holds. It judges a node, a command, or the whole cluster.
 """
 
 from collections import Counter
+from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.security.histories.machine import FILES, REPLICATE, View
+from tests.security.histories.node import View
+from tests.security.histories.product import FILES, REPLICATE
 
 
 class Change(NamedTuple):
-    """What an operator did to an account, and the rows that resulted."""
+    """What an operator did to an account, and the keys of the rows that resulted."""
 
-    rows: frozenset
+    keys: frozenset[bytes]
     name: str
     past: frozenset["Change"] = frozenset()
     """The changes to this account that causally precede this one."""
     granted: str = ""
     revoked: frozenset[str] = frozenset()
     """The tokens that must stop working."""
-    doubtful: frozenset[str] = frozenset()
-    """The tokens that may stop working: concurrent ones, of which dropping the old ones keeps any one."""
     grants_permission: bool = False
     revokes_permission: bool = False
     removes: bool = False
+
+    @property
+    def is_revocation(self) -> bool:
+        return bool(self.revoked or self.revokes_permission)
 
 
 class Member(NamedTuple):
     """A node as the real code presents it, and as the oracle knows it."""
 
     view: View
+    home: int
+    """The cluster in which it began."""
     heard: frozenset[Change] = frozenset()
     has_met: bool = False
     """True if a peer's Hello or a row has told it that the cluster replicates accounts."""
@@ -39,6 +45,35 @@ class Member(NamedTuple):
     """True if it is new or restored."""
     has_restarted: bool = False
     """True if its connections are new, so that a Hello precedes any row."""
+    is_merging: bool = False
+    """True from its first step in a merge until it accepts the merged ledger."""
+    has_assumed_new_cluster: bool = False
+    """True if it started empty with a marked file, reached no seed, and has not joined the cluster yet."""
+
+
+class Command(NamedTuple):
+    """A revoking command that has ended. The first node took it, and the others are its members."""
+
+    edit: str
+    secret: str
+    """The token that it creates, or that it revokes by ID."""
+    exit_code: int
+    is_connected: bool
+    before: tuple[Member, ...]
+    after: tuple[View, ...]
+    restarted: tuple[View, ...]
+    """Each node as it would be after a crash at that moment."""
+
+
+class Cluster(NamedTuple):
+    members: tuple[Member, ...]
+    retired: frozenset[str]
+    """The tokens whose revocation a whole cluster had stored, unless an operator has confirmed since."""
+    heal: Callable[[], tuple[Member, ...]]
+    """Returns the nodes after every merge has ended and all have synced, without an operator's help."""
+
+
+# -- a node
 
 
 def a_revoked_credential_never_works(member: Member) -> bool:
@@ -70,7 +105,7 @@ def a_node_that_has_met_the_cluster_is_never_open(member: Member) -> bool:
 def a_restored_or_new_node_waits_for_a_survivor(member: Member) -> bool:
     if member.is_current or not member.is_replaced:
         return True
-    return not any(_has_heard(member, name, bool) for _, name, _ in member.view.accepted)
+    return not any(_is_replicated(member, name) for _, name, _ in member.view.accepted)
 
 
 def a_new_name_in_the_file_always_works(member: Member) -> bool:
@@ -79,12 +114,14 @@ def a_new_name_in_the_file_always_works(member: Member) -> bool:
     return all(
         (token, name, True) in member.view.accepted
         for name, (token, _) in file_of(member).items()
-        if token not in known and not _has_heard(member, name, bool)
+        if token not in known and not _is_replicated(member, name)
     )
 
 
 def a_credential_that_nobody_revoked_works(member: Member) -> bool:
     """This also holds for the file of a connected member while its cluster opts in."""
+    if member.is_merging:
+        return True
     known = {earlier for change in member.heard for earlier in (change, *change.past)}
     working = {token for token, _, _ in member.view.accepted}
     for grant in member.heard:
@@ -92,13 +129,19 @@ def a_credential_that_nobody_revoked_works(member: Member) -> bool:
         if not grant.granted or not (member.is_current or (is_from_file and not member.has_restarted)):
             continue
         is_revoked = any(
-            grant.granted in change.revoked | change.doubtful
+            grant.granted in change.revoked
             or (change.removes and change.name == grant.name and change not in grant.past)
             for change in known
         )
         if not is_revoked and grant.granted not in working:
             return False
     return True
+
+
+def a_revocation_is_stored_unless_commits_fail(member: Member) -> bool:
+    stored = keys_of(member.view)
+    revocations = (change for change in member.heard if change.is_revocation)
+    return member.view.disk == "failing" or all(change.keys <= stored for change in revocations)
 
 
 class NodesWithTheSameRowsAgree:
@@ -110,29 +153,114 @@ class NodesWithTheSameRowsAgree:
         self._first: dict[frozenset, frozenset] = {}
 
     def __call__(self, member: Member) -> bool:
-        if not member.is_current:
+        if not member.is_current or member.is_merging:
             return True
         replicated = frozenset(each for each in member.view.accepted if _has_heard(member, each[1], bool))
         # If concurrent files gave one token two names, it logs in under either.
         name_counts = Counter(token for token, _ in member.view.listed)
         replicated = frozenset(each[:1] if name_counts[each[0]] > 1 else each for each in replicated)
-        return self._first.setdefault(member.view.rows, replicated) == replicated
+        return self._first.setdefault(member.view.known, replicated) == replicated
 
 
-def make_checkers() -> list:
-    return [
-        a_revoked_credential_never_works,
-        a_revoked_permission_returns_only_through_a_later_grant,
-        a_node_that_has_met_the_cluster_is_never_open,
-        a_restored_or_new_node_waits_for_a_survivor,
-        a_new_name_in_the_file_always_works,
-        a_credential_that_nobody_revoked_works,
-        NodesWithTheSameRowsAgree(),
+# -- a command
+
+
+def exit_code_0_means_that_every_member_refuses(command: Command) -> bool:
+    """This includes what the node had not seen, and holds after a crash or a confirmation of any member."""
+    if command.exit_code != 0:
+        return True
+    views = (*command.after, *command.restarted)
+    accepted = [each for view in views for each in view.accepted if each[1] == "app"]
+    tokens = {each[0] for view in views for each in (*view.accepted, *view.listed) if each[1] == "app"}
+    heard = {change for member in command.before for change in member.heard}
+    is_missed = any(
+        other.granted in tokens and rotation not in other.past
+        for rotation in heard
+        if rotation.revoked and rotation.granted in tokens
+        for other in heard
+        if other.granted != rotation.granted
+    )
+    return {
+        "remove": not tokens,
+        "rotate": tokens <= {command.secret},
+        "drop-old": len(tokens) <= 1,
+        "revoke": not any(has_permission for _, _, has_permission in accepted),
+        "revoke-id": command.secret not in tokens,
+        "wait": not is_missed and not any(tokens & change.revoked for change in heard),
+    }[command.edit]
+
+
+def a_removal_succeeds_in_a_connected_cluster(command: Command) -> bool:
+    """Full disks are no excuse, and neither is an account that only another node has."""
+    can_store = all(member.view.disk != "failing" for member in command.before)
+    has_account = any(name == "app" for member in command.before for _, name, _ in member.view.accepted)
+    is_possible = command.is_connected and can_store and has_account and command.before[0].is_current
+    return command.exit_code == 0 or command.edit != "remove" or not is_possible
+
+
+# -- the cluster
+
+
+def a_retired_token_never_returns(cluster: Cluster) -> bool:
+    """A node cannot tell an unmarked file's account from a new name, until it has a row about it."""
+    return not any(
+        token in cluster.retired and (name not in file_of(member) or _is_replicated(member, name))
+        for member in cluster.members
+        if not member.has_assumed_new_cluster
+        for token, name, _ in member.view.accepted
+    )
+
+
+def a_cluster_with_a_survivor_is_never_locked_out(cluster: Cluster) -> bool:
+    """A merging node cannot vouch for the ledger of a node that was restored."""
+    members = cluster.members
+    if not any(member.is_merging or member.is_replaced for member in members):
+        return True
+    needs_voucher = any(member.is_replaced and not member.is_current for member in members)
+    survivors = [
+        index
+        for index, member in enumerate(members)
+        if member.is_current and not (member.is_merging and needs_voucher)
     ]
+    healed = [member.view for member in cluster.heal()] if survivors else []
+    return all(
+        view.has_administrator and not view.is_suspended
+        for index in survivors
+        for view in healed
+        if view.cluster == healed[index].cluster == members[index].view.cluster
+    )
+
+
+def make_checkers() -> dict[type, list]:
+    """Return the checkers by the type of their argument."""
+    return {
+        Member: [
+            a_revoked_credential_never_works,
+            a_revoked_permission_returns_only_through_a_later_grant,
+            a_node_that_has_met_the_cluster_is_never_open,
+            a_restored_or_new_node_waits_for_a_survivor,
+            a_new_name_in_the_file_always_works,
+            a_credential_that_nobody_revoked_works,
+            a_revocation_is_stored_unless_commits_fail,
+            NodesWithTheSameRowsAgree(),
+        ],
+        Command: [exit_code_0_means_that_every_member_refuses, a_removal_succeeds_in_a_connected_cluster],
+        Cluster: [a_retired_token_never_returns, a_cluster_with_a_survivor_is_never_locked_out],
+    }
+
+
+def keys_of(view: View) -> frozenset[bytes]:
+    return frozenset(key for key, _ in view.rows)
 
 
 def file_of(member: Member) -> dict[str, tuple[str, str]]:
     return FILES.get(member.view.file.removesuffix(REPLICATE), {})
+
+
+def _is_replicated(member: Member, name: str) -> bool:
+    """Return True if the node can know that ``name`` belongs to the ledger."""
+    is_marked = member.view.file.endswith(REPLICATE) and name in file_of(member) and name != "rescue"
+    return is_marked or _has_heard(member, name, bool)
 
 
 def _has_heard(member: Member, name: str, matches) -> bool:

@@ -3,61 +3,22 @@
 import pytest
 
 from kvgossip.sim.world.mutant import Mutant
-from tests.security.histories.machine import AUTHENTICATOR, LEDGER, RUNTIME, Machine
+from tests.security.histories.machine import Machine
+from tests.security.histories.product import (
+    ADMISSION,
+    AUTHENTICATOR,
+    CONFIRMATION,
+    LEDGER,
+    MODES,
+    ROWS,
+    RUNTIME,
+    SERVICE,
+    SYNC,
+)
 from tests.security.histories.promises import make_checkers
-from tests.security.histories.search import ALL_STEPS, EDITS, Scenario, search
+from tests.security.histories.scenarios import SCENARIOS
+from tests.security.histories.search import search
 
-FILES = ("plain", "plain", "")
-OPTED_IN = ("opt-in at 0", "sync 0>1", "sync 0>2")
-SCENARIOS = {
-    "everything": Scenario(FILES, (), ALL_STEPS, 3, 5),
-    "opting in": Scenario(
-        ("plain", "stale", "renamed"), (), ("opt-in", "rotate", "remove", "row", "sync"), 4, 6
-    ),
-    "opting in again": Scenario(
-        ("plain", "stale", ""),
-        ("opt-in at 0", "remove at 0"),
-        ("opt-in", "add", "grant", "row", "restart"),
-        3,
-        6,
-    ),
-    "credentials": Scenario(
-        FILES, OPTED_IN, ("add", "rotate", "keep-old", "drop-old", "remove", "row"), 3, 5
-    ),
-    "permissions": Scenario(FILES, OPTED_IN, ("grant", "revoke", "remove", "add", "row"), 4, 6),
-    "files": Scenario(
-        FILES,
-        OPTED_IN[:1],
-        ("revoke", "remove", "add", "row", "file renamed", "file rescue", "restart"),
-        3,
-        5,
-    ),
-    "restores": Scenario(
-        FILES,
-        (*OPTED_IN, "backup at 0", "remove at 0"),
-        (
-            "restore",
-            "new",
-            "new plain",
-            "restart",
-            "confirm",
-            "hello",
-            "row",
-            "sync",
-            "file rescue",
-            "opt-in",
-        ),
-        3,
-        5,
-    ),
-    "an established cluster": Scenario(
-        FILES,
-        (*OPTED_IN, "keep-old at 0", "sync 0>1", "backup at 1"),
-        (*EDITS, "restore", "row", "sync"),
-        2,
-        4,
-    ),
-}
 REVOKED = "a_revoked_credential_never_works"
 PERMISSION = "a_revoked_permission_returns_only_through_a_later_grant"
 NEVER_OPEN = "a_node_that_has_met_the_cluster_is_never_open"
@@ -65,6 +26,11 @@ RESTORED = "a_restored_or_new_node_waits_for_a_survivor"
 NEW_NAME = "a_new_name_in_the_file_always_works"
 GRANTED = "a_credential_that_nobody_revoked_works"
 AGREE = "nodes_with_the_same_rows_agree"
+STORED = "a_revocation_is_stored_unless_commits_fail"
+ACKNOWLEDGED = "exit_code_0_means_that_every_member_refuses"
+SUCCEEDS = "a_removal_succeeds_in_a_connected_cluster"
+RETIRED = "a_retired_token_never_returns"
+LOCKED_OUT = "a_cluster_with_a_survivor_is_never_locked_out"
 MUTANTS = [
     Mutant(
         "a removal lists no credentials",
@@ -132,44 +98,37 @@ MUTANTS = [
     ),
     Mutant(
         "a restart forgets the Hello",
-        RUNTIME,
-        "elif has_rows or mode.is_replicated:",
-        "elif has_rows:",
+        MODES,
+        "elif stored_mode.is_replicated:",
+        "elif stored_mode.is_replicated and has_rows:",
         NEVER_OPEN,
         "everything",
     ),
     Mutant(
         "a restored node trusts its rows",
-        RUNTIME,
-        "if mode is AccountMode.CLUSTER and not has_lost_rows",
-        "if has_rows and not has_lost_rows",
+        MODES,
+        "if stored_mode is AccountMode.CLUSTER and not is_damaged",
+        "if has_rows and not is_damaged",
         RESTORED,
         "restores",
     ),
     Mutant(
         "a new node trusts its file",
         RUNTIME,
-        "engine.on_accounts_required = self._suspend",
-        "engine.on_accounts_required = lambda: self._enter(self.mode)",
+        "        self._modes.handle_hello()\n",
+        "        self._modes.mode = AccountMode.SUSPENDED\n",
         RESTORED,
-        "restores",
+        "marked files",
     ),
     Mutant(
         "a suspended member counts as a survivor",
-        RUNTIME,
-        "status.member.account_mode is AccountMode.CLUSTER",
-        "status.member.account_mode.is_replicated",
+        MODES,
+        "self.mode is AccountMode.CLUSTER and self.is_synced",
+        "self.mode.is_replicated and self.is_synced",
         RESTORED,
         "restores",
     ),
-    Mutant(
-        "an earlier sync counts",
-        RUNTIME,
-        "synchronized_since(since_ms[replica])",
-        "synchronized_since(-2)",
-        RESTORED,
-        "restores",
-    ),
+    Mutant("an earlier sync counts", RUNTIME, "synced(since_ms[seen])", "synced(-1)", RESTORED, "restores"),
     Mutant(
         "a suspended node ignores its file",
         LEDGER,
@@ -181,11 +140,107 @@ MUTANTS = [
     Mutant("the oldest token is kept", LEDGER, "old[:-1]", "old[1:]", GRANTED, "credentials"),
     Mutant(
         "opting in interrupts the members",
-        RUNTIME,
-        "self._trust = Trust.FILE",
-        "self._trust = Trust.NONE",
+        MODES,
+        "self.trust = Trust.FILE",
+        "self.trust = Trust.NONE",
         GRANTED,
         "files",
+    ),
+    Mutant(
+        "one of two concurrent tokens is kept",
+        LEDGER,
+        "if len(latest) > 1:",
+        "if False:",
+        GRANTED,
+        "credentials",
+    ),
+    Mutant(
+        "a failed commit loses a revocation",
+        SYNC,
+        "self.hold(find_revocations(rows))",
+        "pass",
+        REVOKED,
+        "disks",
+    ),
+    Mutant(
+        "a full disk refuses revocations",
+        ADMISSION,
+        "len(body) <= FULL_DISK_BYTES_MAX",
+        "False",
+        STORED,
+        "disks",
+    ),
+    Mutant(
+        "a held revocation is never written",
+        SYNC,
+        "                self.store()\n",
+        "                pass\n",
+        STORED,
+        "disks",
+    ),
+    Mutant(
+        "a member confirms from memory",
+        ROWS,
+        "row is None or row.dot is None",
+        "row is None",
+        ACKNOWLEDGED,
+        "acknowledgments with sick disks",
+    ),
+    Mutant(
+        "a member keeps its changes to itself",
+        ROWS,
+        "for each in self.ids(ask.account) if each not in known",
+        "for each in ()",
+        ACKNOWLEDGED,
+        "acknowledgments",
+    ),
+    Mutant(
+        "a change that arrives late is ignored",
+        SERVICE,
+        "unconfirmed if conflict is None else [conflict, *unconfirmed]",
+        "unconfirmed",
+        ACKNOWLEDGED,
+        "acknowledgments of a permission",
+    ),
+    Mutant(
+        "waiting overlooks a concurrent token",
+        CONFIRMATION,
+        " or was_missed",
+        "",
+        ACKNOWLEDGED,
+        "waiting",
+    ),
+    Mutant(
+        "only a known account can be removed",
+        LEDGER,
+        "edit.may_be_elsewhere and name not in self._states",
+        "False",
+        SUCCEEDS,
+        "acknowledgments with other files",
+    ),
+    Mutant(
+        "a restored node trusts its marked file",
+        MODES,
+        "return self._may_have_missed_opt_in and _is_marked(file)",
+        "return False",
+        RETIRED,
+        "marked files",
+    ),
+    Mutant(
+        "a node that opted in again passes for a survivor",
+        RUNTIME,
+        "self._modes.handle_adoption(self._member_ids())",
+        "pass",
+        RETIRED,
+        "marked files",
+    ),
+    Mutant(
+        "a merge waits for the other side to vouch",
+        MODES,
+        "is_merging = self.cause is SuspensionCause.MERGE",
+        "is_merging = False",
+        LOCKED_OUT,
+        "a merge with an open node",
     ),
 ]
 
@@ -197,24 +252,54 @@ def machine() -> Machine:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize(
-    "is_extended", [False, pytest.param(True, marks=[pytest.mark.long, pytest.mark.extended])]
+    "suite",
+    [
+        pytest.param(0, id="quick"),
+        pytest.param(1, id="long", marks=pytest.mark.long),
+        pytest.param(2, id="extended", marks=[pytest.mark.long, pytest.mark.extended]),
+    ],
 )
-def test_no_history_breaks_a_promise(machine: Machine, name: str, is_extended: bool) -> None:
-    scenario = SCENARIOS[name]
-    depth = scenario.extended_depth if is_extended else scenario.depth
-    outcome = search(machine, scenario, depth, make_checkers())
+def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) -> None:
+    depth = SCENARIOS[name].depths[suite]
+    outcome = search(machine, SCENARIOS[name], depth, make_checkers())
     print(f"{name}: depth {depth}, {outcome.state_count} states, {outcome.step_count} transitions")
     assert outcome.violation is None
-    assert outcome.state_count > 50
+    assert outcome.step_count > (100 if suite else 5)
 
 
-@pytest.mark.sampled(6)
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="a node notices a merge into its cluster only from a member's record",
+)
+@pytest.mark.parametrize(
+    ("name", "history", "last_step"),
+    [
+        ("an interrupted merge", ("sync 2>0",), "foreign-row"),
+        ("a merge of two ledgers", ("rotate at 2", "join 0>2", "sync 2>0"), "row"),
+        ("a merge after a revocation", ("opt-in at 2", "restore at 0", "join 2>1", "join 1>0"), "sync"),
+    ],
+    ids=["the other side has finished", "the rows are passed on", "the rows come from a backup"],
+)
+def test_an_unannounced_merge_revives_no_token(
+    machine: Machine, name: str, history: tuple, last_step: str
+) -> None:
+    scenario = SCENARIOS[name]
+    scenario = scenario._replace(prefix=(*scenario.prefix, *history), steps=(last_step,), last_steps=())
+    assert search(machine, scenario, 1, make_checkers()).violation is None
+
+
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_checker_catches_the_mutant(mutant: Mutant) -> None:
     scenario = SCENARIOS[mutant.experiment]
-    checkers = [checker for checker in make_checkers() if checker.__name__ == mutant.invariant]
-    assert search(Machine(mutant), scenario, scenario.depth, checkers).violation is not None
+    checkers = {
+        subject: [checker for checker in each if checker.__name__ == mutant.invariant]
+        for subject, each in make_checkers().items()
+    }
+    assert search(Machine(mutant), scenario, scenario.depths[1] + 1, checkers).violation is not None
 
 
 def test_every_checker_has_a_mutant() -> None:
-    assert {mutant.invariant for mutant in MUTANTS} == {checker.__name__ for checker in make_checkers()}
+    names = {checker.__name__ for each in make_checkers().values() for checker in each}
+    assert {mutant.invariant for mutant in MUTANTS} == names
