@@ -16,22 +16,29 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.client_writes import await_reply
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.ledger_rows import LedgerRows, other_members
+from kvgossip.runtime.ledger_rows import ALL_REVOCATIONS, LedgerRows, other_members
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
 from kvgossip.security.auth.ledger import AccountChange, Ledger, copy_of, is_administrator
 from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, CopyState, Peer
 from kvgossip.store.interface import RowChange
+from kvgossip.wire.schema import LEDGER_IDS_MAX
 
 POLL_S = 0.1
 HOLD_MS = 10_000
 """How long after the start of a suspension logins are held."""
+MEMBERSHIP_LAG_MS = 2_000
+"""How long after a quarantined row its sender may still be missing from the members."""
 INLINE_DIGEST_MAX = 500
 """The digest of more accounts than this is computed in a thread, and published a moment after the change."""
 SUSPENDED_REASON = (
     "accepts no replicated account until it has synced with a member that does, because it may lack a"
     " revocation"
+)
+QUARANTINE_REASON = (
+    "accepts no grant from a merged cluster until a member that accepts it, or every member, has responded,"
+    " because it may lack a revocation"
 )
 DAMAGED_REASON = "accepts no replicated account, because it cannot read a stored change to one"
 
@@ -48,12 +55,16 @@ class NodeAccounts:
         self._settings = settings
         self._report = report
         self._modes = AccountModes(self.ledger)
+        self.quarantine = self._modes.quarantine
+        self.on_quarantine: Callable[[], None] = lambda: None
+        """Called when there are quarantined changes to ask the members about."""
         self._required_hooks: list[Callable[[], None]] = []
         self._has_work = asyncio.Event()
         self._seen_since_ms: dict[tuple[ReplicaId, AccountMode], int] = {}
         """When each member was first seen alive in its mode. An earlier sync with it proves nothing."""
         self._published_mode: AccountMode | None = None
         self._holds_until_ms = 0
+        self._screened_ms = 0
         self._digest = 0
         self._logged_problem: str | None = None
         self._write_failure: str | None = None
@@ -74,6 +85,7 @@ class NodeAccounts:
             members=self._member_ids(),
             has_file=self.is_required,
             has_rows=has_rows,
+            change_count=len(self.rows.changes),
             is_damaged=has_lost_rows or self.rows.is_damaged,
         )
         self._enforce()
@@ -84,7 +96,7 @@ class NodeAccounts:
     @property
     def mode(self) -> AccountMode:
         """The mode as clients see it. Peers are not told of doubts that concern this node alone."""
-        has_doubts = self._modes.newcomers or self._modes.doubts_file(self.authenticator.file)
+        has_doubts = self.quarantine or self._modes.doubts_file(self.authenticator.file)
         return AccountMode.SUSPENDED if has_doubts else self._modes.mode
 
     @property
@@ -95,6 +107,8 @@ class NodeAccounts:
     @property
     def problem(self) -> str | None:
         """Why this node does not use replicated accounts although it should, to follow "the node"."""
+        if self.quarantine and self._modes.mode is AccountMode.CLUSTER:
+            return QUARANTINE_REASON
         if self.mode is AccountMode.SUSPENDED:
             return DAMAGED_REASON if self.rows.is_damaged else SUSPENDED_REASON
         blocker = self._opt_in_blocker() or self._write_failure if self._wants_copy else None
@@ -105,12 +119,26 @@ class NodeAccounts:
         self._required_hooks.append(hook)
 
     def confirm(self) -> None:
-        """Accept the ledger as current."""
+        """Accept the ledger as current on an operator's word, including what is in quarantine."""
         if self.rows.is_damaged:
             self.rows.load(self._replica)
         self.rows.is_damaged = False
-        self._modes.confirm()
-        self._enforce()
+        self.quarantine.release(self.quarantine.changes)
+        self.quarantine.screened_count = len(self.rows.changes)
+        self._accept_ledger()
+
+    def vouches_for(self, change_id: int) -> bool:
+        return self._modes.mode is AccountMode.CLUSTER and change_id not in self.quarantine.changes
+
+    def handle_answer(self, member: ReplicaId, asked: Iterable[int], vouched: Iterable[int]) -> None:
+        """See ``Quarantine.handle_answer``."""
+        count = len(self.quarantine.changes)
+        self.quarantine.handle_answer(member, asked, vouched)
+        self._enforce_releases(count)
+
+    def review_quarantine(self) -> None:
+        """Release what was waiting only for time to pass, or for a member to be forgotten."""
+        self._enforce_releases(len(self.quarantine.changes))
 
     async def wait_out_suspension(self) -> None:
         """Wait until the suspension ends, if it is expected to end soon."""
@@ -160,8 +188,42 @@ class NodeAccounts:
         )
         return self._modes.copy != before
 
+    def _accept_ledger(self) -> None:
+        self._modes.confirm()
+        self._enforce()
+
+    def _screen(self) -> None:
+        """Quarantine the new grants from other clusters, and release those that need not wait."""
+        quarantine = self.quarantine
+        now_ms = read_now().monotonic_ms
+        if quarantine.screen(self.rows.changes, self._replica.cluster_id):
+            self._screened_ms = now_ms
+        if not self.rows.unstored:  # a restart would forget a revocation that is only held
+            quarantine.release_redundant()
+        if not quarantine:
+            return
+        members = [each for each in other_members(self._replica) if each.member.features >= ACCOUNTS_SINCE]
+        # Release 0.6.0 can neither name the cluster in its own grants nor vouch for those that it passes on.
+        has_old_member = any(
+            each.member.features < LEDGER_SYNC_SINCE
+            and each.member.account_mode is AccountMode.CLUSTER
+            and each.state in ("alive", "suspect")
+            for each in members
+        )
+        if has_old_member or len(self.rows.ids(ALL_REVOCATIONS)) >= LEDGER_IDS_MAX:
+            quarantine.release(quarantine.changes)
+        elif now_ms - self._screened_ms >= MEMBERSHIP_LAG_MS:
+            quarantine.handle_members([each.member.replica for each in members])
+        self.on_quarantine()
+
+    def _enforce_releases(self, earlier_count: int) -> None:
+        self._screen()
+        if len(self.quarantine.changes) != earlier_count:
+            self._enforce()
+
     def _enforce(self) -> None:
         """Enforce the current accounts, and publish the mode."""
+        self._screen()
         self.authenticator.refresh()
         if len(self.authenticator.accounts.definitions) <= INLINE_DIGEST_MAX:
             self._digest = self.authenticator.accounts.digest
@@ -177,7 +239,7 @@ class NodeAccounts:
                 hook()
 
     def _publish(self) -> None:
-        mode, cause = self._modes.mode, self._modes.cause
+        mode, cause = self._modes.mode, self._modes.stored_cause
         digest = CAUSE_DIGESTS.get(cause, self._digest) if mode is AccountMode.SUSPENDED else self._digest
         self._published_mode = mode
         self._engine.set_accounts(mode, digest, cause)
@@ -213,15 +275,15 @@ class NodeAccounts:
                 self.rows.load(self._replica)
                 self._seen_since_ms = {}
                 self._enforce()
-            else:
-                self.confirm()
+            elif not self.quarantine.awaits_answer([peer.replica for peer in peers if peer.can_vouch]):
+                self._accept_ledger()
         elif has_advanced or (modes.mode, modes.cause) != before:
             self._enforce()
         elif not self._replica.is_incomplete:  # a bootstrap has its own schedule
             awaited = (
                 (AccountMode.CLUSTER,) if modes.mode.is_replicated else (AccountMode.OPEN, AccountMode.FILE)
             )
-            if modes.newcomers or any(mode in awaited for _, mode in self._seen_since_ms):
+            if any(mode in awaited for _, mode in self._seen_since_ms):
                 self._engine.refresh()
 
     def _survey(self) -> list[Peer]:
@@ -237,14 +299,6 @@ class NodeAccounts:
             mode, digest = member.account_mode, member.accounts_digest
             is_recent = member.features >= LEDGER_SYNC_SINCE
             peers.append(Peer(member.replica, mode, digest, is_present, is_synced, is_recent))
-        has_newcomer_changed = any(
-            seen[0] in self._modes.newcomers and seen not in self._seen_since_ms for seen in since_ms
-        )
-        if has_newcomer_changed:  # an earlier sync with any member may lack its rows
-            since_ms, peers = (
-                dict.fromkeys(since_ms, now_ms),
-                [peer._replace(is_synced=False) for peer in peers],
-            )
         self._seen_since_ms = since_ms
         return peers
 
@@ -287,11 +341,13 @@ class NodeAccounts:
             if self._replica.is_incomplete:
                 return
         elif self._opt_in_blocker() is None:
-            self.confirm()
+            self._accept_ledger()
         else:
             return
         copied = [account for account in self.authenticator.file.values() if account.is_replicated]
-        writes = [self.rows.write_for(copy_of(account), author="") for account in copied]
+        # The file of a restored node may predate a merge, so its copy names no cluster.
+        cluster = self._replica.cluster_id if self._modes.mode is AccountMode.CLUSTER else b""
+        writes = [self.rows.write_for(copy_of(account), "", cluster) for account in copied]
         result = await await_reply(lambda reply: self._engine.write(writes, reply))
         outcomes = result.per_change if isinstance(result, WriteOutcomes) else [result]
         self._write_failure = next((each.detail for each in outcomes if isinstance(each, Rejected)), None)
@@ -311,7 +367,6 @@ class NodeAccounts:
 
     def _handle_merged(self, merged: Sequence[AccountChange]) -> None:
         self._update_copy()
-        self._modes.await_newcomers(self.authenticator.accounts.definitions, self._survey())
         self._modes.handle_rows(is_damaged=self.rows.is_damaged)
         if self.rows.is_damaged:
             self._seen_since_ms = {}

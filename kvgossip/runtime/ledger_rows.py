@@ -61,6 +61,8 @@ class LedgerRows:
         """True if a stored row is missing from the ledger, because it could not be read."""
         self.unstored: dict[ChangeId, bytes] = {}
         """The bodies of the held changes."""
+        self.changes: dict[int, AccountChange] = {}
+        """All changes by their IDs, in the order of their arrival."""
         self._ledger = ledger
         self._node_name = node_name
         self._rows: dict[ChangeId, _Row] = {}
@@ -68,11 +70,12 @@ class LedgerRows:
         """The changes to each account, and ``ALL_REVOCATIONS``, in the order of their arrival."""
         self._revocations: set[ChangeId] = set()
 
-    def body_for(self, change: AccountChange, author: str) -> bytes:
-        return msgspec.json.encode(msgspec.structs.replace(change, author=author, node=self._node_name))
+    def body_for(self, change: AccountChange, author: str, cluster: bytes = b"") -> bytes:
+        signed = msgspec.structs.replace(change, author=author, node=self._node_name, cluster=cluster)
+        return msgspec.json.encode(signed)
 
-    def write_for(self, change: AccountChange, author: str) -> Write:
-        return write_of(self.body_for(change, author))
+    def write_for(self, change: AccountChange, author: str, cluster: bytes = b"") -> Write:
+        return write_of(self.body_for(change, author, cluster))
 
     # -- inputs
 
@@ -150,6 +153,7 @@ class LedgerRows:
     def _add(self, body: bytes, change: AccountChange) -> None:
         change_id = id_of(body)
         self._rows[change_id] = _Row(body)
+        self.changes[change_id] = change
         self._ids.setdefault(change.name, []).append(change_id)
         if change.is_revocation:
             self._revocations.add(change_id)

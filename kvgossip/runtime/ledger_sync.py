@@ -12,6 +12,9 @@ One round trip compares the changes to an account::
 A revocation polls all members in this way (``service/confirmation.py``). A node with a disk problem also
 compares all revocations with each peer whose accounts differ, so it neither misses one nor keeps one to
 itself.
+
+A node with quarantined changes (``security/auth/quarantine.py``) compares all revocations too, and adds the
+IDs of those changes. The response to such a request also lists the IDs that the receiver does not vouch for.
 """
 
 import asyncio
@@ -19,7 +22,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from secrets import randbits
 from typing import NamedTuple
 
@@ -40,6 +43,8 @@ from kvgossip.wire.schema import LEDGER_IDS_MAX
 GOSSIP_GRACE_S = 0.2
 """How long gossip has to deliver the row of a held change, before this node writes it."""
 RETRY_S = 0.8
+OPEN_ASKS_MAX = 64
+"""How many requests about the quarantine may await a response. The oldest is given up first."""
 
 
 class Evidence(NamedTuple):
@@ -83,6 +88,11 @@ class LedgerSync:
         self._numbers = count(randbits(62))
         """Starts at random, so that a response to an earlier process matches no request."""
         self._inquiries: list[Inquiry] = []
+        self._quarantine_asks: dict[int, list[int]] = {}
+        """The quarantined changes that each open request is about."""
+        accounts.on_quarantine = self._has_work.set
+        if accounts.quarantine:
+            self._has_work.set()
         engine.on_ledger_message = self._handle_message
         engine.on_unstored = self._handle_unstored
 
@@ -118,16 +128,19 @@ class LedgerSync:
             self._inquiries.remove(inquiry)
 
     async def run(self) -> None:
-        """Store the held changes, and stand in for replication during a disk problem. Runs until canceled."""
+        """Store held changes, ask about quarantined ones, and bridge disk problems, until canceled."""
         for turn in count():
             await self._has_work.wait()
             await asyncio.sleep(GOSSIP_GRACE_S)
             if not self._replica.is_bootstrapping:
                 self.store()
+            if self._accounts.quarantine:
+                self._accounts.review_quarantine()
+                self._ask_about_quarantine(turn)
             if self._replica.disk_problem is not None:
                 self._compare_revocations(turn)
                 await asyncio.sleep(RETRY_S)
-            elif not self._rows.unstored:
+            elif not self._rows.unstored and not self._accounts.quarantine:
                 self._has_work.clear()
 
     def _compare_revocations(self, turn: int) -> None:
@@ -142,6 +155,34 @@ class LedgerSync:
         if peers and local.member.account_mode.is_replicated:
             self.ask(peers[turn % len(peers)], ALL_REVOCATIONS, reversed(self._rows.unstored))
 
+    def _ask_about_quarantine(self, turn: int) -> None:
+        """Ask each member in turn, and also the one last heard from, as a branch cannot reach them all."""
+        revocations = self._rows.ids(ALL_REVOCATIONS)
+        asked = list(islice(self._accounts.quarantine.changes, max(0, LEDGER_IDS_MAX - len(revocations))))
+        peers = [
+            status
+            for status in other_members(self._replica)
+            if status.state == "alive" and self.can_ask(status.member, ALL_REVOCATIONS)
+        ]
+        if not asked or not peers:
+            return
+        nearest = min(peers, key=lambda status: (status.heard_ms_ago is None, status.heard_ms_ago))
+        ids = tuple(dict.fromkeys([*revocations, *asked]))
+        for address in dict.fromkeys(status.member.peer for status in (nearest, peers[turn % len(peers)])):
+            ask = LedgerAsk(next(self._numbers), ALL_REVOCATIONS, ids, ())
+            self._quarantine_asks[ask.number] = asked
+            self._engine.send(address, ask)
+        while len(self._quarantine_asks) > OPEN_ASKS_MAX:
+            del self._quarantine_asks[next(iter(self._quarantine_asks))]
+
+    def _handle_quarantine_told(self, replica: ReplicaId, told: LedgerTold, asked: Sequence[int]) -> None:
+        if told.changes or self._rows.unstored:
+            return  # a restart must not find a released grant without its revocation
+        known = {status.member.replica for status in self._replica.members(read_now())}
+        vouched = set(asked).difference(told.unstored)
+        # A member that this node has not heard of yet may be the only one with the revocation.
+        self._accounts.handle_answer(replica, asked if known.issuperset(told.members) else (), vouched)
+
     def _handle_message(self, received: LedgerMessage) -> None:
         message = received.message
         self.hold(message.changes)
@@ -149,7 +190,12 @@ class LedgerSync:
             members = tuple(status.member.replica for status in other_members(self._replica))
             problem = self._replica.disk_problem or ""
             told = replace(self._rows.answer(message), members=members, disk_problem=str(problem))
+            if message.account == ALL_REVOCATIONS:
+                doubted = (each for each in message.ids if not self._accounts.vouches_for(each))
+                told = replace(told, unstored=tuple(dict.fromkeys([*told.unstored, *doubted])))
             self._engine.send(received.sender, told)
+        elif (asked := self._quarantine_asks.pop(message.number, None)) is not None:
+            self._handle_quarantine_told(received.replica, message, asked)
         else:
             for inquiry in self._inquiries:
                 inquiry.handle_told(received.replica, message)

@@ -63,7 +63,7 @@ async def _make_change(node: Node, edit: Edit, permit: Permit, origin: Origin | 
 async def _apply(node: Node, change: AccountChange, author: str, origin: Origin | None) -> ChangeId:
     """Store a grant. Enforce a revocation at once, and start to store it."""
     rows = node.accounts.rows
-    body = rows.body_for(change, author)
+    body = rows.body_for(change, author, node.replica.cluster_id)
     caller, write = Caller(node, origin=origin), write_of(body)
     if not change.is_revocation:
         rejection = node.replica.put_rejection()  # the space that a full disk has left is for revocations

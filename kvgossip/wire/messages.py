@@ -908,7 +908,10 @@ class LedgerTold:
 
     number: int
     unstored: tuple[int, ...]
-    """The IDs from the request whose changes are not durable on the sender."""
+    """The IDs from the request whose changes are not durable on the sender.
+
+    If the request names no account, also those that the sender does not accept yet.
+    """
     changes: tuple[bytes, ...]
     members: tuple[ReplicaId, ...] = ()
     """The other members that the sender expects to enforce a revocation."""

@@ -12,7 +12,9 @@ import pytest
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.member import AccountMode
 from kvgossip.node.membership import cluster_check
+from kvgossip.runtime import accounts as runtime_accounts
 from kvgossip.security.auth import authenticator
+from kvgossip.security.auth.ledger import AccountChange
 from tests.api.server import read_to_end
 from tests.resp.port import Port, encode
 from tests.security.accounts import token
@@ -96,6 +98,34 @@ def test_a_merge_with_an_unconfirmed_backup_keeps_the_two_sides_accounts_apart(
     assert call(live, "POST", "/v1/cluster/confirm-accounts").status == 200
     until(lambda: login_statuses("admin", restored) == [200], "the restored node has synced")
     assert login_statuses(leaked, live, restored) == [401, 401]
+
+
+def receive_foreign_grant(port: Port) -> None:
+    change = AccountChange("foreign", 1, {token("foreign"): 1}, 1)
+    body = port.node.accounts.rows.body_for(change, "admin", b"another cluster")
+    on_loop(port, lambda: port.node.ledger_sync.hold([body]))
+
+
+@pytest.mark.parametrize("remedy", ["heal", "confirm"])
+def test_a_grant_from_another_cluster_waits_for_an_absent_member(
+    cluster: AccountCluster, monkeypatch: pytest.MonkeyPatch, remedy: str
+) -> None:
+    monkeypatch.setattr(runtime_accounts, "MEMBERSHIP_LAG_MS", 0)
+    first, second, absent = cluster.replicating(3)
+    assert call(absent, "POST", "/v1/faults", {"block": ["n0", "n1"]}).status == 200
+    receive_foreign_grant(first)
+    until(lambda: second.node.accounts.quarantine._answered, "the grant was passed on, and asked about")
+    assert login_statuses("foreign", first, second) == [503, 503]
+    assert login_statuses("app", first, second) == [200, 200]
+    assert first.http.get("/readyz").status == 200
+    own = call(first, "PUT", "/v1/accounts/own?max-wait=0", {"token": True}).json()["token"]
+    assert login_statuses(own, first) == [200]
+
+    if remedy == "heal":
+        call(absent, "DELETE", "/v1/faults")
+    else:
+        assert call(first, "POST", "/v1/cluster/confirm-accounts").status == 200
+    until(lambda: login_statuses("foreign", first, second) == [200, 200], "the quarantine has ended")
 
 
 def test_an_unconfirmed_clone_joins_no_other_cluster(

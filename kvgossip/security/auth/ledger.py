@@ -20,7 +20,7 @@ ledger contains, so an operator with access to a host can always get in. Account
 1, so nodes that copy the same file into the ledger agree, and a late copy revives nothing.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -50,7 +50,7 @@ _ACTIONS = frozenset(Action)
 class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored form of a change, as JSON. ``lines`` has the new length of each line that it affects.
 
-    Release 0.6.0 ignores unknown fields, so only ``length`` and ``lines`` may affect what a node accepts.
+    Release 0.6.0 ignores unknown fields, so only ``length`` and ``lines`` may affect the merged accounts.
     """
 
     name: str
@@ -63,12 +63,18 @@ class AccountChange(msgspec.Struct, frozen=True, omit_defaults=True):
     node: str = ""
     seen_ids: tuple[str, ...] | None = None
     """If it grants a credential, the others that its node knew and left valid. Release 0.6.0 omits this."""
+    cluster: bytes = b""
+    """The ID of the cluster in which it was made (``quarantine.py``). Release 0.6.0 omits this."""
     time_ms: int = 0
     """Not stored, but taken from the timestamp of the row. It is 0 until there is a row."""
 
     @property
     def is_revocation(self) -> bool:
         return not all(map(_exists, (self.length, *self.lines.values())))
+
+    @property
+    def is_grant(self) -> bool:
+        return any(map(_exists, self.lines.values()))
 
     def describe(self) -> str:
         """Summarize the change without its hashes."""
@@ -223,9 +229,31 @@ class Ledger:
                 with suppress(LocalError, UnicodeError):  # a malformed line locks only its own account
                     self.accounts[name] = _define(name, self._states[name].live_lines())
 
-    def resolve(self, file: Accounts, trust: Trust) -> dict[str, AccountDefinition]:
+    def granted_only_by(self, changes: Collection[AccountChange]) -> dict[str, set[str]]:
+        """Return, for the account of each of ``changes``, the valid lines that no other change grants."""
+        excluded = {(change.name, _identity(change)) for change in changes}
+        found = {}
+        for name in {change.name for change in changes}:
+            state = self._states[name]
+            found[name] = set(state.live_lines()).difference(
+                line
+                for identity, change in state.changes.items()
+                if change.length == state.length and (name, identity) not in excluded
+                for line, length in change.lines.items()
+                if length == state.lines[line]
+            )
+        return found
+
+    def resolve(
+        self, file: Accounts, trust: Trust, quarantined: Collection[AccountChange] = ()
+    ) -> dict[str, AccountDefinition]:
         """Return the accounts that a node with this ``file`` accepts."""
         active = dict(self.accounts) if trust is Trust.LEDGER else {}
+        for name, lines in self.granted_only_by(quarantined).items():
+            if name in active:
+                active[name] = _without(active[name], lines)
+                if not active[name].credential_hashes:
+                    del active[name]
         for name, account in file.items():
             state = self._states.get(name)
             if state is None:
@@ -278,7 +306,7 @@ class Ledger:
         """Return the names of the accounts that the change affects."""
         state = self._states.setdefault(change.name, _AccountState())
         state.serial = max(state.serial, change.serial)
-        state.changes[change.serial, change.node, change.length, *change.lines.items()] = change
+        state.changes[_identity(change)] = change
         if change.length > state.length:
             state.length, state.lines, state.granted_at = change.length, {}, {}
         if change.length == state.length:
@@ -386,6 +414,10 @@ def _seen_ids(lines: Mapping[str, int], state: _AccountState) -> tuple[str, ...]
     if not any(_credential_type(line) and _exists(length) for line, length in lines.items()):
         return None
     return tuple(_id_of(line) for line in state.live_lines() if _credential_type(line) and line not in lines)
+
+
+def _identity(change: AccountChange) -> object:
+    return change.serial, change.node, change.cluster, change.length, *change.lines.items()
 
 
 def _id_of(line: str) -> str:

@@ -9,7 +9,6 @@ A node's ``AccountMode`` moves as follows::
     FILE          CLUSTER     its file says ``replicate``, and nothing blocks opting in
     SUSPENDED     CLUSTER     it has all the data of a member in ``CLUSTER``, or an operator confirms
     CLUSTER       SUSPENDED   a row is lost or unreadable, because it may be a revocation
-    CLUSTER       SUSPENDED   it restarts with only some of the rows of a cluster that is merging into its own
     CLUSTER       SUSPENDED   it adopts another cluster's identity
     SUSPENDED     CLUSTER     it has copied that cluster's data, and none of it is an unconfirmed backup
 
@@ -20,6 +19,8 @@ A ledger is current only for the cluster in which it grew. After a merge, a node
 of the other side. It may even be a node that lost its data, and opted in again from its old file. Nor can it
 wait for the other side to vouch, which may have no ledger. To tell the two apart, a suspended node publishes
 its ``SuspensionCause`` in place of the digest of its accounts, which nobody compares in that mode.
+
+The side of a merge that keeps its identity stays in ``CLUSTER``, and relies on ``quarantine.py``.
 """
 
 from collections.abc import Sequence, Set
@@ -31,6 +32,7 @@ from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.permissions import Permissions
 from kvgossip.security.auth.accounts_file import AccountDefinition
 from kvgossip.security.auth.ledger import Accounts, Ledger, Trust
+from kvgossip.security.auth.quarantine import Quarantine
 
 CAUSE_DIGESTS = {SuspensionCause.BACKUP: 2**64 - 1, SuspensionCause.MERGE: 2**64 - 2}
 
@@ -63,7 +65,7 @@ class CopyState(NamedTuple):
 
 
 class AccountModes:
-    """The caller publishes ``mode``, stores ``cause``, and enforces ``resolve`` after every input."""
+    """The caller publishes ``mode``, stores ``stored_cause``, and enforces ``resolve`` after every input."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.mode = AccountMode.OPEN
@@ -78,8 +80,7 @@ class AccountModes:
         """The accounts from before a merge, which keep working during it."""
         self._has_foreign_rows = True
         """False if no row has arrived since a merge began in this run."""
-        self.newcomers: set[ReplicaId] = set()
-        """The members that have merged into this node's cluster, and whose rows it has only in part."""
+        self.quarantine = Quarantine(ledger)
 
     def start(
         self,
@@ -89,12 +90,13 @@ class AccountModes:
         members: Set[ReplicaId],
         has_file: bool,
         has_rows: bool,
+        change_count: int,
         is_damaged: bool,
     ) -> None:
         self.cause = SuspensionCause.BACKUP if self.copy.is_restoring else stored_cause
-        if stored_mode is AccountMode.CLUSTER and self.cause is SuspensionCause.MERGE:
-            self._suspend(SuspensionCause.NONE)  # it has only some of the rows of its newcomers
-        elif stored_mode is AccountMode.CLUSTER and not is_damaged:
+        if _has_accepted_rows(stored_mode, self.cause):
+            self.quarantine.screened_count = change_count
+        if stored_mode is AccountMode.CLUSTER and not is_damaged:
             self.confirm()
         elif stored_mode.is_replicated:
             self._suspend(self._cause_after_damage() if is_damaged else self.cause)
@@ -113,15 +115,20 @@ class AccountModes:
         return self._may_have_missed_opt_in and _is_marked(file)
 
     @property
+    def stored_cause(self) -> SuspensionCause:
+        """In ``CLUSTER``, ``MERGE`` makes a restart quarantine all grants from other clusters again."""
+        return SuspensionCause.MERGE if self.mode is AccountMode.CLUSTER and self.quarantine else self.cause
+
+    @property
     def keeps_accounts(self) -> bool:
-        """True if the node is suspended by a merge, but still serves its own clients."""
-        return bool(self._kept)
+        """True if the node has doubts because of a merge, but still serves its own clients."""
+        return bool(self._kept) or self.mode is AccountMode.CLUSTER
 
     @property
     def is_settled(self) -> bool:
         """True if ``poll`` has nothing to decide."""
         is_unsure = self.cause is not SuspensionCause.NONE or self._may_have_missed_opt_in
-        return not is_unsure and not self.newcomers and self.mode is not AccountMode.SUSPENDED
+        return not is_unsure and self.mode is not AccountMode.SUSPENDED
 
     def wants_copy(self, file: Accounts) -> bool:
         """Return True if the ledger has yet to be filled from the file.
@@ -138,7 +145,7 @@ class AccountModes:
         lacks_rows = not self._ledger or (self.copy.is_incomplete and not self.copy.is_restoring)
         if self.doubts_file(file) or (self.trust is Trust.NONE and lacks_rows):
             file = {name: account for name, account in file.items() if not account.is_replicated}
-        active = self._ledger.resolve(file, Trust.NONE if self.newcomers else self.trust)
+        active = self._ledger.resolve(file, self.trust, self.quarantine.changes.values())
         for name, account in self._kept.items():
             if (current := self._ledger.accounts.get(name)) is not None:
                 active[name] = _intersect(account, current)
@@ -149,7 +156,7 @@ class AccountModes:
     def confirm(self) -> None:
         """Accept the ledger as current."""
         self.mode, self.cause, self.trust = AccountMode.CLUSTER, SuspensionCause.NONE, Trust.LEDGER
-        self._former_members, self._kept, self.newcomers = frozenset(), {}, set()
+        self._former_members, self._kept = frozenset(), {}
 
     def handle_hello(self) -> None:
         """A node that learns of the ledger from a Hello has missed the opt-in, so its file may be stale."""
@@ -166,25 +173,13 @@ class AccountModes:
                 self.trust = Trust.NONE  # it has not compared its file with those of the members
             self.mode, self._former_members = AccountMode.SUSPENDED, frozenset()
 
-    def await_newcomers(self, accepted: Accounts, peers: Sequence[Peer]) -> None:
-        """Call this when rows arrive. ``accepted`` are the accounts from before them.
-
-        The side of a merge that keeps its identity may receive a grant before its revocation. It therefore
-        accepts nothing new until it has synced with the other side.
-        """
-        if self.mode is not AccountMode.CLUSTER:
-            return
-        merging = (peer for peer in peers if peer.has_cause(SuspensionCause.MERGE))
-        newcomers = {peer.replica for peer in merging if peer.is_present and not peer.is_synced}
-        if newcomers and not self.newcomers:
-            self._kept, self.cause = accepted, SuspensionCause.MERGE
-        self.newcomers |= newcomers
-
     def handle_adoption(self, members: Set[ReplicaId]) -> None:
         """Handle a new cluster identity. ``members`` are those from before the merge."""
+        if not _has_accepted_rows(self.mode, self.cause):
+            self.quarantine.screened_count = 0  # the members that can vouch for its rows may be yet to follow
         if self.mode is AccountMode.CLUSTER:
             # A ledger with nothing but copies of files may be that of a node that lost its data.
-            self._kept = (self._kept or dict(self._ledger.accounts)) if self._ledger.is_edited else {}
+            self._kept = self.resolve({}) if self._ledger.is_edited else {}
             self._former_members, self._has_foreign_rows = members, False
             self._suspend(SuspensionCause.MERGE)
 
@@ -194,15 +189,7 @@ class AccountModes:
             return self._poll_suspended(peers)
         if self.cause is SuspensionCause.BACKUP:
             self._poll_restored(file, peers)
-        return bool(self.newcomers) and self._has_rows_of_newcomers(peers)
-
-    def _has_rows_of_newcomers(self, peers: Sequence[Peer]) -> bool:
-        awaited = [peer for peer in peers if peer.replica in self.newcomers]
-        if not awaited or any(peer.is_synced for peer in awaited):
-            return True
-        # A node in another zone may never sync with a newcomer, but only with those that have.
-        has_finished = any(peer.mode is AccountMode.CLUSTER for peer in awaited)
-        return has_finished and any(peer.can_vouch for peer in peers)
+        return False
 
     def _poll_suspended(self, peers: Sequence[Peer]) -> bool:
         # Until the copy is complete, a former member may still show the mode that it had before the merge.
@@ -240,11 +227,16 @@ class AccountModes:
 
     def _suspend(self, cause: SuspensionCause) -> None:
         self.mode, self.cause, self.trust = AccountMode.SUSPENDED, cause, Trust.NONE
-        self.newcomers = set()
 
     def _cause_after_damage(self) -> SuspensionCause:
         """A node that has lost a row cannot end a merge on its own authority."""
         return SuspensionCause.NONE if self.cause is SuspensionCause.MERGE else self.cause
+
+
+def _has_accepted_rows(mode: AccountMode, cause: SuspensionCause) -> bool:
+    """Return True if the node accepts all its rows, or did until it adopted another cluster's identity."""
+    is_merging = cause is SuspensionCause.MERGE
+    return not is_merging if mode is AccountMode.CLUSTER else is_merging
 
 
 def _is_marked(file: Accounts) -> bool:

@@ -5,34 +5,11 @@ from pathlib import Path
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.security.auth.accounts_file import parse_accounts
-from kvgossip.security.auth.ledger import AccountChange, Ledger
+from kvgossip.security.auth.ledger import Ledger
 from kvgossip.security.auth.modes import CAUSE_DIGESTS, AccountModes, CopyState, Peer
 from tests.security.accounts import token
 
-NEWCOMER = Peer(ReplicaId(1), AccountMode.SUSPENDED, CAUSE_DIGESTS[SuspensionCause.MERGE], True, False)
-
-
-def test_a_grant_that_overtakes_its_revocation_in_a_merge_does_not_work() -> None:
-    ledger = Ledger()
-    modes = AccountModes(ledger)
-    ledger.merge([AccountChange("own", 1, {token("own"): 1})])
-    modes.confirm()
-
-    def receive(change: AccountChange) -> None:
-        accepted = modes.resolve({})
-        ledger.merge([change])
-        modes.await_newcomers(accepted, [NEWCOMER])
-        modes.handle_rows(is_damaged=False)
-
-    for name in ("leaked", "valid"):
-        receive(AccountChange(name, 1, {token(name): 1}))
-        assert list(modes.resolve({})) == ["own"]
-        assert not modes.poll({}, [NEWCOMER])
-        assert not modes.poll({}, [NEWCOMER._replace(is_present=False)])
-    receive(AccountChange("leaked", 2, {token("leaked"): 2}))
-    assert modes.poll({}, [NEWCOMER._replace(is_synced=True)])
-    modes.confirm()
-    assert sorted(modes.resolve({})) == ["own", "valid"]
+MERGING = Peer(ReplicaId(1), AccountMode.SUSPENDED, CAUSE_DIGESTS[SuspensionCause.MERGE], True, False)
 
 
 def test_after_a_restart_a_merge_ends_only_if_no_member_can_hide_a_backup() -> None:
@@ -43,9 +20,10 @@ def test_after_a_restart_a_merge_ends_only_if_no_member_can_hide_a_backup() -> N
         members=set(),
         has_file=False,
         has_rows=True,
+        change_count=0,
         is_damaged=False,
     )
-    member = NEWCOMER._replace(digest=0)
+    member = MERGING._replace(digest=0)
     assert not modes.poll({}, [member._replace(publishes_cause=False)])
     assert modes.poll({}, [member])
     assert not modes.poll({}, [member._replace(digest=CAUSE_DIGESTS[SuspensionCause.BACKUP])])
@@ -56,17 +34,7 @@ def test_a_row_that_arrives_during_a_merge_does_not_prolong_it() -> None:
     modes.confirm()
     modes.handle_adoption(set())
     modes.handle_rows(is_damaged=False)
-    assert modes.poll({}, [NEWCOMER._replace(digest=0)])
-
-
-def test_a_restart_does_not_end_the_wait_for_a_newcomer() -> None:
-    before, after = AccountModes(Ledger()), AccountModes(Ledger())
-    before.confirm()
-    before.await_newcomers({}, [NEWCOMER])
-    after.start(before.mode, before.cause, members=set(), has_file=False, has_rows=True, is_damaged=False)
-    assert after.mode is AccountMode.SUSPENDED
-    assert not after.poll({}, [NEWCOMER._replace(is_synced=True)])
-    assert after.poll({}, [NEWCOMER._replace(mode=AccountMode.CLUSTER, is_synced=True)])
+    assert modes.poll({}, [MERGING._replace(digest=0)])
 
 
 def test_a_node_doubts_its_marked_file_until_its_copy_is_complete() -> None:

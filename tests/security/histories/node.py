@@ -36,6 +36,7 @@ WAIT_S, TICK_S, LATE_S = 4.0, 1.0, 1.0
 """A link that opens at ``LATE_S`` misses the time that a command has for catching up."""
 _FORMER, _FOREIGN = 1, 2
 """The replica IDs of a peer that began in the same cluster, and of one that began in another."""
+_ABSENT = 3
 _DISK_PROBLEMS = {"free": None, "full": HealthProblem.DISK_FULL, "failing": HealthProblem.DISK_FAILED}
 _REJECTED = Rejected(RejectReason.DISK_FAILED, "the disk has refused the write")
 _PERMISSION = Permission.parse(PERMISSION)
@@ -60,6 +61,7 @@ class View(NamedTuple):
     is_open: bool
     is_suspended: bool
     """As clients see it, whereas ``mode`` is what the peers see."""
+    quarantined: frozenset
     has_administrator: bool
     accepted: frozenset
     """``(token, account, has the permission)`` for each token that authenticates."""
@@ -110,7 +112,7 @@ class Node:
         self._now_s = 0.0
 
     def start(self, file: str, cluster: int, origin: str = "", rows: frozenset = frozenset()) -> None:
-        self._file, self.cluster_id, self._rows, self._disk = file, cluster, rows, "free"
+        self._file, self._cluster, self._rows, self._disk = file, cluster, rows, "free"
         self._phase = {"": "complete", "new": "seeking", "restore": "restoring"}[origin]
         self.account_mode = AccountMode.UNKNOWN
         self.suspension_cause = SuspensionCause.BACKUP if origin == "restore" else SuspensionCause.NONE
@@ -118,7 +120,7 @@ class Node:
 
     def resume(self, file: str, cluster: int, rows: frozenset, disk: str) -> None:
         """Start with the data directory of a node in ``CLUSTER``."""
-        self._file, self.cluster_id, self._rows, self._disk, self._phase = (
+        self._file, self._cluster, self._rows, self._disk, self._phase = (
             file,
             cluster,
             rows,
@@ -156,7 +158,7 @@ class Node:
             self._poll()
 
     def adopt(self, cluster: int) -> None:
-        self.cluster_id, self._peers = cluster, [_status(_FORMER, Record(), "down")]
+        self._cluster, self._peers = cluster, [_status(_FORMER, Record(), "down")]
         self._phase = "restoring" if self.is_restoring else "copying"
         self.on_committed([])
         self._peers = []
@@ -182,19 +184,33 @@ class Node:
         self._poll()
         self._peers = []
 
-    def see(self, peer: Record, synced_rows: frozenset | None) -> None:
-        """See a live peer, optionally sync with it, and lose contact again."""
+    def see(self, peer: Record, synced_rows: frozenset | None, asked: View | None = None) -> None:
+        """See a live peer, optionally sync with it and ask about the quarantine, and lose contact."""
         replica = _FOREIGN if peer.is_foreign else _FORMER
         self._peers = [_status(replica, peer, "alive")]
         self._poll()
         if synced_rows is not None:
             self.receive(synced_rows - self._rows)
+            if asked is not None:
+                self._links, self._sent = [Link(asked)] * 2, []
+                _advance(self.ledger_sync.run(), sleep_count=1)
+                self._deliver()
+                self._links = []
             if synced_rows <= self._rows:
                 self._synced = {replica}
                 self._phase = "complete" if peer.is_complete or self.is_restoring else self._phase
             self._poll()
         self._peers, self._synced = [], set()
-        self._poll()
+        self._forget_answers()
+
+    def ask_members(self, peers: tuple[View, ...]) -> None:
+        """Ask ``peers`` about the quarantine, and then again if they have sent revocations."""
+        self._connect(tuple(map(Link, peers)))
+        for _ in range(2):
+            _advance(self.ledger_sync.run(), sleep_count=len(peers))
+            self._deliver()
+        self._connect(())
+        self._forget_answers()
 
     def compare(self, peer: View) -> None:
         """Be connected to ``peer`` for a while without anti-entropy, which a failing disk stops."""
@@ -226,7 +242,9 @@ class Node:
 
         def record_plan(*arguments: object) -> object:
             if change := plan(*arguments):
-                planned.append((self.accounts.rows.write_for(change, "admin").key, self.view()))
+                planned.append(
+                    (self.accounts.rows.write_for(change, "admin", self.cluster_id).key, self.view())
+                )
             return change
 
         ledger.plan = record_plan
@@ -266,11 +284,12 @@ class Node:
             self.account_mode,
             self.suspension_cause,
             self._digest,
-            self.cluster_id,
+            self._cluster,
             self._phase,
             self._disk,
             is_open=not accounts.is_required,
             is_suspended=accounts.mode is AccountMode.SUSPENDED,
+            quarantined=frozenset(accounts.quarantine.changes),
             has_administrator=bool(authenticator.authenticate_cached("Bearer admin", "client")),
             accepted=accepted,
             listed=listed,
@@ -284,6 +303,11 @@ class Node:
             self.on_unstored(())  # some commit has failed
         _advance(self.ledger_sync.run(), sleep_count=1)
         _advance(self.accounts.run())
+
+    def _forget_answers(self) -> None:
+        """The next step uses the same replica IDs for other nodes."""
+        self.accounts.quarantine._answered.clear()
+        self._poll()
 
     def _finish(self, command: Coroutine) -> int:
         """Return the exit code of ``command``."""
@@ -313,7 +337,8 @@ class Node:
             link = self._links[replica - 1]
             if link.view and (link.opens != "late" or self._now_s >= LATE_S):
                 told = self._call_peer(replica, "answer", replace(ask, number=0))
-                self.on_ledger_message(LedgerMessage(replica, replica, replace(told, number=ask.number)))
+                told = replace(told, number=ask.number, members=())
+                self.on_ledger_message(LedgerMessage(replica, replica, told))
 
     def _call_peer(self, replica: int, *step: object) -> object:
         link = self._links[replica - 1]
@@ -324,6 +349,7 @@ class Node:
 
     # -- the replica and the engine
 
+    cluster_id = property(lambda self: bytes([self._cluster]))
     is_waiting_for_seeds = property(lambda self: self._phase == "seeking")
     is_restoring = property(lambda self: self._phase == "restoring")
     is_incomplete = property(lambda self: self._phase in ("copying", "restoring"))
@@ -334,8 +360,8 @@ class Node:
         return SimpleNamespace(monotonic_ms=0)
 
     def members(self, now: object) -> list:
-        # No step forgets a member, so one whose rows the node awaits stays in its table.
-        absent = self.accounts._modes.newcomers - {status.member.replica for status in self._peers}
+        # No step forgets a member, so a quarantine also waits for those that this step does not show.
+        absent = [_ABSENT] if self.accounts.quarantine and len(self._peers) < 2 else []
         local = _status(0, Record(self.account_mode, self._digest), "alive")
         return [local, *self._peers, *(_status(replica, Record(), "down") for replica in absent)]
 
@@ -391,14 +417,14 @@ def _dot_of(key: bytes) -> Dot:
 def _status(replica: int, record: Record, state: str, features: int = FEATURES) -> SimpleNamespace:
     member = SimpleNamespace(replica=replica, peer=replica, name=f"n{replica}", zone="", tags=(), troubles=())
     member.features, member.account_mode, member.accounts_digest = features, record.mode, record.digest
-    return SimpleNamespace(member=member, state=state, replaced_by=None)
+    return SimpleNamespace(member=member, state=state, replaced_by=None, heard_ms_ago=None)
 
 
 def _merge_state(modes: object) -> tuple | None:
     if modes.is_settled:
         return None
     kept = frozenset((name, account.tokens, *account.permissions) for name, account in modes._kept.items())
-    return frozenset(modes._former_members), kept, modes._has_foreign_rows, frozenset(modes.newcomers)
+    return frozenset(modes._former_members), kept, modes._has_foreign_rows
 
 
 def _advance(work: Coroutine, sleep_count: int = 0) -> None:

@@ -23,6 +23,7 @@ AUTHENTICATOR, ROWS, RUNTIME = (
     "runtime/accounts.py",
 )
 SYNC, CONFIRMATION, SERVICE = "runtime/ledger_sync.py", "service/confirmation.py", "service/accounts.py"
+QUARANTINE = "security/auth/quarantine.py"
 PERMISSION = "write app/"
 FILES = {
     "plain": {"app": ("first", PERMISSION)},
@@ -34,6 +35,7 @@ FILES = {
 REPLICATE = "+replicate"
 """The suffix of a file that opts in. The account ``rescue`` stands below that line."""
 TOKENS = ("first", "stale", "rescue", *(f"new{number}" for number in range(6)))
+_MODULES = (ADMISSION, LEDGER, QUARANTINE, MODES, AUTHENTICATOR, ROWS, RUNTIME, SYNC, CONFIRMATION, SERVICE)
 
 
 class Product:
@@ -48,11 +50,12 @@ class Product:
             "monotonic": lambda: self.now_s,
             "read_now": lambda: SimpleNamespace(monotonic_ms=0),
             "read_accounts": lambda path, previous=None: _read_file(path),
+            "MEMBERSHIP_LAG_MS": 0,
             "WatchedFiles": list,
             "operations": SimpleNamespace(write=_write, rejection_error=operations.rejection_error),
         }
         with patch.dict(sys.modules):
-            for path in (ADMISSION, LEDGER, MODES, AUTHENTICATOR, ROWS, RUNTIME, SYNC, CONFIRMATION, SERVICE):
+            for path in _MODULES:
                 name = "kvgossip." + path.removesuffix(".py").replace("/", ".")
                 module = self.modules[path] = sys.modules[name] = ModuleType(name)
                 exec(_compile(path, mutant if mutant and mutant.path == path else None), vars(module))

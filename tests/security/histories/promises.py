@@ -24,6 +24,8 @@ class Change(NamedTuple):
     grants_permission: bool = False
     revokes_permission: bool = False
     removes: bool = False
+    cluster: int | None = None
+    """Where it was made, unless it is a restored node's copy of its file."""
 
     @property
     def is_revocation(self) -> bool:
@@ -128,6 +130,8 @@ def a_credential_that_nobody_revoked_works(member: Member) -> bool:
         is_from_file = file_of(member).get(grant.name, [None])[0] == grant.granted
         if not grant.granted or not (member.is_current or (is_from_file and not member.has_restarted)):
             continue
+        if member.view.quarantined and grant.cluster != member.view.cluster:
+            continue
         is_revoked = any(
             grant.granted in change.revoked
             or (change.removes and change.name == grant.name and change not in grant.past)
@@ -153,7 +157,7 @@ class NodesWithTheSameRowsAgree:
         self._first: dict[frozenset, frozenset] = {}
 
     def __call__(self, member: Member) -> bool:
-        if not member.is_current or member.is_merging:
+        if not member.is_current or member.is_merging or member.view.quarantined:
             return True
         replicated = frozenset(each for each in member.view.accepted if _has_heard(member, each[1], bool))
         # If concurrent files gave one token two names, it logs in under either.
@@ -212,9 +216,9 @@ def a_retired_token_never_returns(cluster: Cluster) -> bool:
 
 
 def a_cluster_with_a_survivor_is_never_locked_out(cluster: Cluster) -> bool:
-    """A merging node cannot vouch for the ledger of a node that was restored."""
+    """A merging node cannot vouch for the ledger of a node that was restored. Every quarantine must end."""
     members = cluster.members
-    if not any(member.is_merging or member.is_replaced for member in members):
+    if not any(member.is_merging or member.is_replaced or member.view.quarantined for member in members):
         return True
     needs_voucher = any(member.is_replaced and not member.is_current for member in members)
     survivors = [

@@ -11,6 +11,7 @@ RETIRED = (*OPTED_IN, "backup at 0", "remove at 0 reaching all")
 DELIVERIES = ("hello", "row", "sync")
 RESTORES = ("restore", "new", "new plain", "restart", "confirm")
 DISKS = ("disk full", "disk failing", "disk free")
+MERGES = ("join", "row", "foreign-row", "sync", "ask", "restart")
 SCENARIOS = {
     "everything": Scenario(
         FILES, (), (*EDITS, *FILE_EDITS, *DELIVERIES, *RESTORES, "opt-in", "backup"), (2, 3, 5)
@@ -74,24 +75,36 @@ SCENARIOS = {
     "a merge of two ledgers": Scenario(
         ("plain", "", "stale"),
         ("opt-in at 0", "sync 0>1", "opt-in at 2"),
-        ("rotate", "join", "row", "sync", "restart"),
-        (1, 3, 3),
-        last_steps=("merging-row",),
+        ("rotate", *MERGES),
+        (2, 3, 5),
         clusters=(0, 0, 1),
     ),
     "a merge after a revocation": Scenario(
         ("plain", "", "stale"),
         ("opt-in at 0", "sync 0>1", "backup at 0", "remove at 0 reaching all"),
-        ("opt-in", "restore", "new", "give-up", "join", "row", "sync", "restart"),
-        (2, 4, 4),
-        last_steps=("merging-row",),
+        ("opt-in", "restore", "new", "give-up", *MERGES),
+        (2, 4, 5),
         clusters=(0, 0, 1),
     ),
     "an interrupted merge": Scenario(
         ("plain", "", "stale"),
         ("opt-in at 0", "sync 0>1", "remove at 0 reaching all", "opt-in at 2", "join 2>0"),
-        ("join", "merging-row", "hello", "sync", "restart"),
+        ("hello", *MERGES),
         (2, 4, 5),
+        clusters=(0, 0, 1),
+    ),
+    "a merge into two nodes": Scenario(
+        ("plain", "stale", ""),
+        ("opt-in at 0", "remove at 0", "opt-in at 1", "sync 1>2", "join 1>0"),
+        ("rotate", *MERGES),
+        (2, 3, 4),
+        clusters=(0, 1, 1),
+    ),
+    "a merge with a grant that only a backup has": Scenario(
+        ("plain", "", "stale"),
+        ("opt-in at 0", "sync 0>1", "keep-old at 0", "backup at 0", "restore at 0", "opt-in at 2"),
+        ("remove", *MERGES),
+        (2, 3, 4),
         clusters=(0, 0, 1),
     ),
     "marked files": Scenario(

@@ -28,9 +28,8 @@ LINKS = {
     " reaching one": ("now", ""),
 }
 FILE_EDITS = tuple(f"file {name}" for name in FILES)
-PAIR_STEPS = ("hello", "row", "sync", "join", "foreign-row", "merging-row")
-"""``row`` delivers one change within a side of a merge, and ``foreign-row`` to the other side.
-``merging-row`` does the latter only while its sender announces the merge."""
+PAIR_STEPS = ("hello", "row", "sync", "join", "foreign-row")
+"""``row`` delivers one change within a side of a merge, and ``foreign-row`` to the other side."""
 ASSUMED_CLUSTER, UNJOINED_CLUSTER = 9, 8
 """The identities of an empty node that has reached no seed, and of one that still waits for its seeds."""
 
@@ -96,6 +95,7 @@ def heal(machine: Machine, world: World) -> tuple[Member, ...]:
         seen.add(world)
         for index in range(3):
             world = _operate(machine, world, "give-up", index) or world
+            world = _operate(machine, world, "ask", index) or world
         for source, target in permutations(range(3), 2):
             for step in ("sync",) if world.winner is None else ("join", "sync"):
                 world = next(_communicate(machine, world, step, source, target), world)
@@ -117,8 +117,6 @@ def _communicate(machine: Machine, world: World, step: str, sender: int, receive
         return
     if step.endswith("row") and (source.home == target.home) != (step == "row"):
         return
-    if step == "merging-row" and source.view.cause is not SuspensionCause.MERGE:
-        return
     was_waiting = target.view.mode.is_replicated
     is_complete, is_foreign = source.view.phase == "complete", source.home != target.home
     record = Record(source.view.mode, 0, is_complete, is_foreign)
@@ -135,6 +133,8 @@ def _communicate(machine: Machine, world: World, step: str, sender: int, receive
         if not target.is_current and not was_waiting:
             # The first sync made the node wait. It needs another that starts after that.
             view = machine.apply(view, "see", record, source.view.rows)
+        if view.quarantined:
+            view = machine.apply(view, "see", record, source.view.rows, source.view)
         is_vouched = source.is_current and not source.is_merging and source.view.rows <= view.rows
         target = target._replace(is_current=target.is_current or is_vouched)
         results = [_update(target, view, source, keys_of(source.view))]
@@ -192,12 +192,15 @@ def _update(member: Member, view: View, source: Member, sent: frozenset[bytes] =
             key for key, data in view.rows if key not in explained and b'"admin"' not in data
         ):
             name, (secret, _) = next(iter(file_of(member._replace(view=view)).items()))
-            heard |= {Change(keys, name, granted=secret, grants_permission=True)}  # it has copied its file
+            cluster = view.cluster if view.mode is AccountMode.CLUSTER else None  # it has copied its file
+            heard |= {Change(keys, name, granted=secret, grants_permission=True, cluster=cluster)}
             member = member._replace(
                 is_current=member.is_current or not (member.has_met or member.is_replaced)
             )
-    is_merging = view.is_suspended and (
-        member.is_merging or (source.is_merging and source.home != member.home)
+    is_merging = (
+        view.is_suspended
+        and view.mode is not AccountMode.CLUSTER
+        and (member.is_merging or (source.is_merging and source.home != member.home))
     )
     has_met = member.has_met or bool(view.known)
     return member._replace(view=view, heard=heard, has_met=has_met, is_merging=is_merging)
@@ -217,6 +220,12 @@ def _operate(machine: Machine, world: World, step: str, index: int) -> World | N
         view = machine.apply(view, "restart")
     elif action == "give-up" and view.phase == "restoring":
         view = machine.apply(view, "give_up")
+    elif action == "ask" and view.quarantined:
+        others = world.members[:index] + world.members[index + 1 :]
+        peers = [each for each in others if each.view.cluster == view.cluster]
+        view = machine.apply(view, "ask_members", tuple(each.view for each in peers))
+        everything = member._replace(heard=member.heard.union(*(each.heard for each in peers)))
+        return world.with_members({index: _update(member, view, everything)})
     elif action == "disk" and view.disk != argument:
         view = machine.apply(view, "set_disk", argument)
     elif action in ("new", "restore") and (argument or action == "new" or world.backup):
@@ -343,4 +352,5 @@ def _describe(edit: str, secret: str, response: Response, everything: Member) ->
         grants_permission=edit in ("add", "grant"),
         revokes_permission=edit in ("revoke", "remove"),
         removes=edit == "remove",
+        cluster=view.cluster,
     )

@@ -10,6 +10,7 @@ from tests.security.histories.product import (
     CONFIRMATION,
     LEDGER,
     MODES,
+    QUARANTINE,
     ROWS,
     RUNTIME,
     SERVICE,
@@ -242,6 +243,46 @@ MUTANTS = [
         LOCKED_OUT,
         "a merge with an open node",
     ),
+    Mutant(
+        "a grant from another cluster works at once",
+        QUARANTINE,
+        "if change.cluster != cluster",
+        "if False",
+        RETIRED,
+        "an interrupted merge",
+    ),
+    Mutant(
+        "an ordinary grant is quarantined",
+        SERVICE,
+        "author, node.replica.cluster_id)",
+        "author)",
+        GRANTED,
+        "credentials",
+    ),
+    Mutant(
+        "a member vouches for what it has quarantined",
+        RUNTIME,
+        " and change_id not in self.quarantine.changes",
+        "",
+        RETIRED,
+        "a merge into two nodes",
+    ),
+    Mutant(
+        "a restart ends the quarantine",
+        RUNTIME,
+        "self._modes.stored_cause",
+        "self._modes.cause",
+        RETIRED,
+        "an interrupted merge",
+    ),
+    Mutant(
+        "a quarantine that nobody vouches for never ends",
+        RUNTIME,
+        "elif now_ms - self._screened_ms >= MEMBERSHIP_LAG_MS:",
+        "elif False:",
+        LOCKED_OUT,
+        "a merge with a grant that only a backup has",
+    ),
 ]
 
 
@@ -267,11 +308,6 @@ def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) ->
     assert outcome.step_count > (100 if suite else 5)
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=AssertionError,
-    reason="a node notices a merge into its cluster only from a member's record",
-)
 @pytest.mark.parametrize(
     ("name", "history", "last_step"),
     [
@@ -281,7 +317,7 @@ def test_no_history_breaks_a_promise(machine: Machine, name: str, suite: int) ->
     ],
     ids=["the other side has finished", "the rows are passed on", "the rows come from a backup"],
 )
-def test_an_unannounced_merge_revives_no_token(
+def test_a_grant_does_not_overtake_its_revocation_in_a_merge(
     machine: Machine, name: str, history: tuple, last_step: str
 ) -> None:
     scenario = SCENARIOS[name]
