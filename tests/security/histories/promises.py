@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from kvgossip.model.member import AccountMode
 from tests.security.histories.node import View
 from tests.security.histories.product import FILES, REPLICATE
 
@@ -216,7 +217,10 @@ def a_retired_token_never_returns(cluster: Cluster) -> bool:
 
 
 def a_cluster_with_a_survivor_is_never_locked_out(cluster: Cluster) -> bool:
-    """A merging node cannot vouch for the ledger of a node that was restored. Every quarantine must end."""
+    """A merging node cannot vouch for the ledger of a node that was restored.
+
+    A quarantine must end, unless a node stays outside the cluster, and may have taken a revocation with it.
+    """
     members = cluster.members
     if not any(member.is_merging or member.is_replaced or member.view.quarantined for member in members):
         return True
@@ -227,8 +231,10 @@ def a_cluster_with_a_survivor_is_never_locked_out(cluster: Cluster) -> bool:
         if member.is_current and not (member.is_merging and needs_voucher)
     ]
     healed = [member.view for member in cluster.heal()] if survivors else []
+    is_split = len({view.cluster for view in healed}) > 1
     return all(
-        view.has_administrator and not view.is_suspended
+        view.has_administrator
+        and (not view.is_suspended or (is_split and view.quarantined and view.mode is AccountMode.CLUSTER))
         for index in survivors
         for view in healed
         if view.cluster == healed[index].cluster == members[index].view.cluster
