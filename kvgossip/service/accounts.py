@@ -84,7 +84,7 @@ def check_replicated(node: Node) -> None:
     """Raise ``OperationError`` unless this node has a complete copy of the replicated accounts."""
     check_ready(node)
     if node.replica.is_incomplete:
-        raise OperationError(Reason.INCOMPLETE, f"the node {node.why_incomplete}; try another node")
+        raise OperationError(Reason.INCOMPLETE, f"the node {node.why_incomplete}; wait, or try another node")
     if not node.accounts.ledger:
         problem = node.accounts.problem
         remedy = "to opt in, run `kvgossip account replicate --accounts FILE` on the host of one node"

@@ -222,7 +222,9 @@ class Caller:
 def check_ready(node: Node) -> None:
     """Raise ``OperationError`` while the node starts, stops or bootstraps."""
     if not node.is_ready:
-        raise OperationError(Reason.NOT_READY, f"the node {not_ready_reason(node)}; try another node")
+        raise OperationError(
+            Reason.NOT_READY, f"the node {not_ready_reason(node)}; wait, or try another node"
+        )
 
 
 def check_disk_responds(node: Node) -> None:

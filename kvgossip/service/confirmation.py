@@ -37,6 +37,11 @@ WRITE_WAIT_S_MIN = 5.0
 """How long the local write may take, even if the command does not wait for members."""
 HUBS_MAX = 3
 _PRESENT = ("alive", "suspect")
+_DISK_ADVICE = "Free space on each such disk or repair it, and restart a node only if it stays read-only."
+_UNSTORED_ADVICE = (
+    "No member is known to have stored the change, so make it again if a node restarts first:"
+    " `kvgossip account wait` cannot detect its loss."
+)
 
 
 class Cause(StrEnum):
@@ -99,7 +104,7 @@ def find_conflict(edit: Edit, ledger: Ledger, node_name: str) -> Unconfirmed | N
         if (is_replaced and has_others) or (edit.drops_old == kind and len(hashes) > 1) or was_missed:
             reason = f"has learned of another {kind} of {name}, which is still valid"
             advice = (
-                f"Find the unwanted {kind} with `kvgossip account list --cluster`, and revoke it with"
+                f"Review the {kind}s with `kvgossip account list --cluster`, and revoke any unwanted one with"
                 f" `kvgossip account revoke {quote(name)} ID --cluster`."
             )
             return Unconfirmed(node_name, reason, Cause.CONFLICT, advice)
@@ -121,20 +126,16 @@ def _explain(
     problems = (evidence.disk_problem,) if evidence and evidence.disk_problem else member.troubles
     if problem := next((each for each in problems if causes((each,), Reaction.CANNOT_STORE)), None):
         reason = f"has not stored it, because it {DESCRIPTIONS[problem]}"
-        return Unconfirmed(name, reason, Cause.DISK, _disk_advice(name))
-    advice = f"Check the load of {name} and the network."
+        return Unconfirmed(name, reason, Cause.DISK, _DISK_ADVICE)
+    advice = f"Check {name}'s load, network and disk, because a node cannot rejoin with a full disk."
     if evidence is None and responders:
         hubs = [each for each in responders if each.zone not in (local.zone, member.zone)]
         names = " or ".join(each.name for each in (hubs or responders)[:HUBS_MAX])
         advice = (
             f"If {local.name} has no direct link to {name}, use --url with a hub that reaches all members,"
-            f" such as {names}."
+            f" such as {names}. Otherwise, run `kvgossip status` at {name}."
         )
     return Unconfirmed(name, "is unreachable or slow", Cause.UNREACHABLE, advice)
-
-
-def _disk_advice(name: str) -> str:
-    return f"Free space on the disk of {name} or repair it, and restart {name} only if it stays read-only."
 
 
 class Poll:
@@ -167,9 +168,9 @@ class Poll:
         unconfirmed = find_unconfirmed(local, self._members(), self._evidence, required)
         if any(each in self._rows.unstored for each in required):
             reason = f"enforces it from memory, but has not stored it ({self._sync.failure or 'a slow disk'})"
-            advice = _disk_advice(local.name)
+            advice = _DISK_ADVICE
             if not any(each.stored.issuperset(required) for each in self._evidence.values()):
-                advice += " No member is known to have stored it, so make the change again after a restart."
+                advice = f"{_DISK_ADVICE} {_UNSTORED_ADVICE}"
             unconfirmed.insert(0, Unconfirmed(local.name, reason, Cause.DISK, advice))
         reason, advice = (
             "knows a member that this node has not heard of yet",

@@ -122,11 +122,11 @@ def _revoke(client: Client, arguments: argparse.Namespace) -> None:
 def _wait(client: Client, name: str) -> None:
     result = _send(client, "PATCH", name, {"wait": True})
     _report_unconfirmed(result, retry=_wait_advice(name))
-    print_result(f"every member enforces the revocations of {name}")
-    # A replacement revokes only the credentials that its node knew, so a concurrent one survives it.
-    if (account := result["account"]) and max(account["tokens"], account["passwords"]) > 1:
+    print_result(f"every member enforces the stored revocations of {name}")
+    # A concurrent credential survives a replacement, and a restart loses a revocation that no disk stored.
+    if account := result["account"]:
         print_note(
-            f"all of these still work: {describe_credential_ids(account)}; revoke any unwanted one with"
+            f"{name} still accepts {describe_credential_ids(account)}; revoke any unwanted one with"
             f" `kvgossip account revoke {quote(name)} ID --cluster`"
         )
 
@@ -172,7 +172,10 @@ def _report_unconfirmed(result: dict[str, Any], retry: str | None) -> None:
             summary = "the revocation is incomplete"
         elif "disk" in causes:
             summary = "not every member has stored the revocation yet"
-        advice = list(dict.fromkeys(member.get("advice") or _ADVICE_FOR_0_6 for member in unconfirmed))
+        advice: list[str] = []
+        for text in (member.get("advice") or _ADVICE_FOR_0_6 for member in unconfirmed):
+            if not any(text in earlier for earlier in advice):
+                advice.append(text)
         raise CommandError(
             f"{summary}: {members}. {' '.join(advice[:ADVICE_MAX])} Then {retry} to confirm it",
             ExitCode.UNDER_REPLICATED,

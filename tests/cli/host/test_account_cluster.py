@@ -142,13 +142,15 @@ def test_credentials_are_listed_and_revoked_by_their_ids(run: Run, server: Runni
 
 
 def test_waiting_changes_nothing_and_names_the_surviving_tokens(run: Run, server: RunningServer) -> None:
-    run("add", "app", "--token")
-    assert run("wait", "app") == (ExitCode.OK, "every member enforces the revocations of app", "")
+    first = created_id(run("add", "app", "--token")[2])
+    code, out, err = run("wait", "app")
+    assert (code, out) == (ExitCode.OK, "every member enforces the stored revocations of app")
+    assert f"app still accepts {first}" in err, "which reveals a revocation that was lost"
     second = created_id(run("token", "app", "--keep-old")[2])
     root = server.node.replica.status().root
     code, _, err = run("wait", "app")
     assert code == ExitCode.OK
-    assert re.search(f"all of these still work: .*{second}", err)
+    assert re.search(f"app still accepts .*{second}", err)
     assert run("wait", "nobody")[0] == ExitCode.NOT_FOUND
     assert server.node.replica.status().root == root
 
