@@ -274,7 +274,7 @@ CAUSES = [
     Cause(
         401,
         "unknown-account",
-        "The credentials are missing or wrong.",
+        "The credentials are missing, wrong or revoked.",
         with_accounts(request("GET", "/v1/kv/a")),
     ),
     Cause(

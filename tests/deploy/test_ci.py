@@ -39,7 +39,7 @@ def test_only_the_named_suites_run_and_each_prints_its_duration(tmp_path: Path) 
 def test_unknown_suite_is_rejected_before_anything_runs(tmp_path: Path, name: str) -> None:
     result, calls = run_ci(tmp_path, "gate", name)
     assert (result.returncode, calls) == (2, [])
-    assert f"unknown suite '{name}': choose from gate test " in result.stderr
+    assert f"unknown suite '{name}': choose from sim mutants gate " in result.stderr
 
 
 def test_a_failing_suite_fails_the_run_but_the_others_still_run(tmp_path: Path) -> None:
