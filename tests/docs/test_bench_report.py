@@ -54,7 +54,9 @@ def test_published_ratios_come_from_several_runs_of_at_least_three_seconds(name:
 
 
 def test_the_page_names_every_benchmark() -> None:
-    text = (ROOT / "docs/reference/benchmarks.md").read_text()
+    text = "".join(
+        (ROOT / "docs/reference" / name).read_text() for name in ("benchmarks.md", "bench-partition.md")
+    )
     assert [
         name for name in __main__.COMMANDS if f"`{name}`" not in text and f"-m bench {name}" not in text
     ] == []
