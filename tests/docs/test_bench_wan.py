@@ -11,7 +11,6 @@ from bench.wide_area.cases import ROWS, result_name
 from bench.wide_area.cluster import MARKER, make_record
 from bench.wide_area.sites import QUEUE_S, Direction, Link, busiest_algorithm
 from bench.wide_area.tables import NOT_MEASURED, render_wan
-from tests.docs.markdown import read, section
 
 PACKET = bytes(1_250)  # 10 ms at 1 Mbit/s
 
@@ -55,9 +54,13 @@ def test_a_record_has_about_250_bytes_and_can_be_counted() -> None:
     assert {record.count(MARKER.encode()) for record in records} == {1}
 
 
-def test_the_page_names_every_row() -> None:
-    text = section(read("docs/reference/benchmarks.md"), "Slow links between sites")
-    assert [name for name in ROWS if f"`{name}`" not in text] == []
+def test_the_help_names_every_row(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", "1000")  # argparse would wrap a name at its hyphen
+    with pytest.raises(SystemExit, match="0"):
+        command.main(["--help"])
+    assert set(ROWS) <= set(capsys.readouterr().out.replace(",", " ").split())
 
 
 @pytest.mark.parametrize(
