@@ -12,7 +12,7 @@ from kvgossip.cli.local_cluster import free_addresses
 from tests.docs.console import ConsoleStep, Shell, parse_steps
 from tests.docs.markdown import ROOT, section
 
-PORTS = (6379, *range(7700, 7707), 7710, 7711, 7712, 7720, 7721, 7722, 7730, 7731)
+PORTS = (6379, *range(7700, 7707), 7710, 7711, 7712, 7720, 7721, 7722, 7730, 7731, 7740, 7741)
 """The ports that the pages use."""
 
 has_curl = pytest.mark.skipif(
