@@ -332,7 +332,7 @@ CAUSES = [
     Cause(
         409,
         "old-member",
-        "A node runs an older release that cannot read this write. `detail` names the node.",
+        "The node that `detail` names must be upgraded before it can read this write.",
         rejected_write(RejectReason.OLD_MEMBER),
     ),
     Cause(

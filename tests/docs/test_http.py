@@ -14,8 +14,8 @@ from kvgossip.service import validation as idempotency
 from tests.api.server import memory_node, serving
 from tests.docs.console import output_matches
 from tests.docs.markdown import read, rows, scripts, section
-from tests.docs.nodes import has_curl, run_section
-from tests.waiting import DEADLINE_S
+from tests.docs.nodes import has_curl, run_page
+from tests.waiting import DEADLINE_S, until
 
 PAGE = read("docs/reference/http.md")
 
@@ -45,13 +45,18 @@ LIMITS = {
 
 @has_curl
 def test_the_http_examples_do_what_they_say(tmp_path: Path) -> None:
-    run_section(PAGE, "Examples", tmp_path, start_node=True)
+    run_page(PAGE, tmp_path)
 
 
-@pytest.mark.long
-@has_curl
-def test_the_examples_for_operators_do_what_they_say(tmp_path: Path) -> None:
-    run_section(PAGE, "Admin API", tmp_path, start_node=True)
+def test_every_field_of_the_fault_endpoint_is_documented() -> None:
+    with serving(memory_node(allow_faults=True)) as server:
+        server.put("/v1/kv/a", b"1")
+        until(lambda: server.get("/v1/faults?after=0").json()["arrivals"])
+        response = server.get("/v1/faults?after=0").json()
+    text = section(PAGE, "Fault injection")
+    listed = {name.strip("`") for names, _ in rows(text) for name in names.split(", ")}
+    assert listed == {*response, "block", "for_s"}
+    assert [name for name in response["arrivals"][0] if f"`{name}`" not in text] == []
 
 
 @pytest.mark.long
