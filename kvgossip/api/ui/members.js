@@ -29,12 +29,14 @@ function roundTripOf(member) {
 }
 
 const isLoopback = (address) => /^(localhost|127(\.\d+){3}|\[::1\]):\d+$/i.test(address);
-/** True if a member may run on another host and accepts only local clients. From here, its address leads to a different node. */
+/** True if a member may run on another host and accepts only local clients. From here, its address may lead to a different node. */
 const isLoopbackOnly = (member) => !member.is_self && isLoopback(member.api) && !isLoopback(member.peer);
+/** Such an address may also be a container's published port, so it is marked rather than hidden. */
+const clientAddressOf = (member) => (isLoopbackOnly(member) ? `${member.api} (loopback only)` : member.api);
 
 /** The columns after name and status. Those that are `measured` go stale when a node stops answering. */
 const COLUMNS = [
-  { title: "Address", style: "wide", read: (member) => (isLoopbackOnly(member) ? "loopback only" : member.api) },
+  { title: "Address", style: "wide", read: clientAddressOf },
   { title: "Zone", style: "wide", read: (member) => member.zone || "–" },
   { title: "Version", style: "wide", read: (member) => member.software },
   { title: "Last seen", style: "num", read: (member) => (member.is_self || member.heard_ms_ago == null ? "–" : `${formatDuration(member.heard_ms_ago)} ago`) },
@@ -146,7 +148,7 @@ function showMember(panel, member) {
     ["Entries", isCountUnknown ? "Not reported by its version" : `${formatNumber(member.entries)}, including tombstones`
       + (member.staleness_ms ? `; its data may be ${formatDuration(member.staleness_ms)} old` : "")],
     [member.state === "alive" ? "Load" : "Last known load", measures.join(" · "), member.state !== "alive" && "soft"],
-    ["Client address", isLoopbackOnly(member) ? `${member.api} (loopback only)` : member.api],
+    ["Client address", clientAddressOf(member)],
     ["Peer address", member.peer],
     ["Zone", member.zone || "None"],
     ["Tags", Object.entries(member.tags).map(([name, text]) => `${name}=${text}`).join(", ") || "None"],

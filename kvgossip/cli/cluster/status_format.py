@@ -341,12 +341,15 @@ def short_last_heard(member: Member) -> str:
 
 
 def api_address(member: Member) -> str:
-    """Return the client address, or "loopback only" if it works only on another host's loopback."""
+    """Return the client address, marked "loopback only" if it may work only on another host.
+
+    The address may also be a container's published port, which works here, so it is never hidden.
+    """
     from kvgossip.runtime.addresses.endpoint import is_loopback_address
 
     address = str(member["api"])
     is_remote = not member["is_self"] and not is_loopback_address(str(member["peer"]))
-    return "loopback only" if is_remote and is_loopback_address(address) else address
+    return f"{address} (loopback only)" if is_remote and is_loopback_address(address) else address
 
 
 def link_state(member: Member) -> str:

@@ -72,13 +72,13 @@ def test_members_have_their_zone_tags_health_and_round_trip(n1: RunningServer, c
 @pytest.mark.parametrize(
     ("is_self", "peer", "api", "expected"),
     [
-        (False, "n2:7701", "127.0.0.1:7700", "loopback only"),
+        (False, "n2:7701", "127.0.0.1:7712", "127.0.0.1:7712 (loopback only)"),
         (True, "n2:7701", "127.0.0.1:7700", "127.0.0.1:7700"),
         (False, "127.0.0.1:7711", "127.0.0.1:7710", "127.0.0.1:7710"),
         (False, "n2:7701", "n2:7700", "n2:7700"),
     ],
 )
-def test_loopback_api_address_of_a_remote_member_is_not_shown(
+def test_loopback_api_address_of_a_remote_member_is_marked(
     is_self: bool, peer: str, api: str, expected: str
 ) -> None:
     assert status_format.api_address({"is_self": is_self, "peer": peer, "api": api}) == expected

@@ -181,7 +181,7 @@ def test_the_loopback_address_of_another_host_is_not_offered_for_use_here(
     (member,) = server.get("/v1/cluster/members").json()["members"]
     member |= {"name": "web2", "is_self": False, "api": address, "peer": "web2:7701"}
     tab.run(f"table = membersTable(); table.show([{json.dumps(member)}]); $('main').append(...table.parts)")
-    tab.shows("loopback only")
+    tab.shows(f"{address} (loopback only)")
     tab.click("web2")
     tab.shows("run this on web2's own host")
 
