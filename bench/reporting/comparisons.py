@@ -6,7 +6,7 @@ rates would mislead, because the speed of the host varies. A rate that the load 
 is a lower bound, and its ratios are marked as bounds too.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import product
 from statistics import median
@@ -48,14 +48,6 @@ WORKLOADS = {
     "ycsb_b": "YCSB B",
 }
 """The titles of the loads of ``python -m bench workloads``."""
-_SUMMARY = (
-    ("sessions: 80% reads, 20% writes with a TTL", "workloads", "sessions_64", "kvgossip_http"),
-    ("YCSB B: 95% reads, 5% writes", "workloads", "ycsb_b_64", "kvgossip_http"),
-    ("rate limiting: counters with a TTL", "workloads", "rate_limit_64", "kvgossip_http"),
-    ("GET from a million keys", "peers", "cold", "kvgossip"),
-    ("durable PUT", "peers", "put", "kvgossip"),
-)
-"""The rows of the README's table: the title, the result, the load, and kvgossip's name in that result."""
 GENERATOR_SHARE_MAX = 0.75
 """If the load generator is busier than this, it may be what limits the rate."""
 
@@ -74,30 +66,14 @@ def render_comparison(table: Table, result: Result) -> str:
     return "\n".join([*lines, "", f"`{result['command']}`", ""])
 
 
-def render_summary(results: Mapping[str, Result]) -> str:
-    """Render the README's table, without any load whose rate the load generator may have limited.
-
-    It compares CPU time instead of rates, because the generator cannot saturate Redis.
-    """
-    redis = results["peers"]["parameters"]["versions"]["redis"]
-    lines = [
-        f"| HTTP, 64 requests in flight | requests/s | p99 | CPU per request, relative to Redis {redis} |",
-        "|---|--:|--:|--:|",
-    ]
-    for title, name, load, ours in _SUMMARY:
-        medians, runs = results[name]["median"], results[name]["runs"]
-        if medians.get(f"{load}_generator_share_{ours}", 1.0) <= GENERATOR_SHARE_MAX:
-            per_s, p99_ms = medians[f"{load}_per_s_{ours}"], medians[f"{load}_p99_ms_{ours}"]
-            ratios = [run[f"{load}_cpu_us_{ours}"] / run[f"{load}_cpu_us_redis"] for run in runs]
-            cost = f"{median(ratios):.1f} times ({min(ratios):.1f} to {max(ratios):.1f})"
-            lines.append(_line([title, f"{round(per_s, -2):,.0f}", f"{p99_ms:.0f} ms", cost]))
-    return "\n".join(lines) + "\n"
-
-
 def render_workloads(result: Result) -> str:
     """Render a table for each of kvgossip's ports, and then the command."""
     tables = [_workloads_table(result, protocol) for protocol in ("RESP", "HTTP")]
     return "\n\n".join([*tables, f"`{result['command']}`\n"])
+
+
+def is_limited(result: Result, load: str, server: str) -> bool:
+    return bool(result["median"].get(f"{load}_generator_share_{server}", 0.0) > GENERATOR_SHARE_MAX)
 
 
 def _workloads_table(result: Result, protocol: str) -> str:
@@ -111,13 +87,13 @@ def _workloads_table(result: Result, protocol: str) -> str:
         if our_rate not in result["median"]:
             continue
         per_s, p99_ms = result["median"][our_rate], result["median"][f"{load}_p99_ms_{port}"]
-        bound = "≥ " if _is_limited(result, load, port) else ""
+        bound = "≥ " if is_limited(result, load, port) else ""
         cells = [WORKLOADS[name], str(connections), f"{bound}{round(per_s, -1):,.0f}", f"{p99_ms:.1f}"]
         for server in servers:
             their_rate = f"{load}_per_s_{server}"
             ratios = [run[our_rate] / run[their_rate] for run in result["runs"] if their_rate in run]
             cells.append(
-                _ratio_cell(ratios, _is_limited(result, load, port), _is_limited(result, load, server))
+                _ratio_cell(ratios, is_limited(result, load, port), is_limited(result, load, server))
             )
         lines.append(_line(cells))
     return "\n".join(lines)
@@ -130,7 +106,7 @@ def _server_title(result: Result, server: str) -> str:
 
 def _rate(result: Result, row: Row) -> str:
     per_s = result["median"].get(f"{row.load}_per_s_kvgossip{row.variant}")
-    bound = "≥ " if _is_limited(result, row.load, f"kvgossip{row.variant}") else ""
+    bound = "≥ " if is_limited(result, row.load, f"kvgossip{row.variant}") else ""
     return "–" if per_s is None else f"{bound}{round(per_s, -2):,.0f}"
 
 
@@ -141,12 +117,8 @@ def _cpu_us(result: Result, row: Row, server: str) -> str:
 
 def _paired_ratio(result: Result, row: Row, server: str) -> str:
     key = f"{row.load}{row.variant}_to_{server}"
-    ours, theirs = (_is_limited(result, row.load, f"{name}{row.variant}") for name in ("kvgossip", server))
+    ours, theirs = (is_limited(result, row.load, f"{name}{row.variant}") for name in ("kvgossip", server))
     return _ratio_cell([run[key] for run in result["runs"] if key in run], ours, theirs)
-
-
-def _is_limited(result: Result, load: str, server: str) -> bool:
-    return bool(result["median"].get(f"{load}_generator_share_{server}", 0.0) > GENERATOR_SHARE_MAX)
 
 
 def _ratio_cell(ratios: Sequence[float], is_ours_limited: bool, is_theirs_limited: bool) -> str:

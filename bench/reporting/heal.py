@@ -69,7 +69,9 @@ def draw_heal(result: Result, path: Path) -> None:
         trials = [
             each for point in points if point["parameters"]["store"] == store for each in point["trials"]
         ]
-        labels.append(f"{store} {parameters['versions'][store].split()[0]}\nwrites: {_writers(trials)}")
+        labels.append(
+            f"{store} {parameters['versions'][store].split()[0]}\nwrites: {describe_writers(trials)}"
+        )
     fastest_s = min(trial["heal_s"] or timeout_s for point in points for trial in point["trials"])
     panels[0].set_yticks(range(len(stores)), labels)
     panels[0].set(ylim=(len(stores) - 0.5, -0.7), xlim=(min(fastest_s / 2, 0.1), timeout_s * 2))
@@ -81,6 +83,17 @@ def draw_heal(result: Result, path: Path) -> None:
     )
     figure.supxlabel(fill(caption, 150), fontsize="small")
     figure.savefig(path)
+
+
+def format_time(seconds: float | None, timeout_s: float) -> str:
+    if seconds is None:
+        return f"over {timeout_s:g} s"
+    return f"{seconds:.2f} s" if seconds < 1 else f"{seconds:.1f} s"
+
+
+def describe_writers(trials: Sequence[Result]) -> str:
+    names = {(True, True): "both sides", (True, False): "majority only", (False, True): "minority only"}
+    return " or ".join(sorted({names[each["majority_accepts"], each["minority_accepts"]] for each in trials}))
 
 
 def _draw_row(axes: "Axes", row: int, point: Result, timeout_s: float) -> None:
@@ -95,7 +108,7 @@ def _draw_row(axes: "Axes", row: int, point: Result, timeout_s: float) -> None:
     axes.text(
         position_s,
         row - 0.26,
-        _time(median_s, timeout_s),
+        format_time(median_s, timeout_s),
         ha="center",
         va="bottom",
         fontsize="small",
@@ -105,15 +118,15 @@ def _draw_row(axes: "Axes", row: int, point: Result, timeout_s: float) -> None:
 
 def _row(point: Result, timeout_s: float) -> str:
     times = sorted((trial["heal_s"] for trial in point["trials"]), key=lambda seconds: seconds or math.inf)
-    low, high = _time(times[0], timeout_s), _time(times[-1], timeout_s)
+    low, high = format_time(times[0], timeout_s), format_time(times[-1], timeout_s)
     verified_s = point["median"]["verified_s"]
     cells = (
         point["parameters"]["store"],
         f"{point['parameters']['keys']:,}",
-        _writers(point["trials"]),
-        _time(point["median"]["heal_s"], timeout_s),
+        describe_writers(point["trials"]),
+        format_time(point["median"]["heal_s"], timeout_s),
         "–" if low == high else f"{low} to {high}",
-        "–" if verified_s is None else _time(verified_s, timeout_s),
+        "–" if verified_s is None else format_time(verified_s, timeout_s),
     )
     return f"| {' | '.join(cells)} |"
 
@@ -145,14 +158,3 @@ def _method(result: Result) -> str:
 def _lengths(result: Result) -> str:
     *others, last = (f"{seconds:.1f}" for seconds in result["parameters"]["partitions_s"])
     return f"{', '.join(others)} and {last} s" if others else f"{last} s"
-
-
-def _writers(trials: Sequence[Result]) -> str:
-    names = {(True, True): "both sides", (True, False): "majority only", (False, True): "minority only"}
-    return " or ".join(sorted({names[each["majority_accepts"], each["minority_accepts"]] for each in trials}))
-
-
-def _time(seconds: float | None, timeout_s: float) -> str:
-    if seconds is None:
-        return f"over {timeout_s:g} s"
-    return f"{seconds:.2f} s" if seconds < 1 else f"{seconds:.1f} s"

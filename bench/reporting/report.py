@@ -1,8 +1,8 @@
 """``python -m bench report``: regenerate the documentation's tables from bench/results.
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
-servers (``bench/reporting/comparisons.py``), ``summary``, ``workloads``,
-``catch-up``, ``heal``, ``mirror``, ``soak`` or ``host``.
+servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``mirror``, ``soak``,
+``host``, or one of the README's: ``heal-summary``, ``latency`` and ``summary``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -16,7 +16,8 @@ import sys
 from pathlib import Path
 
 from bench.harness.environment import RESULTS, Result, describe_machine
-from bench.reporting.comparisons import COMPARISONS, render_comparison, render_summary, render_workloads
+from bench.reporting.comparisons import COMPARISONS, render_comparison, render_workloads
+from bench.reporting.headlines import render_heal_summary, render_latency, render_throughput
 from bench.reporting.heal import draw_heal, render_heal
 from bench.reporting.soak_table import render_soak
 from bench.wide_area.tables import render_wan
@@ -148,7 +149,13 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
         case "host":
             return _hosts(results)
         case "summary":
-            return render_summary(results)
+            return render_throughput(results["peers"], results["workloads"])
+        case "heal-summary":
+            return render_heal_summary(results["heal"], results["catch-up"])
+        case "latency" if "watch" not in results:
+            return "Not measured yet: run `python -m bench watch`.\n"
+        case "latency":
+            return render_latency(results["watch"])
         case "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
@@ -167,7 +174,7 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
 
 def _hosts(results: dict[str, Result]) -> str:
     """Name each date and machine on which a result of the benchmark page was measured, and its load."""
-    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up", "heal"}
+    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up", "heal", "watch"}
     names_by_host: dict[str, list[str]] = {}
     for name in sorted(shown):
         names_by_host.setdefault(describe_machine(results[name]["environment"]), []).append(f"`{name}`")

@@ -12,11 +12,13 @@ import pytest
 from kvgossip.config import Tuning
 from tests.docker.cluster import NODES, Cluster, wait_value
 from tests.docker.engine import BUILD_TIMEOUT_S, ROOT, attempt, base_image, cannot_run, run
-from tests.docs.markdown import read, scripts, section
+from tests.docs.markdown import is_shown, read, scripts, section, steps
 
 pytestmark = pytest.mark.docker
 
-START, PARTITION, RESOLVE = scripts(section(read("README.md"), "Run a cluster in Docker"))
+README = read("README.md")
+(START, STARTED), *STORY = steps(section(README, "Run a cluster in Docker"))
+((BENCHMARK, MEASURED),) = steps(section(README, "Measure convergence after a partition"))
 PAGE = read("docs/operations/containers.md")
 
 
@@ -38,10 +40,16 @@ class TrialCluster(Cluster):
 
     def paste(self, commands: str) -> str:
         """Run documented commands, all of which must succeed, and return their output."""
+        commands = commands.replace("[7711-7715]", "{7711,7712,7713,7714,7715}")
         commands = re.sub(r"\b771([1-5])\b", lambda port: str(self._ports[f"n{port[1]}"]), commands)
         commands = re.sub(r"kvgossip(?=_clients|:latest)", self.project, commands)
         script = f'cd "$0"\ncurl() {{ command curl --fail "$@"; }}\n{commands}'
         return run("bash", "-ec", script, self._checkout, env=self.environment, timeout_s=BUILD_TIMEOUT_S)
+
+    def follow(self, commands: str, shown: str) -> None:
+        """Paste a step of the README once, and require the response that it shows."""
+        output = self.paste(commands)
+        assert is_shown(output, shown), f"{commands}printed:\n{output}"
 
 
 @pytest.fixture(scope="module")
@@ -56,26 +64,17 @@ def trial(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tria
     shutil.copy(ROOT / ".dockerignore", checkout)
     cluster = TrialCluster(checkout)
     try:
-        cluster.paste(START)
+        cluster.follow(START, f"{STARTED}…")  # a note on a link that is still opening may follow
         yield cluster
     finally:
         cluster.paste("docker compose down -v")
         attempt("docker", "image", "rm", cluster.project)
 
 
-def test_a_partition_leaves_one_winner_and_two_siblings_to_resolve(trial: TrialCluster) -> None:
-    writes, heal = re.split(r"(?=curl -X DELETE)", PARTITION)
-    trial.paste(writes)
-    for name, color in zip(NODES, ("red", "red", "blue", "blue", "blue"), strict=True):
-        wait_value(trial.api(name), "color", color)
-    trial.paste(heal)
-    for api in trial.apis().values():
-        assert (api.value("color"), api.get("cart", kind="mv").status) == ("blue", 300)
-
-    output = trial.paste(RESOLVE)
-    assert output.startswith("blue\n")
-    assert re.findall(r'"text": "(\w+)"', output) == ["milk", "eggs"]
-    assert re.findall(r"^(n\d) +\d+ ", output, re.MULTILINE) == ["n1", "n5"]  # the vector clock
+def test_the_story_gives_the_responses_shown_from_top_to_bottom(trial: TrialCluster) -> None:
+    for commands, shown in STORY:
+        trial.follow(commands, shown)
+    trial.follow(f"{BENCHMARK.strip()} --keys 200 --duration 1s", MEASURED)
     trial.wait_converged()
     for api in trial.apis().values():
         assert api.get("cart", kind="mv").body == b"milk, eggs"

@@ -1,6 +1,7 @@
 """Extracts sections, code blocks, tables and links from Markdown for the documentation tests."""
 
 import re
+from itertools import pairwise
 from pathlib import Path
 from textwrap import dedent
 
@@ -32,6 +33,21 @@ def blocks(text: str, *languages: str) -> list[str]:
 def scripts(text: str) -> list[str]:
     """The blocks of commands that a reader pastes."""
     return blocks(text, "sh")
+
+
+def steps(text: str) -> list[tuple[str, str]]:
+    """Each script that a ``text`` block follows, together with the response that this block shows."""
+    return [
+        (script, shown)
+        for (language, script), (next_language, shown) in pairwise(_BLOCK.findall(text))
+        if (language, next_language) == ("sh", "text")
+    ]
+
+
+def is_shown(output: str, shown: str) -> bool:
+    """True if ``shown`` is all of ``output``, apart from spacing. ``…`` stands for any text, or none."""
+    parts = (re.escape(" ".join(part.split())) for part in shown.split("…"))
+    return re.fullmatch(".*".join(parts), " ".join(output.split())) is not None
 
 
 def rows(text: str) -> list[list[str]]:

@@ -26,7 +26,7 @@ from bench.comparison.session import record_headers
 from bench.comparison.workload import Get, Load, Put, initial_value, initial_writes
 from bench.harness.environment import Figures
 from bench.harness.prefilled_store import VALUE_BYTES, name_of
-from bench.reporting.comparisons import COMPARISONS, render_comparison, render_summary
+from bench.reporting.comparisons import COMPARISONS, render_comparison
 from kvgossip import Client as PythonClient
 from tests.api.server import memory_node, serving
 
@@ -202,21 +202,6 @@ def test_a_table_has_paired_ratios_and_names_protocols_versions_and_command() ->
 def test_a_rate_that_the_generator_limited_is_a_bound(ours: float, theirs: float, cells: str) -> None:
     shares = {"get_generator_share_kvgossip": ours, "get_generator_share_redis": theirs}
     assert cells in render_comparison(COMPARISONS["peers"], RESULT | {"median": RESULT["median"] | shares})
-
-
-def test_the_summary_omits_a_rate_that_the_generator_limited() -> None:
-    figures = {
-        f"{load}_{name}": value
-        for load, share in (("put", 0.3), ("cold", 0.95))
-        for name, value in (
-            *(("generator_share_kvgossip", share), ("per_s_kvgossip", 10_040.0), ("p99_ms_kvgossip", 9.6)),
-            *(("cpu_us_kvgossip", 80.0), ("cpu_us_redis", 20.0)),
-        )
-    }
-    result = RESULT | {"median": figures, "runs": [figures, figures | {"put_cpu_us_redis": 10.0}]}
-    assert render_summary({"peers": result, "workloads": RESULT}).splitlines()[2:] == [
-        "| durable PUT | 10,000 | 10 ms | 6.0 times (4.0 to 8.0) |"
-    ]
 
 
 def test_an_unknown_server_is_rejected() -> None:

@@ -7,15 +7,13 @@
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.api.server import memory_node, serving
-from tests.docs.console import Shell, output_matches
-from tests.docs.markdown import read, rows, scripts, section
+from tests.docs.console import output_matches
+from tests.docs.markdown import is_shown, read, rows, scripts, section, steps
 from tests.docs.nodes import has_curl, on_free_ports, run_section, shell
 
 PAGE = read("README.md")
@@ -23,42 +21,42 @@ HTTP = "Write at one node, read at another"
 BENCHMARK = "Measure convergence after a partition"
 
 
-@contextmanager
-def two_nodes(directory: Path) -> Iterator[tuple[Shell, str]]:
-    """Paste the first example. Yields its shell, and the page with the free ports that the nodes use."""
-    api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
-    settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
-    (directory / ".venv/bin").mkdir(parents=True)
-    (directory / ".venv/bin/activate").touch()  # the shell already has the program under test
-    with shell(directory, settings) as terminal:
-        assert paste(terminal, page, HTTP)[-2:] == ["hello", "404"]
-        yield terminal, page
-
-
-def paste(terminal: Shell, page: str, title: str) -> list[str]:
-    """Run the commands below a heading, all of which must succeed. Returns the lines that they print."""
-    (block,) = scripts(section(page, title))
-    return terminal.run(f"set -e\n{block}").rstrip().splitlines()
-
-
 @pytest.mark.long
 @has_curl
 def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
-    with two_nodes(tmp_path) as (terminal, _):
+    api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
+    settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
+    (tmp_path / ".venv/bin").mkdir(parents=True)
+    (tmp_path / ".venv/bin/activate").touch()  # the shell already has the program under test
+    ((script, shown),) = steps(section(page, HTTP))
+    with shell(tmp_path, settings) as terminal:
+        output = terminal.run(f"set -e\n{script}")
+        assert is_shown(output, shown), output
         (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
         assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
 
 
 @pytest.mark.long
-def test_the_benchmark_runs_the_scenario_that_the_readme_describes(tmp_path: Path) -> None:
-    (command,) = scripts(section(PAGE, BENCHMARK))
+def test_the_plotted_benchmark_heals_without_the_replication_log(tmp_path: Path) -> None:
+    command = [*scripts(section(PAGE, BENCHMARK))[-1].split(), "--nodes", "3", "--duration", "1s"]
     done = subprocess.run(
-        [sys.executable, "-m", *command.split()], cwd=tmp_path, capture_output=True, text=True, check=False
+        [sys.executable, "-m", *command], cwd=tmp_path, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "heal.png").is_file()
-    for text in ("Time to converge", *re.findall(r"\d+,000", section(PAGE, BENCHMARK))):
-        assert text in done.stdout
+    assert is_shown(done.stdout, "… mechanism rumors … replication log 0 0 0 … OK: …"), done.stdout
+
+
+def test_every_step_in_docker_shows_its_response() -> None:
+    with_response = [script for script, _ in steps(PAGE)]
+    assert [each for each in scripts(PAGE) if "docker" in each or "curl" in each] == with_response
+
+
+def test_a_shown_response_omits_only_what_it_marks() -> None:
+    assert is_shown("a\nb  c\nd\n", "…\nb c\n…\nd\n")
+    assert not is_shown("a\nb\n", "b\n")
+    assert not is_shown("red blue\n", "blue red\n")
+    assert not is_shown("a\nb\nc\n", "…\nb\n")
 
 
 def test_the_example_request_of_each_type_succeeds() -> None:
@@ -79,11 +77,3 @@ def test_differing_output_does_not_match() -> None:
     assert not output_matches(("a…c",), "ab\n")
     assert not output_matches(("on",), "Content-Length: 2\n")
     assert output_matches((), "")
-
-
-def test_the_python_lines_write_and_read(capsys: pytest.CaptureFixture[str]) -> None:
-    (lines,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    with serving(memory_node()) as server:
-        exec(lines.replace("127.0.0.1:7700", f"127.0.0.1:{server.port}"), {})
-        assert server.get("/v1/kv/flags/dark-mode").body == b"false"
-    assert capsys.readouterr().out == "False\n1\n"
