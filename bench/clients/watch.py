@@ -105,9 +105,12 @@ async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[
 
     reader_task = asyncio.create_task(read())
     async with connections([nodes[0]] * 8) as opened:
+        locks = [asyncio.Lock() for _ in opened]  # a slow response may still occupy its connection
 
         async def put(index: int) -> None:
-            await opened[index % len(opened)].put(f"timed/{index}", repr(time.monotonic()).encode())
+            sent_at = repr(time.monotonic()).encode()
+            async with locks[index % len(opened)]:
+                await opened[index % len(opened)].put(f"timed/{index}", sent_at)
 
         await at_rate(rate_hz, seconds, put)
     await asyncio.sleep(0.5)

@@ -62,10 +62,12 @@ async def time_events(members: list[str], rate_hz: float, seconds: float) -> lis
 
     reader_task = asyncio.create_task(read())
     async with connections([members[0]] * 8) as opened:
+        locks = [asyncio.Lock() for _ in opened]  # a slow response may still occupy its connection
 
         async def put(index: int) -> None:
             pair = {"key": _base64(f"timed/{index}"), "value": _base64(repr(time.monotonic()))}
-            await opened[index % len(opened)].request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
+            async with locks[index % len(opened)]:
+                await opened[index % len(opened)].request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
 
         await at_rate(rate_hz, seconds, put)
     await asyncio.sleep(0.5)
