@@ -265,6 +265,7 @@ def test_load_of_a_missing_directory_fails(run: Run, capfdbinary: Captured) -> N
 
 
 def test_members_status_and_check_describe_a_single_node(run: Run, capfdbinary: Captured) -> None:
+    assert run("set", "cli/status", "x") == ExitCode.OK  # the clock is empty until the first write
     assert run("members") == ExitCode.OK
     lines = capfdbinary.readouterr().out.decode().splitlines()
     assert lines[0].split()[:2] == ["NODE", "STATE"]
