@@ -10,7 +10,10 @@
 import argparse
 import asyncio
 import json
+import resource
 import time
+from collections.abc import AsyncIterator
+from contextlib import closing
 
 from bench.comparison.etcd_watch import etcd_members
 from bench.comparison.etcd_watch import time_events as time_etcd_events
@@ -19,9 +22,9 @@ from bench.harness.http_load import (
     REQUEST_TIMEOUT_S,
     Connection,
     HttpResponse,
-    at_rate,
     connections,
     load_keys,
+    time_writes,
 )
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
@@ -39,6 +42,8 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--seconds", type=float, default=10.0, help="of writes")
     parser.add_argument("--rate", type=float, default=50.0, help="writes a second (default 50)")
     options = parser.parse_args(arguments)
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # for the idle watches
     with LocalCluster(NODES) as cluster:
         cluster.start()
         cluster.wait_ready()
@@ -94,29 +99,17 @@ async def open_watch(address: str, prefix: str) -> tuple[asyncio.StreamReader, a
 async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
     """Return the milliseconds from sending each PUT to receiving its event."""
     reader, writer = await open_watch(nodes[-1], "timed/")
-    latencies: list[float] = []
 
-    async def read() -> None:
-        while line := await reader.readline():
-            if line.startswith(b"{"):
-                event = json.loads(line)
-                if event["event"] == "put":
-                    latencies.append((time.monotonic() - float(event["value"])) * 1e3)
+    async def values() -> AsyncIterator[float]:
+        async for line in reader:
+            if line.startswith(b"{") and (event := json.loads(line))["event"] == "put":
+                yield float(event["value"])
 
-    reader_task = asyncio.create_task(read())
-    async with connections([nodes[0]] * 8) as opened:
-        locks = [asyncio.Lock() for _ in opened]  # a slow response may still occupy its connection
+    async def put(connection: Connection, key: str, value: str) -> None:
+        await connection.put(key, value.encode())
 
-        async def put(index: int) -> None:
-            sent_at = repr(time.monotonic()).encode()
-            async with locks[index % len(opened)]:
-                await opened[index % len(opened)].put(f"timed/{index}", sent_at)
-
-        await at_rate(rate_hz, seconds, put)
-    await asyncio.sleep(0.5)
-    reader_task.cancel()
-    writer.close()
-    return latencies
+    with closing(writer):
+        return await time_writes(nodes[0], put, values(), rate_hz=rate_hz, seconds=seconds)
 
 
 async def count_stale_reads(nodes: list[str], session: str) -> int:

@@ -10,11 +10,11 @@ import shutil
 import subprocess
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from tempfile import TemporaryDirectory
 
-from bench.harness.http_load import at_rate, connections
+from bench.harness.http_load import Connection, connections, time_writes
 from kvgossip.cli.local_cluster import free_addresses
 
 MEMBERS = 3
@@ -46,7 +46,6 @@ def etcd_members() -> Iterator[list[str]]:
 
 async def time_events(members: list[str], rate_hz: float, seconds: float) -> list[float]:
     """Return the milliseconds from sending each PUT to receiving its event."""
-    latencies: list[float] = []
     host, port = members[-1].rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
     body = json.dumps({"create_request": {"key": _base64("timed/"), "range_end": _base64("timed0")}}).encode()
@@ -54,26 +53,18 @@ async def time_events(members: list[str], rate_hz: float, seconds: float) -> lis
     while b'"created":true' not in await reader.readline():
         pass
 
-    async def read() -> None:
-        while line := await reader.readline():
+    async def values() -> AsyncIterator[float]:
+        async for line in reader:
             if line.startswith(b"{"):
                 for event in json.loads(line)["result"].get("events", ()):
-                    latencies.append((time.monotonic() - float(b64decode(event["kv"]["value"]))) * 1e3)
+                    yield float(b64decode(event["kv"]["value"]))
 
-    reader_task = asyncio.create_task(read())
-    async with connections([members[0]] * 8) as opened:
-        locks = [asyncio.Lock() for _ in opened]  # a slow response may still occupy its connection
+    async def put(connection: Connection, key: str, value: str) -> None:
+        pair = {"key": _base64(key), "value": _base64(value)}
+        await connection.request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
 
-        async def put(index: int) -> None:
-            pair = {"key": _base64(f"timed/{index}"), "value": _base64(repr(time.monotonic()))}
-            async with locks[index % len(opened)]:
-                await opened[index % len(opened)].request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
-
-        await at_rate(rate_hz, seconds, put)
-    await asyncio.sleep(0.5)
-    reader_task.cancel()
-    writer.close()
-    return latencies
+    with closing(writer):
+        return await time_writes(members[0], put, values(), rate_hz=rate_hz, seconds=seconds)
 
 
 async def _wait_ready(member: str) -> None:

@@ -113,3 +113,36 @@ async def at_rate(rate_hz: float, seconds: float, action: Callable[[int], Awaita
             await asyncio.sleep(delay_s)
         tasks.add(asyncio.ensure_future(action(index)))
     await asyncio.gather(*tasks)
+
+
+async def time_writes(
+    address: str,
+    write: Callable[[Connection, str, str], Awaitable[object]],
+    watched_values: AsyncIterator[float],
+    *,
+    rate_hz: float,
+    seconds: float,
+) -> list[float]:
+    """Return the milliseconds from the start of each write until ``watched_values`` yields its value.
+
+    ``write`` gets a key under ``timed/``, and the time as its value. Raises ``TimeoutError`` if the watch
+    misses a write.
+    """
+
+    async def read() -> list[float]:
+        latencies = []
+        for _ in range(int(rate_hz * seconds)):
+            sent_s = await anext(watched_values)
+            latencies.append((time.monotonic() - sent_s) * 1e3)
+        return latencies
+
+    async def send(index: int) -> None:
+        sent_at = repr(time.monotonic())
+        async with locks[index % len(opened)]:
+            await write(opened[index % len(opened)], f"timed/{index}", sent_at)
+
+    async with connections([address] * 8) as opened:
+        locks = [asyncio.Lock() for _ in opened]  # a slow response may still occupy its connection
+        reading = asyncio.create_task(read())
+        await at_rate(rate_hz, seconds, send)
+        return await asyncio.wait_for(reading, REQUEST_TIMEOUT_S)
