@@ -46,26 +46,26 @@ def test_read_output_round_trips_through_batch(server: RunningServer, kind: str,
 
 
 def test_a_line_without_op_that_has_a_value_is_a_put(server: RunningServer) -> None:
-    assert send(server, {"key": "back/short", "value": "x", "ttl": 60})[0]["status"] == 201
-    assert stored_value(server, "kv", "back/short")[0] == b"x"
+    assert send(server, {"key": "short", "value": "x", "ttl": 60})[0]["status"] == 201
+    assert stored_value(server, "kv", "short")[0] == b"x"
 
 
 def test_line_with_several_siblings_is_rejected_with_hint(server: RunningServer) -> None:
     for value in (b"eggs", b"milk"):
-        server.put("/v1/mv/back/both", value)
-    (got,) = send(server, {"op": "get", "kind": "mv", "key": "back/both"})
-    (item,) = cast(list[dict[str, Any]], server.get("/v1/mv?prefix=back/both&values").json()["items"])
+        server.put("/v1/mv/other/both", value)
+    (got,) = send(server, {"op": "get", "kind": "mv", "key": "other/both"})
+    (item,) = cast(list[dict[str, Any]], server.get("/v1/mv?prefix=other/both&values").json()["items"])
     for line in (got, item):
         (response,) = send(server, line)
-        assert (response["status"], response["key"]) == (400, "back/both")
+        assert (response["status"], response["key"]) == (400, "other/both")
         assert "the key has 2 values, but a put stores only one" in response["problem"]["detail"]
-    assert send(server, {"key": "back/both", "kind": "mv", "value": "both", "context": item["context"]})
-    assert stored_value(server, "mv", "back/both")[0] == b"both"
+    assert send(server, {"key": "other/both", "kind": "mv", "value": "both", "context": item["context"]})
+    assert stored_value(server, "mv", "other/both")[0] == b"both"
 
 
 def test_foreign_context_error_suggests_omitting_it(server: RunningServer) -> None:
-    foreign = server.put("/v1/mv/back/elsewhere", b"x").headers["kv-context"]
-    line = {"key": "back/here", "values": [{"value": "x"}], "context": foreign}
+    foreign = server.put("/v1/mv/other/elsewhere", b"x").headers["kv-context"]
+    line = {"key": "other/here", "values": [{"value": "x"}], "context": foreign}
     (response,) = send(server, line)
     assert response["problem"]["type"] == "/problems/bad-context"
     assert response["problem"]["detail"].endswith("omit the context")

@@ -248,3 +248,5 @@ def test_keys_with_several_values_can_be_found(server: RunningServer) -> None:
     assert result["keys"] == ["conflicts/two"]
     assert server.get("/v1/mv?conflicts&count&prefix=conflicts/").json() == {"count": 1}
     assert server.get("/v1/kv?conflicts").problem == "unknown-parameter"
+    for name in ("conflicts/one", "conflicts/two"):  # other tests list all keys
+        server.call("DELETE", f"/v1/mv/{name}")
