@@ -1,5 +1,6 @@
 """Hooks for all suites: isolation from the host, the rules for skipping, and cheap collection."""
 
+import gc
 import os
 import re
 import sys
@@ -9,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.event_loop import freeze_startup_objects, gc_disabled
+from kvgossip.runtime.event_loop import gc_disabled
 from tests.forked_process import forked_nodes
 from tests.isolation import clear_settings, closed_default_ports
 from tests.suites import mark_unsampled_cases
@@ -18,6 +19,8 @@ from tests.waiting import DEADLINE_S
 SUITES_ON_DEFAULT_PORTS = {"docker", "faults", "kubernetes"}
 """These start nodes on the default ports of their own containers and network namespaces."""
 TESTS_PER_DOT = 200
+GC_THRESHOLD = 30_000
+"""With the default of Python 3.11, the tests spend 8% of their CPU time in the garbage collector."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -48,7 +51,8 @@ def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector away from the test modules and items, which live until the run ends."""
     with gc_disabled():
         result = yield
-        freeze_startup_objects()
+        gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
     return result
 
 
