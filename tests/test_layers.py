@@ -7,6 +7,7 @@ import ast
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
@@ -99,15 +100,24 @@ BANNED = {
 """Modules that the core must not import. From ``random``, only the type ``Random`` is allowed."""
 
 
+@cache
 def layer_of(path: Path) -> str:
     return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
+
+
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nested statements and clauses. ``ast.walk`` would spend most of its time in expressions."""
+    for block in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for child in getattr(node, block, ()):
+            yield child
+            yield from statements_in(child)
 
 
 @cache
 def imports_of(path: Path) -> list[tuple[str, list[str]]]:
     """Return (module, names) for every import in a file, at any nesting level."""
     found: list[tuple[str, list[str]]] = []
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in statements_in(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
             found += [(alias.name, []) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -123,6 +133,20 @@ FILES = sorted(p for p in PACKAGE.rglob("*.py") if p.parent != PACKAGE or p.stem
 def imports_in(layer: str) -> list[tuple[Path, str, list[str]]]:
     """(file, module, names) of every import in a layer."""
     return [(path, *found) for path in FILES if layer_of(path) == layer for found in imports_of(path)]
+
+
+def test_an_import_is_found_in_every_kind_of_block() -> None:
+    source = """if True:
+        class A:
+            def f():
+                try: import a
+                except E: import b
+                else: import c
+                finally: import d
+                match x:
+                    case 1: import e
+    """
+    assert sum(isinstance(node, ast.Import) for node in statements_in(ast.parse(source))) == 5
 
 
 @pytest.mark.parametrize("layer", sorted({layer_of(path) for path in FILES}))
@@ -147,6 +171,7 @@ def test_the_core_does_no_io(layer: str) -> None:
             assert names == ["Random"], f"{path} uses the global random"
 
 
+@pytest.mark.long
 def test_the_service_and_the_embedded_node_do_not_depend_on_http() -> None:
     assert "api" not in LAYERS["service"] | LAYERS["embedded"]
     script = """if True:

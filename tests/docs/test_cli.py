@@ -1,6 +1,7 @@
 """docs/reference/cli.md lists every command and exit code, and all pages use only valid commands."""
 
 import re
+from argparse import ArgumentParser
 from collections.abc import Iterator
 from pathlib import Path
 from shlex import shlex
@@ -45,10 +46,15 @@ def test_every_command_is_listed() -> None:
     assert listed == {path[0] for path, _ in commands_of(build_parser())}
 
 
+@pytest.fixture(scope="module")
+def shared_parser() -> ArgumentParser:
+    return build_parser()
+
+
 @pytest.mark.parametrize("name", PAGES)
-def test_every_documented_command_parses(name: str) -> None:
-    parser = build_parser()
+def test_every_documented_command_parses(shared_parser: ArgumentParser, name: str) -> None:
     for words in filter(None, invocations(read(name))):
+        parser = build_parser() if "--print-config" in words else shared_parser  # that flag modifies it
         reject_unknown_arguments(*parser.parse_known_args(move_command_first(parser, words)))
 
 

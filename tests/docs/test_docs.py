@@ -55,7 +55,7 @@ def test_every_named_test_exists_and_runs(file: str, name: str) -> None:
     module = parsed(file)
     found = [
         node
-        for node in ast.walk(module)
+        for node in module.body
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name == name
     ]
     assert found, f"{file} has no test {name}"

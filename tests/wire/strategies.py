@@ -24,6 +24,9 @@ from kvgossip.wire import schema
 
 T = TypeVar("T")
 
+# The default alphabet is the same, but Hypothesis takes seconds to derive it in a fresh checkout.
+names = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
+
 
 def uints(maximum: int) -> st.SearchStrategy[int]:
     return st.sampled_from([0, 1, maximum - 1, maximum]) | st.integers(0, maximum)
@@ -171,7 +174,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         is_unconditional=st.booleans(),
         entry_count=u64,
         incomplete_version=u64,
-        name=st.text(max_size=8),
+        name=names,
     ),
     m.Ping: st.builds(m.Ping, u64, u64.map(ReplicaId), wall_times),
     m.Ack: st.builds(m.Ack, u64, u64, wall_times),
@@ -185,7 +188,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         tuples_of(inline_entries),
         tuples_of(offers),
         confirmation=st.none() | st.builds(m.DeliveryConfirmation, u64, u64, u64, st.integers(0, 2**32 - 1)),
-        relay_to=tuples_of(st.text(max_size=8)),
+        relay_to=tuples_of(names),
     ),
     m.RumorAnswer: st.builds(m.RumorAnswer, u64, blobs),
     m.RumorPull: st.builds(m.RumorPull),
@@ -223,28 +226,24 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         u64,
         u128,
         st.lists(u64, max_size=3).map(tuple),
-        st.lists(st.text(max_size=8), max_size=3).map(tuple),
+        st.lists(names, max_size=3).map(tuple),
     ),
     m.RangeAsk: st.builds(m.RangeAsk, u64, dots, st.integers(0, schema.WRITE_WAIT_MS_MAX), u64),
     m.WriteAsk: st.builds(m.WriteAsk, u64, dots, st.integers(0, schema.WRITE_WAIT_MS_MAX)),
-    m.GatewayAsk: st.builds(m.GatewayAsk, st.text(max_size=8), u32),
-    m.GatewayAnswer: st.builds(m.GatewayAnswer, st.text(max_size=8), st.sampled_from(m.GatewayOutcome)),
-    m.RouteAsk: st.builds(m.RouteAsk, st.text(max_size=8)),
-    m.SentinelReferral: st.builds(
-        m.SentinelReferral, st.text(max_size=8), st.binary(max_size=8), st.booleans()
-    ),
-    m.LedgerAsk: st.builds(
-        m.LedgerAsk, u64, st.text(max_size=8), st.tuples(u64), st.tuples(st.binary(max_size=8))
-    ),
+    m.GatewayAsk: st.builds(m.GatewayAsk, names, u32),
+    m.GatewayAnswer: st.builds(m.GatewayAnswer, names, st.sampled_from(m.GatewayOutcome)),
+    m.RouteAsk: st.builds(m.RouteAsk, names),
+    m.SentinelReferral: st.builds(m.SentinelReferral, names, st.binary(max_size=8), st.booleans()),
+    m.LedgerAsk: st.builds(m.LedgerAsk, u64, names, st.tuples(u64), st.tuples(st.binary(max_size=8))),
     m.LedgerTold: st.builds(
         m.LedgerTold,
         u64,
         st.tuples(u64),
         st.tuples(st.binary(max_size=8)),
         st.tuples(u64),
-        st.text(max_size=8),
+        names,
     ),
-    m.RouteAnswer: st.builds(m.RouteAnswer, st.text(max_size=8), st.booleans()),
+    m.RouteAnswer: st.builds(m.RouteAnswer, names, st.booleans()),
     m.ChannelPush: st.builds(
         m.ChannelPush,
         streams,
