@@ -54,6 +54,7 @@ def test_broadcasts_on_both_sides_of_a_partition_are_on_every_node_after_the_hea
             )  # type: ignore[misc]
 
 
+@pytest.mark.long
 def test_a_set_is_the_union_of_what_was_added() -> None:
     with Router(3, "g-set", FAST) as router:
         elements: list[object] = [1, "two", [3], {"four": 4}]

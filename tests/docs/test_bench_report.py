@@ -103,6 +103,12 @@ def test_a_label_is_the_key_without_its_unit() -> None:
     assert [label(key) for key in ("p99_ms", "payload_ratio", "lost")] == ["p99", "payload ratio", "lost"]
 
 
+def test_the_saved_heal_is_plotted(tmp_path: Path) -> None:
+    report.draw_heal(read_results()["heal"], tmp_path / "heal.png")
+    assert (tmp_path / "heal.png").read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.long
 def test_the_full_report_of_the_saved_results_has_tables(tmp_path: Path) -> None:
     report.main(["--full", str(tmp_path)])
     assert "## peers" in (tmp_path / "report.md").read_text()

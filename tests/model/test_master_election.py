@@ -70,6 +70,7 @@ class Zone:
         self.named[node] = election.update(node, (), view, self.now_ms, is_fit=node not in self.unfit)
 
 
+@pytest.mark.sampled(12)
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("fault", ["crash", "freeze", "unfit", "partition"])
 def test_nodes_agree_and_a_returning_node_leaves_the_master_alone(fault, seed):

@@ -121,7 +121,7 @@ def compare(reference, seed, count):
                     )
 
 
-@pytest.mark.parametrize("seed", [0, 1, *map(long, range(2, 30))])
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 30))])
 def test_the_replies_equal_those_of_redis(reference, seed):
     compare(reference, seed, 400)
 
@@ -149,6 +149,7 @@ def pubsub_transcript(publisher, subscriber, protocol):
     return transcript
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_pubsub_across_two_nodes_equals_that_of_one_redis(reference, protocol, monkeypatch):
     monkeypatch.setattr("kvgossip.protocol.pubsub.stream.UNRESPONSIVE_MS", 30_000)

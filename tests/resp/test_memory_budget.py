@@ -67,6 +67,7 @@ def waiting_for_memory(port, client, *command):
     stalled("discard")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("reads", [[LARGE_READ], ["get k"] * 30, ["getex k"] * 30])
 def test_a_transaction_waits_for_memory_and_takes_effect_once(port, reads):
     client, other, subscriber = port.connect(), port.connect(), port.connect()

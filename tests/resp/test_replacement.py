@@ -172,6 +172,7 @@ def test_deleting_a_missing_key_is_not_a_change(port, history):
     assert events_until_marker(client, subscriber) == []
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("history", MISSING_KEYS, ids=", ".join)
 @pytest.mark.parametrize("create", ["set k v", "incr k", "sadd k m"])
 def test_creating_and_deleting_a_key_in_one_commit_is_a_change(port, history, create):

@@ -75,6 +75,7 @@ def test_the_handshake_alone_closes_a_new_node(cluster: AccountCluster) -> None:
     assert cluster.start("n1", is_on_disk=True).http.get("/v1/kv/a").status == 401
 
 
+@pytest.mark.long
 def test_a_member_with_another_file_blocks_opting_in(cluster: AccountCluster) -> None:
     first = cluster.start("n0", accounts=cluster.file("n0", leaked=[token("leaked")]))
     second = cluster.start("n1", first, accounts=cluster.file("n1"))
@@ -97,6 +98,7 @@ def test_a_new_node_meets_its_members_before_it_opts_in(cluster: AccountCluster)
     assert not second.node.accounts.ledger
 
 
+@pytest.mark.long
 def test_a_node_that_opted_in_again_from_its_old_file_is_no_survivor(cluster: AccountCluster) -> None:
     (first,) = cluster.replicating(1)
     secret = call(first, "PUT", "/v1/accounts/leaked", {"token": True}).json()["token"]
@@ -129,6 +131,7 @@ def test_a_removal_returns_once_all_members_enforce_it(cluster: AccountCluster) 
     assert login_statuses(response.json()["token"], *ports) == [200] * 3
 
 
+@pytest.mark.long
 def test_a_removal_names_the_members_that_may_not_enforce_it(cluster: AccountCluster) -> None:
     first, partitioned = cluster.replicating(2)
     stopped = cluster.start("n2", first, is_on_disk=True)
@@ -166,6 +169,7 @@ def test_the_digest_of_many_accounts_is_published(
     until(lambda: on_loop(port, is_published), "the member record has the digest")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_survivor", [True, False])
 def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     cluster: AccountCluster, has_survivor: bool

@@ -49,6 +49,7 @@ def test_the_same_game_has_the_same_score(score: Score) -> None:
     assert play(SMALL) == score
 
 
+@pytest.mark.long
 def test_nothing_is_lost_after_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(glomers, "NEMESIS_US", 2 * SECOND)
     game = Game("mail", node_count=7, duration_s=8, rate_per_s=20, has_partitions=True)

@@ -15,17 +15,15 @@ from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
 from tests.sim.regression_cases import REGRESSION_CASES
 
-QUICK = Case(16)
-"""The one that `make test` runs. It is short, and has zones."""
-LONG = (*REGRESSION_CASES, Case(17), Case(20), Case(1112))
-"""Those that `make test-sim` runs. The last three are short, and have faults that the others lack."""
+LONG = (*REGRESSION_CASES, Case(16), Case(17), Case(20), Case(1112))
+"""Those that `make test-sim` runs. The last four are short, and have faults that the others lack."""
 REST = (
-    *(Case(seed) for seed in range(28) if Case(seed) not in (QUICK, *LONG)),
+    *(Case(seed) for seed in range(28) if Case(seed) not in LONG),
     *(Case(seed, has_history=True) for seed in (0, 1, 2, 3, 6, 10)),
 )
 """Those that only `make seeds` runs."""
 WITNESSES: dict[Case, set[Fault]] = {
-    QUICK: {Fault.ADDRESS_TAKEOVER},
+    Case(16): {Fault.ADDRESS_TAKEOVER},
     Case(17): {Fault.LEAVE, Fault.BETWEEN_CLUSTERS},
     Case(20): {Fault.CLONE, Fault.CLOCK_DRIFT},
     Case(53, zones=0): {
@@ -72,7 +70,6 @@ def case_id(case: Case) -> str:
 @pytest.mark.parametrize(
     "case",
     [
-        QUICK,
         *(pytest.param(case, marks=[pytest.mark.long, pytest.mark.seeds]) for case in LONG),
         *(pytest.param(case, marks=pytest.mark.seeds) for case in REST),
     ],
@@ -100,7 +97,7 @@ def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None
 
 def test_every_kind_of_fault_has_a_witness_that_ci_runs() -> None:
     assert {fault for faults in WITNESSES.values() for fault in faults} == set(Fault)
-    assert {*WITNESSES, HISTORY_WITNESS} <= {QUICK, *LONG}
+    assert {*WITNESSES, HISTORY_WITNESS} <= set(LONG)
 
 
 @pytest.mark.long

@@ -59,6 +59,7 @@ def random_row(rng, now_ms):
     return START + b"%d" % rng.randrange(20), rng.choice(versions)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_an_index_follows_commits_rollbacks_and_expiry(seed, monkeypatch):
     monkeypatch.setattr(element_index, "PAGE_ROWS", 6)

@@ -36,7 +36,7 @@ def test_tree_matches_its_rows_while_it_grows(store: Store, rng_seed: int) -> No
     assert store.tree.leaf_count > 1_024
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("rows_per_leaf", [1, 32])
 def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
     store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int

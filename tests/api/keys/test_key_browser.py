@@ -105,6 +105,7 @@ def test_deleted_keys_and_emptied_collections_are_not_listed(node: RunningServer
     assert names(node) == names(node, separator="/") == [("kept", "kv")]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_pages_of_any_size_add_up_to_the_sorted_listing(
     node: RunningServer, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -155,6 +156,7 @@ def test_a_page_can_end_among_the_tombstones_of_a_set(
     assert last["items"] == [{"key": "s", "kind": "set", "count": 3, "is_count_exact": True}]
 
 
+@pytest.mark.long
 def test_the_count_of_a_large_collection_is_a_lower_bound(node: RunningServer) -> None:
     maximum = key_browser.COUNTED_ROWS_MAX
     store(node, *(line("set", "full", str(n)) for n in range(maximum)))

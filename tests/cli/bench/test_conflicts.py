@@ -24,6 +24,7 @@ def policies(cluster: RunningCluster) -> list[Any]:
     return [policy for node in cluster.nodes for policy in node.get("/v1/history").json()["policies"]]
 
 
+@pytest.mark.long
 def test_it_reports_the_lost_writes_and_removes_its_policy(
     cluster: RunningCluster, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -280,6 +280,7 @@ def test_the_urls_must_name_every_node_once(cluster: RunningCluster, capsys: Cap
     assert "both point to n1" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_nodes_must_allow_faults(capsys: Captured) -> None:
     with running_cluster(2) as closed:
         assert main(closed.argv()) == ExitCode.USAGE

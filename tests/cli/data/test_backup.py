@@ -224,6 +224,7 @@ def test_full_disk_is_reported(run: Run, server: RunningServer, capsys: Captured
     assert "No space left on device" in capsys.readouterr().err
 
 
+@pytest.mark.long
 @pytest.mark.linux
 def test_full_disk_on_stdout_is_reported(server: RunningServer) -> None:
     command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{server.port}"]
@@ -349,6 +350,7 @@ def test_misplaced_flag_error_names_the_required_mode(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_data_dir_variable_does_not_select_a_restore_mode(
     run: Run, server: RunningServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,6 +39,7 @@ def run(port, monkeypatch):
     return run
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("account", "prefix"), [(ROOT, "app:"), (APP, "app:"), (APP, "")])
 def test_export_and_diff(client, run, tmp_path, account, prefix):
     file = tmp_path / "export"

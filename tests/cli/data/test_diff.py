@@ -116,6 +116,7 @@ def test_key_that_converges_before_the_recheck_is_not_reported(
     assert capsys.readouterr().out == ""
 
 
+@pytest.mark.long
 def test_a_key_that_changes_all_the_time_is_counted_and_not_shown(
     server: RunningServer, other: RunningServer, capsys: Captured, before_recheck: list[Callable[[], object]]
 ) -> None:

@@ -95,6 +95,7 @@ def test_an_export_gives_another_node_the_same_keys(
     assert state(other) == state(server)
 
 
+@pytest.mark.long
 def test_the_lines_of_an_export_are_puts_of_a_batch(
     server: RunningServer, other: RunningServer, export: Export
 ) -> None:
@@ -170,6 +171,7 @@ def test_export_without_keys_differs_from_an_empty_file(
     assert run_import(server, b"") == ExitCode.FAILURE
 
 
+@pytest.mark.long
 @pytest.mark.linux
 def test_an_export_to_a_full_disk_fails(server: RunningServer) -> None:
     """Every write to /dev/full fails with ENOSPC."""
@@ -390,6 +392,7 @@ UNREADABLE = {
 }
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("case", UNREADABLE)
 def test_non_text_file_is_reported(
     server: RunningServer, run_import: Import, capsys: Captured, case: str

@@ -128,6 +128,7 @@ REJECTED = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("case", REJECTED)
 def test_invalid_manifest_is_rejected(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str

@@ -253,6 +253,7 @@ def test_skipped_data_is_reported_with_reasons(source: redis.Redis, server: Runn
     assert count(server, "map", "hash") == count(server, "set", "set") == 1
 
 
+@pytest.mark.long
 def test_a_module_type_is_named(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     send = RedisConnection.run
 
@@ -317,6 +318,7 @@ def test_a_key_that_another_type_would_hide_is_reported(source: redis.Redis, run
     assert 'a hash of the same name; delete that, and import again\n  "was-hash"' in err
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("step", ["SCAN", "TYPE"])
 @pytest.mark.parametrize(
     ("commands", "expected"),
@@ -455,6 +457,7 @@ def test_a_collection_that_is_removed_halfway_is_reported_and_keeps_its_ttl(
     assert "expires_ms" in get(server, "large", field="later")
 
 
+@pytest.mark.long
 def test_replies_stay_small_when_values_are_large(
     source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -527,6 +530,7 @@ def test_a_restricted_redis_user_imports_what_it_may_read(source: redis.Redis, r
     assert (code, "rejected HSCAN" in err, "+@read" in err) == (ExitCode.FAILURE, True, True)
 
 
+@pytest.mark.long
 def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importer, "LINE_INTERVAL_S", 0)
     monkeypatch.setattr(writer, "BATCH_ROWS_MAX", 1)

@@ -40,6 +40,7 @@ def take_expiries(server):
     return expiries
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["import", "batch"])
 def test_an_export_keeps_both_kinds_of_ttl(source, target, tmp_path, command):
     file = tmp_path / "export"
@@ -50,6 +51,7 @@ def test_an_export_keeps_both_kinds_of_ttl(source, target, tmp_path, command):
     assert run(target, "import", file) == run(target, "diff", file) == ExitCode.OK
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("own_ttl", "is_replaced", "prefix"), [("", False, ""), ("", True, "m"), ("&ttl=9000", False, "m")]
 )

@@ -178,6 +178,7 @@ def test_print_config_round_trips(capfd: Captured, write: Write) -> None:
     assert config["seeds"].startswith('["a:1", "b:2"]')
 
 
+@pytest.mark.long
 def test_sim_settings_do_not_collide_with_serve_settings(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -396,6 +397,7 @@ def test_the_printed_tuning_is_valid_toml(capfd: Captured) -> None:
     assert tomllib.loads(capfd.readouterr().out)["tuning"]["fanout"] == Tuning().fanout
 
 
+@pytest.mark.long
 def test_several_urls_may_be_an_array_and_no_message_has_their_password(
     capfd: Captured, write: Write
 ) -> None:

@@ -43,6 +43,7 @@ def test_values_and_other_subcommands_are_not_renamed():
     assert parse("account add ada").path == ("account", "add")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("line", "keys", "text", "dest", "expected"),
     [

@@ -188,6 +188,7 @@ def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(
     assert (code, "history is off for other; to switch it on" in err) == (ExitCode.NOT_FOUND, True)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "argv",
     [

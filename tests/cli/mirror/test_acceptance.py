@@ -135,6 +135,7 @@ def test_a_first_run_may_add_keys_but_needs_the_flag_to_overwrite(world: World, 
     assert world.values(OTHER) == world.values(BRANCH) == world.values(HQ)
 
 
+@pytest.mark.long
 def test_a_lost_state_file_is_harmless(world: World) -> None:
     world.put(HQ, a_key="1")
     assert world.once(HQ, BRANCH) == ExitCode.OK
@@ -264,6 +265,7 @@ def test_a_continuous_run_with_the_flag_gets_a_warning(
         assert ("at every start" in capfd.readouterr().err) == (flags == ["--accept-source"])
 
 
+@pytest.mark.long
 def test_swaps_loops_and_second_sources_are_refused_even_if_the_data_is_equal(
     world: World, capfd: Captured
 ) -> None:
@@ -305,6 +307,7 @@ def test_mirrors_that_did_not_see_each_other_at_the_start_stop(
         step_all(mirrors[::-1] * 2)
 
 
+@pytest.mark.long
 def test_a_mirror_that_loses_a_race_leaves_no_marker(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     claim = Acceptance.claim
 
@@ -335,6 +338,7 @@ def test_a_replaced_mirror_stops_and_a_permanent_flag_does_not_bring_it_back(
         assert world.values(winner[1]) == {"key": str(winner)}
 
 
+@pytest.mark.long
 def test_a_prefix_whose_marker_was_removed_belongs_to_the_destination_again(world: World) -> None:
     state = f"--state-file={world.new_file()}"
     assert world.once(HQ, BRANCH, state) == ExitCode.OK
@@ -345,6 +349,7 @@ def test_a_prefix_whose_marker_was_removed_belongs_to_the_destination_again(worl
     assert world.once(BRANCH, HQ) == ExitCode.OK
 
 
+@pytest.mark.long
 def test_a_running_mirror_does_not_undo_its_retirement(world: World) -> None:
     mirror = world.start(HQ, BRANCH)
     source = world.markers(BRANCH)[0]["link"]["source"]
@@ -425,6 +430,7 @@ def test_a_dry_run_lists_the_changes_and_the_refusal_and_writes_nothing(
     assert not list(world.directory.iterdir())
 
 
+@pytest.mark.long
 def test_a_prefix_without_a_separator_or_without_keys_gets_a_warning(world: World, capfd: Captured) -> None:
     world.put(HQ, a_key="1", b_key="1")
     assert world.once(HQ, BRANCH, prefixes=["a/", "b", "typo/"]) == ExitCode.OK

@@ -40,7 +40,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> list[KeyRange]:
     return found
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_changes_arrive_without_comparing_a_prefix(sites: Sites, side: str, compared: list[KeyRange]) -> None:
     server = getattr(sites, side)

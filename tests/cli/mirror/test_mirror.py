@@ -168,6 +168,7 @@ def test_copies_every_type_under_the_prefix_and_a_restart_writes_nothing(
     assert sites.destination.node.replica.clock == clock
 
 
+@pytest.mark.long
 def test_a_restart_copies_missed_changes_and_keeps_other_prefixes(sites: Sites) -> None:
     write(sites.destination, {"key": "local", "value": "mine"})
     assert sites.mirror_once() == ExitCode.OK
@@ -177,6 +178,7 @@ def test_a_restart_copies_missed_changes_and_keeps_other_prefixes(sites: Sites) 
     assert sites.destination.get("/v1/kv/local").body == b"mine"
 
 
+@pytest.mark.long
 def test_a_source_that_deleted_everything_is_still_recognized(sites: Sites) -> None:
     assert sites.mirror_once() == ExitCode.OK
     for target in ("kv?prefix=app/", "mv?prefix=app/", "set/app/admins", "map/app/site"):
@@ -186,7 +188,7 @@ def test_a_source_that_deleted_everything_is_still_recognized(sites: Sites) -> N
     assert sites.mirror_once() == ExitCode.OK  # two empty prefixes do not look like one cluster
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("side", ["source", "destination"])
 def test_source_changes_are_followed_and_local_writes_undone(sites: Sites, side: str) -> None:
     with sites.following() as step_until:
@@ -197,6 +199,7 @@ def test_source_changes_are_followed_and_local_writes_undone(sites: Sites, side:
     assert sites.destination.get("/v1/kv/app/visits").body == (b"5" if side == "source" else b"7")
 
 
+@pytest.mark.long
 def test_lost_watch_tokens_neither_interrupt_the_mirror_nor_lose_a_ttl(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,6 +218,7 @@ def test_a_ttl_reset_that_the_polls_miss_is_copied(sites: Sites, monkeypatch: py
             step_until(sites.are_equal)
 
 
+@pytest.mark.long
 def test_a_key_that_expires_only_at_the_destination_is_copied_again(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -255,7 +259,7 @@ def test_a_first_run_deletes_only_if_the_source_is_accepted(sites: Sites, capfd:
     assert sites.are_equal()
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("account", "name", "reason"),
     [

@@ -278,6 +278,7 @@ def replace_secrets(make):
     make("config/db/secrets.yaml")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("damage", "flags"),
     [
@@ -307,6 +308,7 @@ def test_prune_spares_the_keys_of_what_it_did_not_read(apply, server, tree, dama
     assert len(stored(server)) == len(tree) - 1
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "name", ["db.yaml.gpg", "db.conf", "db.yam", "db", "db.yaml~", ".db.yaml", ".db.yaml.swp", "db.yaml.off"]
 )
@@ -354,6 +356,7 @@ def test_prune_deletes_the_keys_of_a_removed_directory(apply, server, tree):
     assert set(stored(server)) == tree - {"app/db/secrets/password"}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("unread", ["empty.yaml", "empty", "a.yaml --exclude a.yaml", "-"])
 @pytest.mark.parametrize("prefix", ["app/", "app:"])
 def test_any_key_may_belong_to_a_named_file_that_has_none(apply, server, monkeypatch, unread, prefix):
@@ -386,6 +389,7 @@ def test_a_file_that_blocks_a_directory_names_the_flag_that_excludes_it(apply, s
     assert stored(server) == {"app/web/port": "80"}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("output", ["plain", "json"])
 @pytest.mark.parametrize(
     "leak",
@@ -543,6 +547,7 @@ def run_command(server, arguments):
     return main([*arguments.split(), "--prefix", "app/", "--url", url_of(server)])
 
 
+@pytest.mark.long
 def test_flat_json_keeps_its_types_and_diff_accepts_both_forms(server, apply):
     write("a.json", '{"port": 80, "tls": true, "pin": "1"}')
     assert run_command(server, "import a.json") == ExitCode.OK
@@ -559,6 +564,7 @@ def test_flat_json_keeps_its_types_and_diff_accepts_both_forms(server, apply):
         assert run_command(server, "diff a.json") == ExitCode.CONFLICT
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("indent", [None, 2])
 @pytest.mark.parametrize("settings", [{"key": "a", "value": "b"}, {"session": "new"}])
 def test_settings_may_have_the_field_names_of_an_export(server, apply, settings, indent):
@@ -569,6 +575,7 @@ def test_settings_may_have_the_field_names_of_an_export(server, apply, settings,
     assert stored(server) == {f"app/{name}": value for name, value in settings.items()}
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("indent", [None, 2])
 def test_import_says_when_it_reads_an_ambiguous_object_as_one_key(server, apply, capsys, indent):
     write("a.json", json.dumps({"key": "a", "value": "b"}, indent=indent))

@@ -99,6 +99,7 @@ def test_oversize_context_is_rejected_before_it_is_decoded() -> None:
         decode_context(SECRET, KEY, "A" * (CONTEXT_CHARS_MAX + 1))
 
 
+@pytest.mark.long
 def test_a_vector_of_3000_replicas_fits_a_context() -> None:
     vector = VersionVector.up_to(Dot(ReplicaId(r), r) for r in range(1, 3_001))
     assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, vector)) == vector

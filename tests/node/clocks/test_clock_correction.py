@@ -189,6 +189,7 @@ def test_clock_fixed_during_downtime_is_not_corrected() -> None:
     assert repaired.store.get_meta(META_CORRECTION) is None
 
 
+@pytest.mark.long
 def test_isolated_restart_uses_the_local_clock_and_keeps_the_hint() -> None:
     skewed, survivor, _leaver = cluster_with_fast_clock()
     for start in (2, 3):

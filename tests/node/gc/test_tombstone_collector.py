@@ -157,6 +157,7 @@ def test_leader_restarted_after_failed_rounds_gets_responses() -> None:
     assert [is_collected(node, kv("a")) for node in nodes] == [True] * 3
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_returning_member_resurrects_nothing_and_keeps_its_own_writes(key: Key) -> None:
     n1, n2, isolated = nodes = three_node_cluster()

@@ -9,6 +9,7 @@ from kvgossip.sim.world.mutant import Mutant
 from tests.suites import long
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
 @pytest.mark.parametrize("name", BOOTSTRAP_EXPERIMENTS)
 def test_new_site_is_never_treated_as_complete_too_early(name: str, seed: int) -> None:

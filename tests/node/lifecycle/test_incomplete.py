@@ -80,6 +80,7 @@ def test_a_restart_without_seeds_or_members_does_not_complete_a_copy() -> None:
     assert restarted.replica.is_incomplete
 
 
+@pytest.mark.long
 def test_node_has_a_bootstrap_source_only_while_it_can_copy_from_a_complete_peer() -> None:
     old, new = without_source()
     assert not new.replica.has_bootstrap_source

@@ -137,6 +137,7 @@ def test_seed_with_another_advertised_address_is_not_logged_as_foreign() -> None
     ]
 
 
+@pytest.mark.long
 def test_new_node_with_a_wrong_clock_does_not_change_the_digest_seed() -> None:
     """Otherwise every node with data would have to recompute all its digests."""
     n1 = ManualReplica("n1")

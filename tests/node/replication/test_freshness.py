@@ -86,6 +86,7 @@ def finish_scan(node: ManualReplica) -> None:
 # -- housekeeping
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["gc", "sweep", "gc at the peer", "gc at the reader"])
 def test_reads_pass_during_a_long_scan_while_clients_write(kind: str) -> None:
     reader, writer = nodes = cluster(2)
@@ -222,6 +223,7 @@ def test_a_frame_that_waited_through_a_pause_proves_nothing(pause: str, frame: s
 # -- disks
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["disk-stalled", "disk-full"])
 @pytest.mark.parametrize("is_in_pass", [False, True])
 def test_nodes_that_cannot_store_a_write_grow_stale(

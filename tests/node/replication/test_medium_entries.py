@@ -128,6 +128,7 @@ def test_peer_that_does_not_respond_holds_back_no_other_peer_for_long() -> None:
     assert len(roots([writer, peer])) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mbit", "count", "delay_ms_max"), [(0.256, 8, 4_500), (1, 8, 1_200), (10, 40, 600)])
 def test_small_write_overtakes_a_burst_on_a_slow_link(mbit: float, count: int, delay_ms_max: int) -> None:
     writer, peer = nodes = [ManualReplica("n1"), ManualReplica("n2", seeds=["n1"], start=2)]

@@ -97,7 +97,7 @@ def test_high_latency_link_is_saturated_from_the_first_round_trip() -> None:
     assert links.entries.total() > 1_400
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("is_source_first", [True, False])
 @pytest.mark.parametrize(("round_trip_ms", "least", "most"), [(0, 4, 8), (150, 20, 32)])
 def test_window_grows_only_on_a_high_latency_link(

@@ -90,7 +90,7 @@ def play(seed):
     return events
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_lookups_agree_with_scans_among_merges_failures_gc_and_restarts(seed, monkeypatch):
     monkeypatch.setattr(collection_filter, "SIZE_BYTES", 16)

@@ -283,7 +283,7 @@ def apply_all(node, changes):
     return node.results[ticket].per_change
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("step", [1, -1, 37])
 def test_emptying_a_set_with_a_ttl_takes_linear_time(monkeypatch, step):
     node, checks = ManualReplica(), []

@@ -119,7 +119,7 @@ def run_typed_trace(seed: int) -> list[object]:
     return trace
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("owner", "name", "run"),

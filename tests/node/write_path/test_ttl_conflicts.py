@@ -61,6 +61,7 @@ def missed_renewal(first=X, second=Y, ttl_ms=LONG_MS):
     return pair
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("ttl_ms", [LONG_MS, 0])
 def test_renewal_keeps_the_elements_that_expired_on_another_node(ttl_ms):
     pair = missed_renewal(ttl_ms=ttl_ms)
@@ -145,6 +146,7 @@ def test_ttl_of_a_put_also_ends_concurrent_increments():
     assert pair.b.replica.get(COUNTER) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", [COUNTER, X])
 def test_windows_end_on_time_although_another_clock_is_ahead(key):
     pair, window_count = Pair(skew_ms=250), 0
@@ -182,6 +184,7 @@ def test_watch_reports_a_counter_that_a_touch_has_revived():
     assert [change.key for step in pair.steps(watch) for change in step.changes] == [COUNTER]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_set_on_forgotten_node", [False, True])
 def test_cleared_ttl_of_a_forgotten_node_does_not_open_a_gap_before_a_later_ttl(is_set_on_forgotten_node):
     pair = Pair()
@@ -208,6 +211,7 @@ def test_only_nodes_with_peers_write_ttl_history_and_raise_the_disk_format(node_
     assert format_after(TYPES_FORMAT, [META_TTL_HISTORY]) == TTL_HISTORY_FORMAT
 
 
+@pytest.mark.long
 def test_increment_expires_with_a_concurrent_put_that_was_already_swept():
     cluster = ThreeNodeCluster(1)  # a node sweeps only while a peer confirms its clock
     a, b, _ = cluster.nodes

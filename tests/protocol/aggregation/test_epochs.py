@@ -89,7 +89,7 @@ def _without_weight(mass: Mass) -> tuple[float, tuple[float, ...], tuple[int, ..
     return mass.count, mass.sums, mass.least, mass.greatest
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("count", "seed"), [(3, 1), (3, 2), *((10, s) for s in range(6)), (100, 1), (100, 2)]
 )

@@ -67,6 +67,7 @@ def test_dense_differences_are_listed_without_descending_and_each_entry_is_sent_
     assert sum(len(getattr(message, "entries", ())) for message in decoded(wire)) == 400
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("entry_bytes", "peer_row_count", "is_listed"),
     [(100, 1_024, True), (60_000, 1_024, False), (100, 10_000, False)],

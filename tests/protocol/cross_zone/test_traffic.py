@@ -11,6 +11,7 @@ TWO_ZONES = "a1 a2 a3 b1 b2 b3"
 THREE_ZONES = f"{TWO_ZONES} c1 c2 c3"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("names", [TWO_ZONES, THREE_ZONES, "a1 b1 c1", "a1 a2 n1 n2"])
 def test_a_write_from_any_node_crosses_once_and_is_everywhere_after_one_hop(names: str) -> None:
     sites = Sites(names, tuning=with_tuning(exchange_interval_ms=600_000))

@@ -106,6 +106,7 @@ def check_order(seed, *, marks_down):
     assert all(router.next_deadline_ms() is None for router in network.routers)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("marks_down", [False, True])
 def test_messages_arrive_once_and_in_order_and_are_lost_only_if_a_node_is_marked_down(marks_down):
     for seed in range(15):
@@ -144,6 +145,7 @@ def test_a_hub_relays_between_100_spokes():
     assert network.received[0] == [b"hello"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay_ms", [10, 150])
 def test_one_link_between_two_zones_is_enough_even_if_it_changes(delay_ms):
     network = Network(8, delays_ms=(delay_ms,))

@@ -107,6 +107,7 @@ def test_the_time_limit_stops_a_script(source):
         assert client("dbsize") == 0
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "write",
     ["redis.pcall('setrange', i, 10^5, 'x')", "redis.pcall('sadd', i, unpack(ARGV))"],
@@ -233,6 +234,7 @@ def test_the_setting_decides_for_anonymous_clients(setting, allowed):
     assert process is None if setting == "never" else process.returncode is not None
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "source",
     [

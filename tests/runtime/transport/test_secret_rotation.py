@@ -9,7 +9,6 @@ from kvgossip.runtime.event_loop import run
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import LoopbackNode, alive_count, start_nodes
-from tests.suites import long
 from tests.waiting import until_async
 
 OLD, NEW = "the old secret of all", "the new secret of all"
@@ -26,7 +25,8 @@ def write_secret_file(directory: Path, old: str, step: int) -> Path | None:
     return file
 
 
-@pytest.mark.parametrize(("is_on_disk", "old"), [(False, OLD), long(True, OLD), long(True, NONE)])
+@pytest.mark.long
+@pytest.mark.parametrize(("is_on_disk", "old"), [(False, OLD), (True, OLD), (True, NONE)])
 def test_three_step_rotation_keeps_the_merkle_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool, old: str
 ) -> None:

@@ -156,7 +156,7 @@ def test_ca_admits_only_nodes_with_certificates_that_it_signed(tmp_path: Path) -
     run(main())
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.usefixtures("undelayed_mismatch_log")
 @pytest.mark.parametrize("run", [run, asyncio.run])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])

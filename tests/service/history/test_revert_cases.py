@@ -246,6 +246,7 @@ def test_a_ttl_that_a_node_without_the_policy_changed_is_named(mistake_ms, is_co
     assert revert_all(n1, at_ms) == ({KEY: "not-reached"}, set())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_put_first", [False, True])
 @pytest.mark.parametrize(("ttl_ms", "mistake_ms"), [(HOUR_MS, 0), (HOUR_MS, 60_000), (0, 60_000)])
 def test_an_unrecorded_change_of_a_ttl_that_no_put_had_set_is_named(ttl_ms, mistake_ms, is_put_first):

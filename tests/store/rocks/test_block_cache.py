@@ -14,6 +14,7 @@ VALUE_BYTES = 1_000
 ROUNDS = 6
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("family", Family)
 def test_rewriting_the_same_rows_does_not_fill_the_cache(tmp_path: Path, family: Family) -> None:
     with closing(open_database(tmp_path)) as database:

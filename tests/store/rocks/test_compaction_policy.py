@@ -160,6 +160,7 @@ def test_small_batches_are_measured_exactly_and_large_ones_sampled_without_bias(
     assert estimated == pytest.approx(batches * (32 * 8_000 + 224 * 10), rel=0.2)
 
 
+@pytest.mark.long
 def test_overwrites_are_sampled_only_if_their_size_is_unknown() -> None:
     read: list[int] = []
 

@@ -77,7 +77,7 @@ def resume(store: RocksStore) -> None:
     assert store.file_problem is None
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", [*LOSSES, replace_by_copy])
 def test_lost_wal_fails_writes_until_the_data_is_saved(store: RocksStore, live: Path, damage: Damage) -> None:
     log = log_of(live)
@@ -89,7 +89,7 @@ def test_lost_wal_fails_writes_until_the_data_is_saved(store: RocksStore, live: 
     assert restart(crash(live)) == ("ac", None)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", [*LOSSES, replace_by_copy])
 @pytest.mark.parametrize("is_new_log", [False, True])
 def test_batch_in_a_lost_wal_is_flushed_before_it_is_acknowledged(
@@ -135,7 +135,7 @@ def test_stop_on_a_slow_disk_saves_a_lost_wal(
     assert restart(live) == ("a", None)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pattern", ["MANIFEST-*", "*.sst"])
 @pytest.mark.parametrize("damage", [rename, truncate])
 def test_lost_manifest_or_table_fails_writes_until_it_is_back(
@@ -190,7 +190,7 @@ def test_replaced_directory_is_never_written_to(
     assert {file: file.read_bytes() for file in live.iterdir()} == before
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", LOSSES)
 @pytest.mark.parametrize(("index", "kept"), [(0, "ab"), (1, "a")])
 def test_start_reports_a_lost_wal(

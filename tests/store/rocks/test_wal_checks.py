@@ -30,7 +30,7 @@ def check_silent(image: Path, batch_count: int) -> None:
     store.close()
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_marker", [True, False], ids=["with the note", "without it"])
 @pytest.mark.parametrize("length", [1, 6, 7, 8, 100, 307, 308, 4_096, BLOCK_BYTES, 100_000])
 def test_zeros_after_the_last_synced_record_are_not_data_loss(
@@ -157,6 +157,7 @@ def test_sync_marker_follows_wal_rotation(tmp_path: Path) -> None:
 # -- corrupt record headers are either repaired or reported as data loss
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("first", [0, 7], ids=["whole", "behind its header"])
 def test_zeroed_last_record_is_reported_as_data_loss(crash_image: tuple[Path, list[int]], first: int) -> None:
     image, ends = crash_image
@@ -216,6 +217,7 @@ def test_bit_flip_in_type_or_length_that_would_hide_a_record_is_repaired(
     assert not has_corrupt_headers(log)
 
 
+@pytest.mark.long
 def test_recycled_record_type_with_a_corrupt_payload_is_reported_as_data_loss(
     crash_image: tuple[Path, list[int]],
 ) -> None:
