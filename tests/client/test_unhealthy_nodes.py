@@ -85,6 +85,7 @@ def test_a_problem_that_only_warns_is_not_reported(server, findings, finding):
     assert server.get("/v1/kv?watch&wait=0").headers["kv-health"] == "ok"
 
 
+@pytest.mark.sampled(1)
 def test_a_follower_warns_once_and_moves_when_another_node_recovers(connect, pair, findings, caplog):
     first, second = pair
     first.call("PUT", "/v1/kv/flags/a", b"old")

@@ -134,6 +134,7 @@ def test_a_large_transaction_keeps_the_merkle_tree_right(tmp_path):
         port.run(check())
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("command", ["scan 0 match", "hscan h 0 match", "sscan s 0 match", "event"])
 def test_other_work_runs_between_costly_matches(port, monkeypatch, command):
     client, names = port.connect(), [f"{number:a>900}" for number in range(64)]

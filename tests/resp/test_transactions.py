@@ -122,6 +122,7 @@ def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeyp
     assert aborted.startswith("EXECABORT")
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("before", "change", "is_aborted"),
     [

@@ -157,6 +157,7 @@ def test_a_transaction_that_raises_is_not_reported_as_successful(error: type[Exc
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_whose_log_lost_records_writes_under_a_new_id(tmp_path: Path) -> None:
     async def main() -> None:
         node = LoopbackNode("n1", data_dir=tmp_path / "data")
@@ -240,6 +241,7 @@ def test_node_started_on_a_failing_disk_is_read_only_until_it_recovers(
     run(main())
 
 
+@pytest.mark.long
 def test_a_restarted_node_is_found_again_under_its_old_address(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -199,6 +199,7 @@ def test_a_restored_node_waits_for_a_survivor_or_an_operator(
     assert login_statuses("app", restored) == [401]
 
 
+@pytest.mark.long
 def test_a_new_name_in_a_file_gets_an_operator_back_in(cluster: AccountCluster) -> None:
     first, second = cluster.replicating(2)
     assert call(first, "DELETE", "/v1/accounts/admin").status == 409

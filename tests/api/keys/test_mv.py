@@ -119,6 +119,7 @@ def test_a_forged_or_foreign_context_is_400_and_changes_nothing(server: RunningS
     assert (after.status, after.headers["etag"]) == (200, before.headers["etag"])
 
 
+@pytest.mark.long
 def test_too_many_siblings_are_409_until_a_reader_resolves_them(server: RunningServer) -> None:
     for number in range(SIBLINGS_MAX):
         assert server.put("/v1/mv/many", b"%d" % number).status in (201, 204)

@@ -225,7 +225,7 @@ def test_prefix_preserves_line_numbers_in_errors(
     assert "line 4: op is missing" in capsys.readouterr().err
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("indent", [None, 2])
 @pytest.mark.parametrize(
     "fields",
@@ -264,6 +264,7 @@ def test_flat_json_is_not_taken_for_an_aborted_listing(server: RunningServer, ru
     assert stored_values(server) == fields
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_an_export_may_have_any_line_ends(
@@ -326,6 +327,7 @@ NOTICES = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("case", NOTICES)
 def test_dropped_or_surprising_content_gets_a_notice(
     server: RunningServer, run_import: RunImport, capsys: Captured, case: str

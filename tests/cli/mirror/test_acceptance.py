@@ -145,7 +145,8 @@ def test_a_lost_state_file_is_harmless(world: World) -> None:
     assert world.values(BRANCH) == {"a_key": "2"}
 
 
-@pytest.mark.parametrize("has_markers", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("has_markers", [True, False])
 def test_a_state_file_covers_only_its_prefixes_and_its_destination(
     world: World, monkeypatch: pytest.MonkeyPatch, has_markers: bool
 ) -> None:
@@ -222,7 +223,8 @@ def test_a_mirror_from_an_older_release_can_be_reversed(
     assert world.once(HQ, BRANCH) == ExitCode.CONFLICT
 
 
-@pytest.mark.parametrize("is_destination_old", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("is_destination_old", [False, True])
 def test_timestamps_reveal_a_swap_that_no_marker_shows(
     world: World, monkeypatch: pytest.MonkeyPatch, capfd: Captured, is_destination_old: bool
 ) -> None:

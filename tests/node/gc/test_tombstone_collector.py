@@ -303,6 +303,7 @@ def test_gc_index_rebuild_starts_at_once_and_resumes_after_a_restart() -> None:
     assert restarted.store.get_meta(META_UNINDEXED) is None
 
 
+@pytest.mark.long
 def test_corrupt_row_during_index_rebuild_does_not_block_anti_entropy() -> None:
     old = ManualReplica()
     for number in range(100):

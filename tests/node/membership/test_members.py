@@ -210,6 +210,7 @@ def advance_days(nodes: list[ManualReplica], days: int) -> None:
     run(nodes, 3_000)
 
 
+@pytest.mark.long
 def test_member_that_stays_down_is_forgotten_and_later_dropped() -> None:
     n1, n2, n3 = nodes = cluster(3, with_tuning(forget_after_ms=2 * DAY_MS))
     gone = table_of(n3).local_member.replica

@@ -125,7 +125,7 @@ def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
     assert links.entries[n2.address] <= DUPLICATION_MAX * 3_000
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("after_partition", [False, True], ids=["burst", "backlog"])
 def test_the_log_fills_a_fast_link_with_a_long_round_trip(after_partition: bool) -> None:
     n1, n2 = nodes = cluster(tuning=with_tuning(batch_rows_max=50))

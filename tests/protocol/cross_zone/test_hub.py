@@ -88,6 +88,7 @@ def test_a_full_mesh_relays_nothing(delay_ms: int) -> None:
     assert sites.entries == Counter(b=5, c=5)
 
 
+@pytest.mark.long
 def test_the_direct_link_is_used_again_when_it_returns() -> None:
     sites = star(*SMALL, delay_ms=75)
     replicate(sites, "a1", 1_000)
@@ -162,6 +163,7 @@ def test_branches_never_suspect_each_other(hub: str, branches: str, was_mesh: bo
     assert {(view.state, view.incarnation) for view in views} == {("alive", 0)}, "refuting raises it"
 
 
+@pytest.mark.long
 def test_a_branch_that_dies_is_still_declared_down() -> None:
     sites = star(*SMALL)
     sites.run(10_000)

@@ -98,6 +98,7 @@ def test_only_the_first_applicant_gets_the_secret_and_may_retry(tmp_path: Path) 
     run(main())
 
 
+@pytest.mark.long
 def test_expired_and_revoked_invitations_have_distinct_errors(tmp_path: Path) -> None:
     async def main() -> None:
         async with inviting_node(tmp_path) as (node, store):

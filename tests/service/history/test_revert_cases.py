@@ -25,6 +25,7 @@ def touch(node, ttl_ms):
     apply(node, Touch(KEY, ttl_ms and node.now.wall_ms + ttl_ms))
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("is_counter", [False, True])
 @pytest.mark.parametrize(
     ("ttl_ms", "mistake_ms"),
@@ -234,6 +235,7 @@ def touch_without_the_policy(nodes, key, ttl_ms):
     return at_ms
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("mistake_ms", "is_counter"), [(1_000, False), (60_000, False), (0, False), (60_000, True), (0, True)]
 )

@@ -146,6 +146,7 @@ def create_stray_files(directory: Path, names: tuple[str, ...]) -> dict[str, byt
     return {name: bytes(100_000) for name in names}
 
 
+@pytest.mark.long
 def test_stray_files_are_ignored_and_preserved(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     put(store, a=b"1")

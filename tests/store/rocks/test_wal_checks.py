@@ -85,7 +85,7 @@ def test_a_torn_record_is_no_loss_unless_it_was_synced(
     check_loss_is_reported(image, 4)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.long
 @pytest.mark.parametrize("tear", TEARS)
 def test_torn_record_followed_by_another_is_data_loss(
     crash_image: CrashImage, tear: Callable[[bytearray], None]
@@ -181,6 +181,7 @@ def test_zeros_in_the_middle_of_the_wal_are_reported_as_data_loss(
     check_loss_is_reported(damaged(image, zero), 2)
 
 
+@pytest.mark.long
 def test_a_long_log_without_damage_is_no_loss(tmp_path: Path) -> None:
     """The zero padding at the end of a block must not be mistaken for a header."""
     store = RocksStore(tmp_path / "live", SEED)
