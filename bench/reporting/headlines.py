@@ -77,8 +77,8 @@ def _describe_losses(sizes: dict[int, dict[str, Result]], timeout_s: float) -> s
                 case = f"{winner} healed {keys:,} keys in {their_time}, against {our_time}"
                 losses.append((ours_s / times[winner], case))
     if not losses:
-        return f"kvgossip was the fastest in all {count} partitions"
-    return f"kvgossip lost {len(losses)} of {count} partitions: {max(losses)[1]}"
+        return f"kvgossip was the fastest in all {count} trials"
+    return f"kvgossip was not the fastest in {len(losses)} of {count} trials: {max(losses)[1]}"
 
 
 def _rate(result: Result, load: str, server: str) -> str:

@@ -28,9 +28,15 @@ def heal_result(**times: list[float | None]) -> Result:
 @pytest.mark.parametrize(
     ("ours", "verdict"),
     [
-        ([1.0, 1.0, 1.0], "was the fastest in all 3 partitions"),
-        ([1.0, 4.0, 9.0], "lost 1 of 3 partitions: Redis healed 100 keys in 3.0 s, against 4.0 s"),
-        ([1.0, None, None], "lost 1 of 3 partitions: Redis healed 100 keys in 3.0 s, against over 60 s"),
+        ([1.0, 1.0, 1.0], "was the fastest in all 3 trials"),
+        (
+            [1.0, 4.0, 9.0],
+            "was not the fastest in 1 of 3 trials: Redis healed 100 keys in 3.0 s, against 4.0 s",
+        ),
+        (
+            [1.0, None, None],
+            "was not the fastest in 1 of 3 trials: Redis healed 100 keys in 3.0 s, against over 60 s",
+        ),
     ],
 )
 def test_the_heal_is_compared_partition_by_partition(ours: list[float | None], verdict: str) -> None:
