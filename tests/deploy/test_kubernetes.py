@@ -75,7 +75,6 @@ def environment(directory_index: int = 0) -> dict[str, str]:
 # -- the published schemas
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("directory", DIRECTORIES, ids=lambda directory: directory.name)
 def test_every_resource_follows_the_published_schema(directory: Path, version: str) -> None:
