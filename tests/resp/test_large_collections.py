@@ -62,7 +62,7 @@ def rows_read(monkeypatch):
         *("SCARD full", "HLEN hash", "SMEMBERS sparse", "SSCAN sparse 0", "SCAN 0", "DBSIZE"),
         *("SPOP full", "SRANDMEMBER full", "SRANDMEMBER full -5", "HRANDFIELD hash 3 WITHVALUES"),
         *("SINTER full one", "SDIFF one full", "SINTERCARD 2 full sparse", "SINTERCARD 1 full LIMIT 2"),
-        *("/v1/set/full?count", "/v1/set/full?count&prefix=1", "/v1/set/sparse?limit=1", "/v1/set/dropped"),
+        *("/v1/set/full?count", "/v1/set/sparse?limit=1", "/v1/set/dropped"),
         *("/v1/set", "DEL deleted", "DEL dropped"),
     ],
 )
@@ -75,6 +75,14 @@ def test_a_small_result_reads_few_rows_even_after_a_write(port, rows_read, reque
             assert port.http.get(request_line).status == 200
         else:
             assert not isinstance(redis(request_line), Error)
+    assert sum(rows_read) < SIZE / 4
+
+
+def test_counting_a_prefix_reads_few_rows_once_the_whole_set_was_counted(port, rows_read):
+    redis = port.connect()
+    redis.pipeline("SCARD full", "SADD full new")
+    rows_read.clear()
+    assert port.http.get("/v1/set/full?count&prefix=1").status == 200
     assert sum(rows_read) < SIZE / 4
 
 
