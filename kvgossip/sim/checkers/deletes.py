@@ -68,9 +68,9 @@ class NoResurrection(Checker):
 
     def _record_deletes(self, deletes: SeenDeletes, node: str, key: Key, entry: Register) -> None:
         seen = deletes[node, key]
-        for operation in self._history.of_key(key):
-            is_acked_delete = operation.is_delete and operation.outcome is WriteOutcome.ACKED
-            if is_acked_delete and operation.number not in seen and self._reflects(operation, entry):
+        for operation in self._history.deletes_of_key(key):
+            is_new = operation.number not in seen and operation.outcome is WriteOutcome.ACKED
+            if is_new and self._reflects(operation, entry):
                 seen[operation.number] = operation
 
     def _check(self, deletes: SeenDeletes, node: str, key: Key, entry: Register) -> None:
@@ -98,8 +98,11 @@ class NoResurrection(Checker):
             is_older = entry_rank(entry) < kv_rank(delete.dot, delete.stamp, None)
             return entry.value is not None and is_older and not self._was_collected_without(delete, entry.dot)
         covered = _covered_by(delete)
-        dots = [sibling.dot for sibling in entry.siblings if sibling.value and covered.covers(sibling.dot)]
-        return any(not self._was_collected_without(delete, dot) for dot in dots)
+        for sibling in entry.siblings:
+            is_covered = sibling.value and covered.covers(sibling.dot)
+            if is_covered and not self._was_collected_without(delete, sibling.dot):
+                return True
+        return False
 
     def _was_collected_without(self, delete: ClientWrite, dot: Dot) -> bool:
         tombstone = DiskWrite(delete.dot, delete.key, delete.stamp, value=None, version_vector=None)

@@ -110,8 +110,7 @@ def dots_without_ttl(entry: Register | None) -> set[Dot]:
     return {version.dot for version in versions if version.value is not None and not version.value.expires_ms}
 
 
-@dataclass(frozen=True, slots=True)
-class BootstrapState:
+class BootstrapState(NamedTuple):
     """The fields mirror properties of ``Replica``."""
 
     cluster_id: bytes

@@ -213,15 +213,15 @@ class Cluster:
 
     def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
         """``on_serving`` is called both when a node stops making clients wait and when it is complete."""
-        has_stopped_waiting = node.is_bootstrapping and not replica.is_bootstrapping
-        node.is_bootstrapping = replica.is_bootstrapping
-        previous = node.bootstrap_state
-        state = BootstrapState(replica.cluster_id, replica.has_joined_data, replica.is_incomplete)
-        if state != previous:
-            node.bootstrap_state = state
+        was_bootstrapping, node.is_bootstrapping = node.is_bootstrapping, replica.is_bootstrapping
+        has_stopped_waiting = was_bootstrapping and not node.is_bootstrapping
+        previous, is_incomplete = node.bootstrap_state, replica.is_incomplete
+        fields = (replica.cluster_id, replica.has_joined_data, is_incomplete)
+        if fields != previous:
+            state = node.bootstrap_state = BootstrapState(*fields)
             for checker in self.checkers:
                 checker.on_bootstrap_state(node.name, state)
-        has_become_complete = previous is not None and previous.is_incomplete and not state.is_incomplete
+        has_become_complete = previous is not None and previous.is_incomplete and not is_incomplete
         if has_stopped_waiting or has_become_complete:
             known = self._known_to(node, replica)
             for checker in self.checkers:

@@ -115,6 +115,7 @@ class History:
         """The operations on counters, sets and maps, which are checked separately."""
         self.read_count = 0
         self._by_key: defaultdict[Key, list[ClientWrite]] = defaultdict(list)
+        self._deletes_by_key: defaultdict[Key, list[ClientWrite]] = defaultdict(list)
         self._by_dot: defaultdict[Dot, list[ClientWrite]] = defaultdict(list)
         self._by_body: defaultdict[bytes, list[ClientWrite]] = defaultdict(list)
 
@@ -122,7 +123,9 @@ class History:
         operation.number = len(self.operations)
         self.operations.append(operation)
         self._by_key[operation.key].append(operation)
-        if operation.value is not None:
+        if operation.value is None:
+            self._deletes_by_key[operation.key].append(operation)
+        else:
             self._by_body[operation.value.body].append(operation)
 
     def acknowledge(self, operation: ClientWrite, written: Written, now_us: int) -> None:
@@ -146,6 +149,9 @@ class History:
     def of_key(self, key: Key) -> list[ClientWrite]:
         """Return the operations on ``key``, in order of invocation."""
         return self._by_key.get(key, [])
+
+    def deletes_of_key(self, key: Key) -> list[ClientWrite]:
+        return self._deletes_by_key.get(key, [])
 
     def of_dot(self, dot: Dot) -> list[ClientWrite]:
         """The acknowledged operations that got ``dot``: several only if a retry was deduplicated."""

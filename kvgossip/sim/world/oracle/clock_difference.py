@@ -9,7 +9,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 def newly_covered_dots(old: NodeClock, new: NodeClock) -> list[Dot]:
     """The dots that ``new`` covers and ``old`` does not."""
     dots = []
-    for writer in sorted(new.ranges):
+    changed = [writer for writer, intervals in new.ranges.items() if intervals != old.ranges.get(writer)]
+    for writer in sorted(changed):
         old_intervals = old.ranges.get(writer, ())
         for first, last in new.ranges[writer]:
             dots += [Dot(writer, counter) for counter in _counters_outside(old_intervals, first, last)]
