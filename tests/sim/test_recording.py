@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
+from kvgossip.sim.case import Case
 from kvgossip.sim.recording import FROZEN, TEMPLATE, UNKNOWN_KIND, Recording, page, record
-from kvgossip.sim.run import run_seed
+from tests.sim.shared_runs import run_once
 
 pytestmark = pytest.mark.long
 
@@ -48,7 +49,7 @@ def test_embedded_text_cannot_close_the_script_element() -> None:
 
 
 def test_recording_does_not_change_the_trace(recording: Recording) -> None:
-    assert recording.trace == run_seed(SEED).trace
+    assert recording.trace == run_once(Case(SEED)).trace
 
 
 def test_events_are_ordered_and_within_the_run(recording: Recording) -> None:

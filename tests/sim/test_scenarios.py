@@ -27,7 +27,8 @@ pytestmark = [pytest.mark.long, pytest.mark.parametrize("name", SCENARIOS)]
 
 
 def test_scenario_passes(name: str) -> None:
-    for seed in range(3):
+    """A mutant proves something only if the unchanged code passes the seed that catches it."""
+    for seed in sorted({0, *(mutant.first_seed for mutant in MUTANTS if mutant.experiment == name)}):
         assert run_experiment(name, seed).violation is None, seed
 
 

@@ -10,10 +10,10 @@ import sys
 import pytest
 
 from kvgossip.sim.case import Case
-from kvgossip.sim.run import run_case
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
 from tests.sim.regression_cases import REGRESSION_CASES
+from tests.sim.shared_runs import run_once, small_case
 
 LONG = (*REGRESSION_CASES, Case(16), Case(17), Case(20), Case(1112))
 """Those that `make test-sim` runs. The last four are short, and have faults that the others lack."""
@@ -61,6 +61,8 @@ If a case no longer injects its fault, take another one from the output of ``kvg
 """
 HISTORY_WITNESS = Case(3100, has_history=True)
 """A case in which the version history has many writes to record, and lost ones to report."""
+ZONES_WITNESS = Case(3370)
+"""A case with zones, in which the steady writes at the end must cross between them."""
 
 
 def case_id(case: Case) -> str:
@@ -76,7 +78,7 @@ def case_id(case: Case) -> str:
     ids=case_id,
 )
 def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None:
-    report = run_case(case)
+    report = run_once(case)
     replay_hint = f"again: {command(case)}"
     assert report.violation is None, f"{report.violation}\n{replay_hint}"
     assert 3 <= report.node_count <= 15
@@ -93,11 +95,14 @@ def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None
     if case == HISTORY_WITNESS:
         assert report.recorded_count > 300
         assert report.lost_count > 0
+    if case == ZONES_WITNESS:
+        assert report.crossings is not None
+        assert report.crossings >= 1
 
 
 def test_every_kind_of_fault_has_a_witness_that_ci_runs() -> None:
     assert {fault for faults in WITNESSES.values() for fault in faults} == set(Fault)
-    assert {*WITNESSES, HISTORY_WITNESS} <= set(LONG)
+    assert {*WITNESSES, HISTORY_WITNESS, ZONES_WITNESS} <= set(LONG)
 
 
 @pytest.mark.long
@@ -116,5 +121,4 @@ def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
 
 @pytest.mark.long
 def test_different_seeds_give_different_traces() -> None:
-    small = [run_case(Case(seed, windows=(), clients=(0,), writes_each=10)) for seed in (9, 20)]
-    assert small[0].trace != small[1].trace
+    assert run_once(small_case(16)).trace != run_once(small_case(17)).trace

@@ -2,32 +2,30 @@
 
 import json
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 
 import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.sim.case import Case
-from kvgossip.sim.run import run_case
 from kvgossip.sim.sweeps import Totals, page
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
+from tests.sim.shared_runs import run_once, small_case
 
 pytestmark = pytest.mark.long
 
-SMALL = Case(17, windows=(), clients=(0,), writes_each=5)
-run_once = cache(run_case)
+SMALL = small_case(17)
 
 
 @pytest.fixture(autouse=True)
 def shared_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate each case only once. Runs are deterministic, and these tests concern their totals."""
-    monkeypatch.setattr("kvgossip.sim.run.run_case", run_once)
+    monkeypatch.setattr("kvgossip.sim.run.run_case", lambda case, write_trace: run_once(case))
 
 
 def test_failing_seed_is_counted_and_listed() -> None:
-    report = run_once(SMALL, None)
+    report = run_once(SMALL)
     totals = Totals()
     totals.add(replace(report, injected={Fault.LOSS: 7}))
     totals.add(
@@ -42,7 +40,7 @@ def test_failing_seed_is_counted_and_listed() -> None:
 
 
 def test_reads_and_zones_are_reported_unless_the_results_are_too_old_to_have_them() -> None:
-    report = run_once(SMALL, None)
+    report = run_once(SMALL)
     new, old = Totals(), Totals()
     new.add(replace(report, zone_count=2, core_settled_s=9.0, core_reads_s=1.5))
     old.add(replace(report, core_reads_s=None, reads_s=None))

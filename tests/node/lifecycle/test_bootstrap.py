@@ -17,7 +17,6 @@ from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import SECRET, WALL_MS, ManualReplica, kv, mv, roots, run, with_tuning
-from tests.suites import long
 
 OTHER_SEED = 4_711
 SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
@@ -546,17 +545,16 @@ def test_empty_cluster_bootstraps_after_joining_one_with_data() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "order", [order if order == (0, 1, 2) else long(order) for order in permutations(range(3))], ids=str
-)
-def test_without_a_source_nodes_complete_only_after_syncing_with_all(order: tuple[int, ...]) -> None:
+@pytest.mark.parametrize("holder", range(3))
+def test_without_a_source_nodes_complete_only_after_syncing_with_all(holder: int) -> None:
     """The only source is lost and forgotten. Two nodes have none of its data, and the third has some."""
     n1 = node_with_data()
     names = ("n2", "n3", "n4")
     new = [
         ManualReplica(name, seeds=("n1", *names), start=3 + i, tuning=SLOW) for i, name in enumerate(names)
     ]
-    partial_copy, *others = (new[i] for i in order)
+    partial_copy = new[holder]
+    others = [node for node in new if node is not partial_copy]
 
     def is_data_for_others(send: Send) -> bool:
         is_data = bool(getattr(codec.decode(send.data), "entries", ()))

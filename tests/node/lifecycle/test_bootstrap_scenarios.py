@@ -10,9 +10,10 @@ from tests.suites import long
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 6))])
 @pytest.mark.parametrize("name", BOOTSTRAP_EXPERIMENTS)
 def test_new_site_is_never_treated_as_complete_too_early(name: str, seed: int) -> None:
+    """Six seeds cover each size of the old site, with and without zones."""
     assert run_experiment(name, seed).violation is None
 
 

@@ -135,7 +135,9 @@ def deliver_all(nodes: list[SwimNode], now_ms: int, *, drops: Drops = drops_noth
     """Deliver messages until none are left, and return how many arrived."""
     by_address = {node.address: node for node in nodes}
     count = 0
-    while sent := [(node, to, message) for node in nodes for to, message in node.sent()]:
+    for node in nodes:
+        node.membership.check_invariants()  # from here on, ``receive`` checks every change
+    while sent := [(node, to, message) for node in nodes for to, message in node.outbox.take()]:
         assert count < 100_000, "they talk for ever"
         for sender, to, message in sent:
             receiver = by_address.get(to)

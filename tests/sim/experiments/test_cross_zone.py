@@ -6,12 +6,10 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.model.crdt.value import Value
-from kvgossip.sim.case import Case
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.experiments import cross_zone, report
 from kvgossip.sim.experiments.markdown import format_sample
 from kvgossip.sim.experiments.result import summarize
-from kvgossip.sim.run import run_case
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.frames import FrameContents
 from tests.sim.scripted_history import KV, ScriptedHistory, dot, kv
@@ -55,14 +53,6 @@ def test_under_faults_a_writer_may_retry_but_gossip_stays_in_its_zone() -> None:
     checker.on_sent("n3", PUSH, "n1")
     with pytest.raises(Violation, match="only from gossip"):
         checker.on_sent("n2", PUSH, "n1")
-
-
-@pytest.mark.long
-def test_a_run_with_zones_reports_the_crossings_of_its_steady_writes() -> None:
-    result = run_case(Case(18, windows=(), clients=(0,), writes_each=5, nodes=3, zones=2))
-    assert result.violation is None
-    assert result.crossings is not None
-    assert result.crossings >= 1
 
 
 @pytest.mark.long

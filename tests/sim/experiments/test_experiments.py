@@ -3,6 +3,7 @@
 Runs vary by chance, so each claim has a tolerance. Seeds are fixed, and a failure names its setting.
 """
 
+import shutil
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from dataclasses import replace
@@ -140,6 +141,14 @@ def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.Ca
     assert (tmp_path / "spread-fanout-2.png").read_bytes().startswith(b"\x89PNG")
 
 
+@pytest.fixture(scope="module")
+def default_spread(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with one result at the default fan-out."""
+    directory = tmp_path_factory.mktemp("results")
+    assert main(["sim", "spread", "--nodes", "10", "--seeds", "2", "--out", str(directory)]) == 0
+    return directory
+
+
 @pytest.mark.parametrize(
     "options",
     [
@@ -149,10 +158,12 @@ def test_a_result_is_written_as_json_and_drawn(tmp_path: Path, capsys: pytest.Ca
         ("--nodes", "10", "--seeds", "2", "--whole"),
     ],
 )
-def test_report_includes_every_spread_result(tmp_path: Path, options: tuple[str, ...]) -> None:
+def test_report_includes_every_spread_result(
+    tmp_path: Path, default_spread: Path, options: tuple[str, ...]
+) -> None:
     """Its sections are about certain sizes. Other results are shown as they are."""
     directory, page = str(tmp_path / "results"), tmp_path / "new" / "page.md"
-    assert main(["sim", "spread", "--nodes", "10", "--seeds", "2", "--out", directory]) == 0
+    shutil.copytree(default_spread, directory)
     assert main(["sim", "spread", *options, "--out", directory]) == 0
     assert main(["sim", "report", "--from", directory, "--out", str(page)]) == 0
     text = page.read_text()

@@ -48,6 +48,7 @@ def test_every_missing_entry_is_credited_to_one_mechanism(
 def test_flags_variables_and_the_settings_file_tune_the_nodes_alike(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.setattr("kvgossip.sim.experiments.files.draw", lambda result, path: None)
     plain = simulate(tmp_path)
     by_flags = simulate(tmp_path, "--fanout", "1", "--anti-entropy-interval", "3s")
     assert by_flags.rows != plain.rows
