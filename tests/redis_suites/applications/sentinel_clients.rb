@@ -10,7 +10,7 @@ client = Redis.new(host: "shop", sentinels:, db: 1, password:, ssl: true, ssl_pa
 
 def reporting_errors
   yield
-rescue Redis::BaseError, OpenSSL::SSL::SSLError => error
+rescue Redis::BaseError, OpenSSL::SSL::SSLError, SystemCallError => error # redis-rb does not wrap a reset TLS handshake
   puts "failed #{error.inspect}"
 end
 
