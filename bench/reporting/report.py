@@ -198,7 +198,8 @@ def _catch_up_table(result: Result) -> str:
     for key in (*shares, *titles):
         cells = " | ".join(format_value(key, point["median"][key]) for point in points)
         rows.append(f"| {titles.get(key, label(key).replace('.0%', '%'))} | {cells} |")
-    return "\n".join([*rows, "", f"`{result['command']}`, medians of {points[0]['runs']} runs", ""])
+    runs = "one run" if points[0]["runs"] == 1 else f"medians of {points[0]['runs']} runs"
+    return "\n".join([*rows, "", f"`{result['command']}`, {runs}", ""])
 
 
 def _mirror_table(result: Result) -> str:

@@ -3,6 +3,8 @@
 Memory rises and falls as memtables are flushed, so a row shows the peaks of a period instead of one sample.
 """
 
+from math import ceil
+
 from bench.harness.environment import Result
 
 PERIODS = 6
@@ -18,12 +20,13 @@ _COLUMNS = {
 
 
 def render_soak(result: Result) -> str:
-    period_s = 60 * result["parameters"]["minutes"] // PERIODS
+    minutes = result["parameters"]["minutes"]
+    period = ceil(minutes / PERIODS)
     lines = [f"| minutes | {' | '.join(_COLUMNS.values())} |", "|---" + "|--:" * len(_COLUMNS) + "|"]
     periods = {"at the start": range(1)}
-    for start_s in range(0, PERIODS * period_s, period_s):
-        end_s = start_s + period_s
-        periods[f"{start_s / 60:.4g} to {end_s / 60:.4g}"] = range(start_s + 1, end_s + 1)
+    for start in range(0, minutes, period):
+        end = min(start + period, minutes)
+        periods[f"{start} to {end}"] = range(60 * start + 1, 60 * end + 1)
     for title, seconds in periods.items():
         lines.append(f"| {title} | {' | '.join(_peak(result, name, seconds) for name in _COLUMNS)} |")
     return "\n".join([*lines, "", f"`{result['command']}`", ""])
