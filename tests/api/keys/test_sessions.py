@@ -261,7 +261,9 @@ def cookie_of(response):
     return response.headers["set-cookie"].removeprefix("kv-session=").partition(";")[0]
 
 
-def test_a_short_stream_has_the_session_in_its_headers_too(server):
+def test_a_short_stream_has_the_session_in_its_headers_too(server, monkeypatch):
+    for module in ("batches.handler", "keys.items"):  # a busy host must not make the stream count as slow
+        monkeypatch.setattr(f"kvgossip.api.{module}.HEADER_DELAY_S", 2 * DEADLINE_S)
     lines = {"Accept": "application/x-ndjson"}
     batch = b"".join(b'{"op": "put", "key": "lines/%d", "value": "1"}\n' % number for number in range(100))
     written = server.call("POST", "/v1/batch", batch, {"Cookie": "kv-session=new"})
