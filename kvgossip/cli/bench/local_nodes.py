@@ -70,7 +70,12 @@ class LocalTarget:
         cleanup.callback(close_all, nodes)
         for client in nodes:
             # Another cluster's node on this port would be ready too, long before ours fails to listen.
-            if (await client.json("GET", "/v1/status"))["cluster"] != processes.directory.name:
+            try:
+                status = await client.json("GET", "/v1/status")
+            except CommandError as error:  # that node may also require a token, or have stopped since
+                processes.check_alive()
+                raise ClusterError(f"{error} (likely cause: {PORT_TAKEN})") from None
+            if status["cluster"] != processes.directory.name:
                 raise ClusterError(f"{client.url}: {PORT_TAKEN}")
         partition = partition or InjectedPartition(nodes)
         pids = [node.process.pid for node in processes.nodes]

@@ -109,6 +109,24 @@ def test_another_clusters_node_on_the_port_is_not_measured(cluster: RunningClust
     assert address not in start_on_a_taken_port(address, 0, monkeypatch)[1]
 
 
+@pytest.mark.long
+def test_a_run_is_retried_if_the_server_on_its_port_is_ready_and_then_gone(monkeypatch):
+    (address,) = local_cluster.free_addresses(1)
+    wait_ready = LocalCluster.wait_ready
+
+    def never_listen(target, processes, cleanup):
+        if processes.nodes[0].api == address:
+            processes.nodes[0].command = ["sleep", "3600"]
+
+    def mistake_another_server_for_the_node(processes, timeout_s):
+        if processes.nodes[0].api != address:
+            wait_ready(processes, timeout_s)
+
+    monkeypatch.setattr(LocalTarget, "adapt", never_listen)
+    monkeypatch.setattr(LocalCluster, "wait_ready", mistake_another_server_for_the_node)
+    assert address not in start_on_a_taken_port(address, 0, monkeypatch)[1]
+
+
 def scenarios_of(flags: str, monkeypatch: pytest.MonkeyPatch) -> list[partition.Scenario]:
     scenarios: list[partition.Scenario] = []
     monkeypatch.setattr(partition, "run_partition", lambda each, **_: scenarios.extend(each) or [])
