@@ -10,6 +10,7 @@ from functools import partial
 from kvgossip.sim import (
     bootstrap,
     counter_resets,
+    delete_scenarios,
     fault_scenarios,
     history_scenarios,
     progress,
@@ -70,7 +71,11 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "cloned_node": fault_scenarios.cloned_node,
     "leaving_pair": fault_scenarios.leaving_pair,
     "fast_clock": fault_scenarios.fast_clock,
+    "future_write": fault_scenarios.future_write,
+    "rejecting_disk": fault_scenarios.rejecting_disk,
     "blocked_branches": fault_scenarios.blocked_branches,
+    "idle_expiry": delete_scenarios.idle_expiry,
+    "roaming_watchers": delete_scenarios.roaming_watchers,
 }
 BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
     "new_site": partial(bootstrap.run, bootstrap.new_site),

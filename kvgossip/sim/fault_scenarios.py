@@ -4,15 +4,20 @@ They apply the same checkers in a fraction of the time, which keeps the replay o
 raises ``Violation``.
 """
 
+from functools import partial
+
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
 from kvgossip.sim.checkers.deletes import LiveValuesStay
-from kvgossip.sim.checkers.durability import LeavingHandsOver
+from kvgossip.sim.checkers.durability import CopiesAreReal, DurableBeforeSeen, LeavingHandsOver
 from kvgossip.sim.checkers.identity import OneIdentityEach
+from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
+from kvgossip.sim.checkers.writes import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.clients.hub_writes import HubConnectsBranches
+from kvgossip.sim.clients.session_clients import check_copies
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.checker import Violation
@@ -72,6 +77,32 @@ def fast_clock(seed: int) -> None:
     cluster.check_clocks()
     _settle(harness)
     harness.partition([fast], others)
+    _settle(harness)
+
+
+def future_write(seed: int) -> None:
+    """A node overwrites a write of its only peer, whose clock is too far ahead for it to follow."""
+    harness = Harness(2, seed, checkers=[WritesSupersede])
+    fast, accurate = harness.rng.sample(harness.nodes, 2)
+    fast.clock.wall_offset_ms += HOUR_MS
+    for node in (fast, accurate):
+        harness.write(node, "k")
+        harness.run(500)
+    _settle(harness)
+
+
+def rejecting_disk(seed: int) -> None:
+    """A disk rejects a client's write, and a peer's write whose copies are being counted."""
+    harness = Harness(NODE_COUNT, seed, checkers=[DurableBeforeSeen, NodeClockIsHonest, CopiesAreReal])
+    requests = harness.cluster.requests
+    failing, healthy = harness.rng.sample(harness.nodes, 2)
+    failing.disk.rejection_rate = 1.0
+    harness.write(failing, "rejected")
+    write = requests.write(healthy, KEY, Value(b"v"), None, lambda _: None)
+    harness.run(500)
+    requests.find_copies(healthy, write.dot, None, 1_000, partial(check_copies, harness.cluster))
+    harness.run(2_000)
+    failing.disk.rejection_rate = 0.0
     _settle(harness)
 
 

@@ -164,7 +164,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "return Stamp(max(last + 1, above + 1, wall_ms << LOGICAL_BITS))",
         "return Stamp(max(last + 1, wall_ms << LOGICAL_BITS))",
         "WritesSupersede",
-        first_seed=9,
+        experiment="future_write",
     ),
     # The transfer of a large entry ends after its first chunk, so the entry never arrives.
     Mutant(
@@ -182,7 +182,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "self._effects.add(Done(ticket, _as_rejected(result, rejection)))",
         "self._effects.add(Done(ticket, result))",
         "DurableBeforeSeen",
-        first_seed=2,
+        experiment="rejecting_disk",
     ),
     # A node does not respond to a committed write while it has no peer to synchronize with.
     Mutant(
@@ -216,7 +216,7 @@ MUTANTS: tuple[Mutant, ...] = (
         self.writer.rollback(self.clock)
 """,
         "NodeClockIsHonest",
-        first_seed=2,
+        experiment="rejecting_disk",
     ),
     # A multi-value write ignores the client's causal context, so the siblings that the client read survive.
     Mutant(
@@ -405,7 +405,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    if not token.clock.includes(collectable_writes):\n",
         "    if False:\n",
         "WatchersSeeAll",
-        first_seed=224,
+        experiment="roaming_watchers",
     ),
     # Every change in a batch carries the final token, so a client that resumes midway skips the rest.
     Mutant(
@@ -414,7 +414,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "            per_change = [token_at(base, change.key) for change in self.changes]\n",
         "            per_change = [final for change in self.changes]\n",
         "WatchersSeeAll",
-        first_seed=121,
+        experiment="roaming_watchers",
+        first_seed=1,
     ),
     # Watchers are not notified when anti-entropy removes a row that the other nodes have deleted.
     Mutant(
@@ -423,7 +424,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            group_commit.stage_removal(key, summary, source=peer)\n",
         "            group_commit.stage_removal(key, summary)\n",
         "WatchersSeeAll",
-        first_seed=33,
+        experiment="roaming_watchers",
     ),
     # -- sessions and write acknowledgments
     # A node serves a session although it lacks writes that the session has observed.
@@ -460,6 +461,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        has_write = self._has_writes(request)\n",
         "        has_write = True\n",
         "CopiesAreReal",
+        experiment="rejecting_disk",
     ),
     # A version lists its writer's next dot among the writes that it has superseded.
     Mutant(
@@ -491,6 +493,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "                if summary := group_commit.find_summary(key, {}):\n"
         "                    group_commit.stage_removal(key, summary)\n",
         "LiveValuesStay",
+        experiment="idle_expiry",
     ),
     # A node that has lost rows keeps the node clock that covers them.
     Mutant(
@@ -535,7 +538,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            self._group_commit.advance_hlc(current)\n",
         "            pass\n",
         "SpaceComesBack",
-        first_seed=3,
+        experiment="idle_expiry",
     ),
     # A bootstrapping node starts to serve as soon as it has copied one row.
     Mutant(
@@ -607,7 +610,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "if isinstance(origin, RumorOrigin) and origin.relay_to:",
         "if False:",
         "HubConnectsBranches",
-        first_seed=34,
+        experiment="blocked_branches",
     ),
     # An indirect probe gets no second round, so it can miss the only member that reaches the target.
     Mutant(

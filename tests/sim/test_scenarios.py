@@ -20,7 +20,11 @@ SCENARIOS = [
     "cloned_node",
     "leaving_pair",
     "fast_clock",
+    "future_write",
+    "rejecting_disk",
     "blocked_branches",
+    "idle_expiry",
+    "roaming_watchers",
 ]
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("name", SCENARIOS)]

@@ -180,7 +180,9 @@ class SessionClients:
             self._advance_session(client, session, [operation.dot], node)
             if client.rng.random() < ACK_QUERY_PROBABILITY:
                 goal = client.rng.choice(GOALS)
-                self._cluster.requests.find_copies(node, operation.dot, goal, WAIT_MS, self._check_acks)
+                self._cluster.requests.find_copies(
+                    node, operation.dot, goal, WAIT_MS, partial(check_copies, self._cluster)
+                )
         self._schedule_next(client)
 
     def _advance_session(
@@ -195,16 +197,17 @@ class SessionClients:
         if advanced is not session or not client.token:
             client.token = encode_session(self._secret, advanced, replica.gc_horizon)
 
-    def _check_acks(self, copies: WriteAckReport) -> None:
-        """Tell the checkers which nodes are reported to have a write.
 
-        Skip nodes whose data directory was copied. Two nodes may then share a replica ID, and the report does
-        not say which of them responded.
-        """
-        holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_write}
-        for node in self._cluster.up_nodes():
-            is_copied = node.name in self._cluster.copied
-            if node.replica is not None and not is_copied and node.replica.status().replica in holders:
-                holders[node.replica.status().replica].append(node.name)
-        for checker in self._cluster.checkers:
-            checker.on_copies(copies, holders)
+def check_copies(cluster: Cluster, copies: WriteAckReport) -> None:
+    """Tell the checkers which nodes are reported to have a write.
+
+    Skip nodes whose data directory was copied. Two nodes may then share a replica ID, and the report does
+    not say which of them responded.
+    """
+    holders: dict[ReplicaId, list[str]] = {copy.replica: [] for copy in copies.members if copy.has_write}
+    for node in cluster.up_nodes():
+        is_copied = node.name in cluster.copied
+        if node.replica is not None and not is_copied and node.replica.status().replica in holders:
+            holders[node.replica.status().replica].append(node.name)
+    for checker in cluster.checkers:
+        checker.on_copies(copies, holders)
