@@ -13,6 +13,7 @@ from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import AuthenticationError, Authenticator, AuthFailure
 from kvgossip.security.auth.password_hash import PasswordHash
 from kvgossip.security.auth.password_verifier import FREE_ATTEMPTS
+from kvgossip.security.files import write_atomically
 from tests.security.accounts import basic, password, token, write_accounts
 from tests.waiting import until_async
 
@@ -464,7 +465,7 @@ def test_invalid_file_keeps_the_previous_accounts(
         await until_async(lambda: len(env.sleeps) > seen + 20)
         assert authenticator.authenticate_cached("Bearer secret-token", CLIENT_IP) is not None
         assert authenticator.has_reload_failed
-        path.write_text(good)
+        write_atomically(path, good.encode())  # a missing file is read again at any moment
         await until_async(lambda: len(env.events) > 1)
         assert not authenticator.has_reload_failed
 
