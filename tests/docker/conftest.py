@@ -1,4 +1,4 @@
-"""One image and one cluster for all tests. The cluster is restored to health before each test."""
+"""One image for all tests, and one cluster for most. The cluster is restored to health before each test."""
 
 from collections.abc import Iterator
 
@@ -6,6 +6,11 @@ import pytest
 
 from tests.docker.cluster import PROJECT_PREFIX, Cluster
 from tests.docker.engine import build_image, need_engine, remove_stale_projects
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Start the shared cluster last, because its nodes and health checks use CPU time until the run ends."""
+    items.sort(key=lambda item: bool(item.get_closest_marker("docker")) and "started" in item.fixturenames)
 
 
 @pytest.fixture(scope="session")

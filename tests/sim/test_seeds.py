@@ -108,7 +108,7 @@ def test_every_kind_of_fault_has_a_witness_that_ci_runs() -> None:
 @pytest.mark.long
 def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     """This finds code that iterates over a set of strings: Python changes their order in each process."""
-    code = "from kvgossip.sim import case, run; print(run.run_case(case.Case(3, writes_each=40)).trace)"
+    code = "from kvgossip.sim import case, run; print(run.run_case(case.Case(3370)).trace)"
     call = [sys.executable, "-c", code]
     traces = set()
     for salt in ("1", "2"):
