@@ -38,7 +38,7 @@ def idle_expiry(seed: int) -> None:
     # Two nodes cannot correct a clock, and the peer does not follow a timestamp that is this far ahead.
     writer.clock.wall_offset_ms += 2 * TUNING.clock_drift_ms_max
     _write(harness, writer, [deleted], None)
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
     if holders := _holders(harness.nodes, [expiring, deleted]):
         raise Violation("SpaceComesBack", f"{holders} keep an expired value or a tombstone")
 
@@ -61,7 +61,7 @@ def roaming_watchers(seed: int) -> None:
     if harness.wait(lambda: not _holders(others, keys), SETTLE_MS, step_ms=REPLICATION_MS) is None:
         raise Violation("Shape", "the tombstones were not collected")
     heal()
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def _write(harness: Harness, node: SimNode, keys: Sequence[Key], value: Value | None) -> None:
@@ -73,10 +73,3 @@ def _write(harness: Harness, node: SimNode, keys: Sequence[Key], value: Value | 
 
 def _holders(nodes: Sequence[SimNode], keys: Sequence[Key]) -> list[str]:
     return [node.name for node in nodes if any(node.disk.store.get(key) is not None for key in keys)]
-
-
-def _settle(harness: Harness) -> None:
-    harness.run(SETTLE_MS)
-    harness.cluster.check_invariants()
-    for checker in harness.cluster.checkers:
-        checker.on_settled(harness.cluster.states())

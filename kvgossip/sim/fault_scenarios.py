@@ -41,14 +41,14 @@ def isolated_writer(seed: int) -> None:
     harness.cluster.requests.write(isolated, KEY, value, None, lambda _: None)
     harness.run(1_000)
     heal()
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def cloned_node(seed: int) -> None:
     """A second node starts from a copy of a running node's data directory."""
     harness = Harness(NODE_COUNT, seed, checkers=[OneIdentityEach])
     _operator(harness).clone(harness.rng.choice(harness.nodes))
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def leaving_pair(seed: int) -> None:
@@ -75,9 +75,9 @@ def fast_clock(seed: int) -> None:
     harness.run(500)
     fast.clock.wall_offset_ms += 24 * HOUR_MS
     cluster.check_clocks()
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
     harness.partition([fast], others)
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def future_write(seed: int) -> None:
@@ -88,7 +88,7 @@ def future_write(seed: int) -> None:
     for node in (fast, accurate):
         harness.write(node, "k")
         harness.run(500)
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def rejecting_disk(seed: int) -> None:
@@ -103,7 +103,7 @@ def rejecting_disk(seed: int) -> None:
     requests.find_copies(healthy, write.dot, None, 1_000, partial(check_copies, harness.cluster))
     harness.run(2_000)
     failing.disk.rejection_rate = 0.0
-    _settle(harness)
+    harness.run_and_check(SETTLE_MS)
 
 
 def blocked_branches(seed: int) -> None:
@@ -116,10 +116,3 @@ def blocked_branches(seed: int) -> None:
 def _operator(harness: Harness) -> Operator:
     seeds = [node.address for node in harness.nodes]
     return Operator(harness.cluster, lambda view: harness.make_node(len(harness.nodes), seeds, view=view))
-
-
-def _settle(harness: Harness) -> None:
-    harness.run(SETTLE_MS)
-    harness.cluster.check_invariants()
-    for checker in harness.cluster.checkers:
-        checker.on_settled(harness.cluster.states())

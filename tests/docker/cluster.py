@@ -58,7 +58,7 @@ class Cluster:
         }
         if secret_file is not None:
             self.environment["SECRET_FILE"] = str(secret_file)
-        if secret_file is not None or is_secure:  # another cluster than the one that most tests share
+        if secret_file is not None or is_secure:  # separate from the cluster that most tests share
             self.project = self.environment["COMPOSE_PROJECT_NAME"] = f"{self.project}-secret"
             self.environment["PEER_SUBNET"] = f"10.{173 + pid // 250 % 40}.{pid % 250}.0/24"
 

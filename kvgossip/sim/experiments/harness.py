@@ -67,6 +67,13 @@ class Harness:
     def run(self, duration_ms: int) -> None:
         self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
 
+    def run_and_check(self, duration_ms: int) -> None:
+        """Run for ``duration_ms``, and then check the invariants and the final state."""
+        self.run(duration_ms)
+        self.cluster.check_invariants()
+        for checker in self.cluster.checkers:
+            checker.on_settled(self.cluster.states())
+
     def wait(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 10) -> int | None:
         """Run until ``is_done()``. Return the elapsed milliseconds, or None after ``limit_ms``."""
         for elapsed_ms in range(0, limit_ms, step_ms):

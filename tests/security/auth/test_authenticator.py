@@ -465,7 +465,7 @@ def test_invalid_file_keeps_the_previous_accounts(
         await until_async(lambda: len(env.sleeps) > seen + 20)
         assert authenticator.authenticate_cached("Bearer secret-token", CLIENT_IP) is not None
         assert authenticator.has_reload_failed
-        write_atomically(path, good.encode())  # a missing file is read again at any moment
+        write_atomically(path, good.encode())  # the node retries a missing file at every poll
         await until_async(lambda: len(env.events) > 1)
         assert not authenticator.has_reload_failed
 
