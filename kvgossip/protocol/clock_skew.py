@@ -4,7 +4,12 @@ Every node includes its uncorrected wall time in its pings and acks. With three 
 local one, a *vote* takes their median, which one wrong clock barely moves. For example, if this node reads
 13:00 and both of its peers read 12:00, it corrects its time by minus one hour.
 
-An *offset* is a time minus the local wall time. The node is in one of five states:
+An *offset* is a time minus the local wall time. A message that was delayed makes its sender's clock look
+slow, so a sample is only a lower bound of the peer's offset. The response to a probe also gives an upper
+bound, because it was delayed by no more than the round-trip time. The vote uses an *estimate* of each
+offset, which moves only as far as these bounds require.
+
+The node is in one of five states:
 
     state       meaning                                             time in use
     Unchecked   nothing is known about the wall clock               wall clock
@@ -30,8 +35,10 @@ class ClockOffsets:
         """``saved_correction_ms`` is the ``correction_to_save_ms`` from before the last restart."""
         self._drift_ms_max = drift_ms_max
         self._state: ClockState = Restarted(saved_correction_ms) if saved_correction_ms else Unchecked()
-        self._offsets_ms: dict[ReplicaId, int] = {}
-        """The offset of each peer's uncorrected wall time."""
+        self._samples_ms: dict[ReplicaId, int] = {}
+        """The latest offset of each peer's uncorrected wall time, less the delay of its message."""
+        self._estimates_ms: dict[ReplicaId, int] = {}
+        """The estimated offset of each peer that takes part in the vote."""
         self._wall_minus_monotonic_ms = 0
         """The difference between the two local clocks at the last reading. It reveals a jump."""
         self.correction_ms = 0
@@ -39,7 +46,7 @@ class ClockOffsets:
 
     @property
     def voter_count(self) -> int:
-        return len(self._offsets_ms) + 1
+        return len(self._estimates_ms) + 1
 
     @property
     def correction_to_save_ms(self) -> int:
@@ -52,21 +59,34 @@ class ClockOffsets:
         return self.correction_ms
 
     def record_sample(
-        self, replica: ReplicaId, *, remote_wall_ms: int, wall_ms: int, monotonic_ms: int
+        self,
+        replica: ReplicaId,
+        *,
+        remote_wall_ms: int,
+        round_trip_ms: int | None,
+        wall_ms: int,
+        monotonic_ms: int,
     ) -> None:
         """Record the uncorrected wall time that ``replica`` sent.
 
-        ``wall_ms`` and ``monotonic_ms`` are the local clock readings on its arrival.
+        ``round_trip_ms`` is None unless the message responds to a probe. ``wall_ms`` and ``monotonic_ms`` are
+        the local clock readings on its arrival.
         """
         self._observe_local_clocks(wall_ms, monotonic_ms)
-        self._offsets_ms[replica] = remote_wall_ms - wall_ms
+        sample_ms = self._samples_ms[replica] = remote_wall_ms - wall_ms
+        estimate_ms = max(self._estimates_ms.get(replica, self._offset_in_use_ms()), sample_ms)
+        if round_trip_ms is not None:
+            estimate_ms = min(estimate_ms, sample_ms + round_trip_ms)
+        elif replica not in self._estimates_ms and estimate_ms - sample_ms > self._drift_ms_max:
+            return  # only a response can tell a slow clock from a late message, so the peer has no vote yet
+        self._estimates_ms[replica] = estimate_ms
 
     def offset_ms(self, replica: ReplicaId) -> int | None:
-        """Return how far the peer's wall clock is ahead of the local one.
+        """Return how far the peer's wall clock is at least ahead of the local one, by its latest message.
 
         Return None if no sample has arrived since the local clock last jumped.
         """
-        return self._offsets_ms.get(replica)
+        return self._samples_ms.get(replica)
 
     def corrected_ms(self, *, wall_ms: int, monotonic_ms: int) -> int:
         # What the wall clock would show if nobody had set it since the last reading.
@@ -82,12 +102,13 @@ class ClockOffsets:
     def update(self, live: Collection[ReplicaId], *, wall_ms: int, monotonic_ms: int) -> None:
         """Recompute the state and the correction from the clocks of the ``live`` peers."""
         self._observe_local_clocks(wall_ms, monotonic_ms)
-        for replica in [replica for replica in self._offsets_ms if replica not in live]:
-            del self._offsets_ms[replica]
+        for replica in [replica for replica in self._samples_ms if replica not in live]:
+            del self._samples_ms[replica]
+            self._estimates_ms.pop(replica, None)
         if self.voter_count >= VOTERS_MIN:
             self._vote()
-        elif len(self._offsets_ms) == 1:
-            (peer_offset_ms,) = self._offsets_ms.values()
+        elif len(self._estimates_ms) == 1:
+            (peer_offset_ms,) = self._estimates_ms.values()
             self._state = after_only_peer(self._state, peer_offset_ms, drift_ms_max=self._drift_ms_max)
         elif not live and isinstance(self._state, Accurate):
             self._state = Unchecked()  # no peer is left to confirm a jump, so accept the next one
@@ -106,8 +127,9 @@ class ClockOffsets:
         moved_ms = wall_ms - monotonic_ms - self._wall_minus_monotonic_ms
         self._wall_minus_monotonic_ms = wall_ms - monotonic_ms
         is_jump = self._is_jump(moved_ms)
-        if is_jump:
-            self._offsets_ms.clear()  # they were measured against the clock before the jump
+        if is_jump:  # they were measured against the clock before the jump
+            self._samples_ms.clear()
+            self._estimates_ms.clear()
         self._state = after_clock_change(self._state, moved_ms, is_jump=is_jump)
 
     def _vote(self) -> None:
@@ -123,7 +145,7 @@ class ClockOffsets:
         With an even count, choose the middle value closer to the time in use, because half of the clocks are
         not a majority.
         """
-        offsets = sorted([0, *self._offsets_ms.values()])
+        offsets = sorted([0, *self._estimates_ms.values()])
         middle_values = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
         return min(middle_values, key=lambda offset_ms: abs(offset_ms - offset_in_use_ms))
 
@@ -133,8 +155,8 @@ class ClockOffsets:
     def _is_skewed(self, offset_ms: int) -> bool:
         """Return True beyond the drift limit. For hysteresis, a correction ends only at half the limit.
 
-        A smaller offset is not corrected: HLC timestamps need no more accuracy, and the measured offsets
-        include network delay.
+        A smaller offset is not corrected: HLC timestamps need no more accuracy, and an estimate can be
+        wrong by a round-trip time.
         """
         limit_ms = self._drift_ms_max // 2 if self.correction_ms else self._drift_ms_max
         return abs(offset_ms) > limit_ms

@@ -296,7 +296,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "protocol/clock_skew.py",
         "        if self.voter_count >= VOTERS_MIN:\n",
         "        if self.voter_count >= 2:\n"
-        "            offsets = sorted([0, *self._offsets_ms.values()])\n"
+        "            offsets = sorted([0, *self._estimates_ms.values()])\n"
         "            self._median = lambda _: offsets[len(offsets) // 2]\n",
         "WrongClocksAreCorrected",
         first_seed=1,
@@ -314,8 +314,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "vote-forgotten-when-a-peer-goes-away",
         "protocol/clock_skew.py",
-        "            del self._offsets_ms[replica]\n",
-        "            del self._offsets_ms[replica]\n"
+        "            del self._samples_ms[replica]\n",
+        "            del self._samples_ms[replica]\n"
         "            if isinstance(self._state, Corrected | Jumped): self._state = Unchecked()\n",
         "WrongClocksAreCorrected",
         experiment="fast_clock",

@@ -37,6 +37,7 @@ class Host:
             self.offsets.record_sample(
                 ReplicaId(number),
                 remote_wall_ms=peer_wall_ms,
+                round_trip_ms=0,
                 wall_ms=self.wall_ms,
                 monotonic_ms=self.elapsed_ms,
             )

@@ -45,10 +45,16 @@ class WallClock:
         wall_ms = self.wall_ms(now)
         return now if wall_ms == now.wall_ms else now._replace(wall_ms=wall_ms)
 
-    def record_peer_time(self, replica: ReplicaId, remote_wall_ms: int, now: Now) -> None:
+    def record_peer_time(
+        self, replica: ReplicaId, remote_wall_ms: int, now: Now, *, round_trip_ms: int | None
+    ) -> None:
         """Record the uncorrected wall time that ``replica`` has reported."""
         self.offsets.record_sample(
-            replica, remote_wall_ms=remote_wall_ms, wall_ms=now.wall_ms, monotonic_ms=now.steady_ms
+            replica,
+            remote_wall_ms=remote_wall_ms,
+            round_trip_ms=round_trip_ms,
+            wall_ms=now.wall_ms,
+            monotonic_ms=now.steady_ms,
         )
 
     def vote(self, live: Collection[ReplicaId], now: Now) -> None:

@@ -131,7 +131,8 @@ class PeerRegistry:
         if isinstance(message, messages.Ping | messages.Ack) and message.wall_ms:
             replica = self.address_book.replica_at(sender)
             if replica is not None:
-                self._clock.record_peer_time(replica, message.wall_ms, now)
+                round_trip_ms = self.membership.failure_detector.response_time_ms(message, now.monotonic_ms)
+                self._clock.record_peer_time(replica, message.wall_ms, now, round_trip_ms=round_trip_ms)
         elif isinstance(message, MESSAGES_WITH_RECORDS):
             self.absent_members.record_downtimes(message.records, now)
         self.membership.receive(sender, message, now.monotonic_ms)

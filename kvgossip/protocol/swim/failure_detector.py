@@ -34,6 +34,8 @@ It is high enough to tolerate 50% frame loss. The first response stops them.
 """
 FINAL_PINGS_AFTER_DEADLINE = 4
 """How many of the ``FINAL_PINGS`` are sent at or after the deadline: pings 9 to 12 in the diagram below."""
+TIMED_PROBES_MAX = 32
+"""The number of recent probes whose start is kept. On a slow link, an ack arrives several probes later."""
 
 
 class FailureDetector:
@@ -62,12 +64,19 @@ class FailureDetector:
         self._probe: Probe | None = None
         self._rtt_probe: Probe | None = None
         """The last probe, until its ack. Any frame ends a probe, but only the ack measures the RTT."""
+        self._started_ms: dict[int, int] = {}
+        """When each of the latest probes started, by its sequence number, oldest first."""
         self._pinger = Pinger(table, tuning, outbox, rng)
         self.relay = PingRelay(table, self._pinger, outbox)
         self._indirect = IndirectProber(table, self._pinger, tuning, outbox, rng)
         self._next_probe_ms = now_ms + rng.randrange(tuning.probe_interval_ms)
         self.sent_count = 0
         self.failed_count = 0
+
+    def response_time_ms(self, message: Ping | Ack, now_ms: int) -> int | None:
+        """Return the age of the probe to which ``message`` responds, directly or through a helper, if any."""
+        started_ms = self._started_ms.get(message.sequence) if isinstance(message, Ack) else None
+        return None if started_ms is None else now_ms - started_ms
 
     # -- inputs
 
@@ -150,6 +159,9 @@ class FailureDetector:
             first_round_ms=now_ms + timeout_ms,
             deadline_ms=now_ms + max(interval_ms, 2 * timeout_ms),
         )
+        self._started_ms[sequence] = now_ms
+        if len(self._started_ms) > TIMED_PROBES_MAX:
+            del self._started_ms[next(iter(self._started_ms))]
         self.sent_count += 1
 
     def _advance_probe(self, probe: Probe, now_ms: int) -> ReplicaId | None:

@@ -16,7 +16,7 @@ def vote(server: RunningServer, offset_ms: int) -> None:
     now, clock = server.node.now(), server.node.replica._clock
     others = [ReplicaId(1), ReplicaId(2)]
     for other in others:
-        clock.record_peer_time(other, now.wall_ms + offset_ms, now)
+        clock.record_peer_time(other, now.wall_ms + offset_ms, now, round_trip_ms=0)
     clock.vote(others, now)
 
 

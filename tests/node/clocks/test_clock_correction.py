@@ -1,5 +1,6 @@
 """A node with a wrong wall clock follows the majority, logs it, and copes when a peer departs."""
 
+from collections import deque
 from collections.abc import Callable
 
 import pytest
@@ -264,3 +265,45 @@ def test_clock_corrected_by_one_fast_peer_does_not_sweep_live_values() -> None:
     run([ahead, misled], 200_000)
     assert misled.replica.status().clock_correction_ms > TEN_YEARS_MS // 2
     assert [node.replica.get(kv("a")).is_tombstone for node in (ahead, misled)] == [False, False]
+
+
+# -- late messages
+
+
+def run_with_delay(nodes: list[ManualReplica], ms: int, delay_ms: Callable[[int], int]) -> None:
+    """Run the nodes, and deliver each frame to the first one ``delay_ms(elapsed_ms)`` late."""
+    receiver, step_ms = nodes[0], 100
+    senders = {node.address: node for node in nodes}
+    in_transit: deque[tuple[int, ManualReplica, bytes]] = deque()
+    for elapsed_ms in range(0, ms, step_ms):
+        for node in nodes:
+            node.advance(step_ms)
+            node.commit()
+            sends, node.sends = node.sends, []
+            for send in sends:
+                if send.to == receiver.address:
+                    in_transit.append((elapsed_ms + delay_ms(elapsed_ms), node, send.data))
+                else:
+                    senders[send.to].receive_bytes(node, send.data)
+        while in_transit and in_transit[0][0] <= elapsed_ms:
+            receiver.receive_bytes(*in_transit.popleft()[1:])
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("skew_ms", [0, -FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["right", "behind", "ahead"])
+@pytest.mark.parametrize("delay_ms", [lambda _: 6_000, lambda ms: ms], ids=["constant", "growing"])
+def test_late_messages_do_not_set_the_time_back(delay_ms: Callable[[int], int], skew_ms: int) -> None:
+    nodes = [ManualReplica(f"n{i}", seeds=["n0"], wall_ms=WALL_MS + skew_ms * (i == 0)) for i in range(3)]
+    run(nodes, 5_000)
+    events = clock_events(nodes[0])
+    run_with_delay(nodes, 20_000, delay_ms)
+    assert abs(error_ms(nodes[0], nodes[1])) < 500
+    assert clock_events(nodes[0]) == events
+
+
+def test_a_fast_clock_is_corrected_although_responses_take_several_probe_intervals() -> None:
+    nodes = [
+        ManualReplica(f"n{i}", seeds=["n0"], wall_ms=WALL_MS + FIVE_MINUTES_MS * (i == 0)) for i in range(3)
+    ]
+    run_with_delay(nodes, 30_000, lambda _: 3_000)
+    assert abs(error_ms(nodes[0], nodes[1])) < 1_000
