@@ -16,12 +16,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.fixture(scope="session")
 def image() -> str:
     need_engine()
+    remove_stale_projects(PROJECT_PREFIX)
     return build_image()
 
 
 @pytest.fixture(scope="session")
 def started(image: str) -> Iterator[Cluster]:
-    remove_stale_projects(PROJECT_PREFIX)
     cluster = Cluster()
     try:
         cluster.up()
