@@ -48,6 +48,9 @@ REGRESSION_CASES = (
     # Both seed nodes were wiped and founded a new cluster during the workload, but the operator reacted only
     # to later warnings.
     Case(5358, has_history=True),
+    # The operator joined only the wiped node, which the partial heal then cut off, and not the new node that
+    # had followed it into its cluster.
+    Case(8032),
     # The history of a counter that was collected last was not trimmed to its limit.
     Case(3100, has_history=True),
 )

@@ -151,15 +151,19 @@ class Operator:
         return node
 
     def join_clusters_split_by_wipes(self) -> None:
-        """Run ``kvgossip join`` wherever a wiped node has settled in a different cluster than a peer.
+        """Run ``kvgossip join`` between the cluster of each wiped node and any other that has settled.
 
         A node has *settled* once its seeds can no longer lead it into another cluster, so such clusters stay
         apart by design (``node/membership/cluster_check.py``). This is called when the workload ends. Later
         splits are joined as nodes log them, but each is logged only once, so earlier ones must be found here.
+
+        All nodes of such a cluster take part, because the partial heal may cut off the wiped one.
         """
-        for node, peer in permutations(self._cluster.nodes, 2):
-            is_either_wiped = node.name in self._wiped_names or peer.name in self._wiped_names
-            if is_either_wiped and self._must_reject(node, peer) and self._must_reject(peer, node):
+        nodes = [node for node in self._cluster.nodes if node.is_up]
+        wiped_ids = {node.running.cluster_id for node in nodes if node.name in self._wiped_names}
+        for node, peer in permutations(nodes, 2):
+            has_wiped_node = node.running.cluster_id in wiped_ids or peer.running.cluster_id in wiped_ids
+            if has_wiped_node and self._must_reject(node, peer) and self._must_reject(peer, node):
                 self._cluster.join_clusters(node, peer.address)
 
     def leave(self, node: SimNode, on_stopped: Callable[[], None]) -> None:
@@ -181,7 +185,7 @@ class Operator:
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
         """Return True if ``node`` has settled in another cluster, and does not know ``peer`` as a member."""
-        if not (node.is_up and peer.is_up) or node.running.cluster_id == peer.running.cluster_id:
+        if node.running.cluster_id == peer.running.cluster_id:
             return False
         peer_id, *_ = self._member_ids(peer)
         return node.has_settled_in_cluster and peer_id not in self._member_ids(node)
