@@ -119,12 +119,12 @@ class LiveFiles:
                 with suppress(FileNotFoundError):
                     found[int(path.stem)] = _look_at(path, known.get(int(path.stem)))
         self.check()
-        has_unflushed = any(family.property_int_value(p) for family in self._families for p in _UNFLUSHED)
         oldest = self._oldest_needed_log()
         needed = {number: log for number, log in found.items() if number >= oldest}
         before = sum(log.status.st_size for number, log in known.items() if number >= oldest)
         has_grown = sum(log.status.st_size for log in needed.values()) > before
-        if has_written and has_unflushed and not has_grown:
+        # The memtables are examined last: a flush that has made the batch's WAL obsolete has emptied them.
+        if has_written and not has_grown and self._has_unflushed_rows():
             raise LogLostError(f"the newest write-ahead log in {self._path} was removed or replaced")
         if not needed:  # a flush has overtaken the listing, and the next commit will find its WAL
             return
@@ -134,6 +134,9 @@ class LiveFiles:
         self._log_number = max(needed)
         self._log = needed.pop(self._log_number)
         self._older_logs = needed
+
+    def _has_unflushed_rows(self) -> bool:
+        return any(family.property_int_value(name) for family in self._families for name in _UNFLUSHED)
 
     def _oldest_needed_log(self) -> int:
         return self._rdict.property_int_value("rocksdb.min-log-number-to-keep") or 0

@@ -2,14 +2,17 @@
 
 import os
 import shutil
+import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from math import inf
 from pathlib import Path
-from threading import Event, Thread
 
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
+from kvgossip.store.rocks import live_files
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.files import LOG_LIST, SYNCED, log_files
@@ -248,26 +251,59 @@ def test_rotations_and_compactions_are_no_loss(
     store: RocksStore, live: Path, idle_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rocks, "IDLE_S", idle_s)
-    is_done = Event()
 
     def compact() -> None:
-        try:
-            for _ in range(40):
-                store.compact()
-                store.check_files()
-        finally:
-            is_done.set()
+        for _ in range(40):
+            store.compact()
+            store.check_files()
 
-    thread = Thread(target=compact)
-    thread.start()
-    try:
-        while not is_done.is_set():
+    with ThreadPoolExecutor(1) as pool:
+        compactions = pool.submit(compact)
+        while not compactions.done():
             put(store, b=value(os.urandom(2_000)))
             store.check_files()
             assert store.file_problem is None
-    finally:
-        thread.join()
+        compactions.result()
     for _ in range(40):  # RocksDB rotates the WAL within a write
         put(store, b=value(bytes(1_000_000)))
         assert store.file_problem is None
+    assert restart(crash(live)) == ("ab", None)
+
+
+def commit_with_flush(store: RocksStore, step: int) -> bool:
+    """Commit and check the files, with a flush before the given line. Return False if fewer run."""
+    steps = count()
+
+    def trace(frame, event, _):
+        if frame.f_code.co_filename != live_files.__file__:
+            return None
+        if event == "line" and next(steps) == step:
+            store.compact()
+        return trace
+
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        put(store, b=value(b"%d" % step))
+        assert store.file_problem is None, step
+        store.check_files()
+    finally:
+        sys.settrace(previous)
+    return next(steps) > step
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_new_log", [False, True])
+def test_flush_at_any_step_of_a_check_is_no_loss(
+    store: RocksStore, live: Path, is_new_log: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rocks, "IDLE_S", inf)
+    for step in count():
+        put(store, a=value(b"%d" % step))
+        if is_new_log:
+            store.compact()
+        if not commit_with_flush(store, step):
+            break
+        assert store.file_problem is None, step
+    assert step > 20
     assert restart(crash(live)) == ("ab", None)
