@@ -51,6 +51,8 @@ REGRESSION_CASES = (
     # The operator joined only the wiped node, which the partial heal then cut off, and not the new node that
     # had followed it into its cluster.
     Case(8032),
+    # The checker required the node clock to cover a repeated delete, although that clock was being rebuilt.
+    Case(1114),
     # The history of a counter that was collected last was not trimmed to its limit.
     Case(3100, has_history=True),
 )

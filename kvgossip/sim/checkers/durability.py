@@ -16,9 +16,16 @@ from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History
 from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
-from kvgossip.sim.world.oracle.disk_view import writes_in
+from kvgossip.sim.world.oracle.disk_view import DiskView, writes_in
 from kvgossip.sim.world.registers import Register, contains_or_supersedes
 from kvgossip.wire.messages import DeliveryConfirmation
+
+
+def _awaits_rebuild(operation: ClientWrite, disk: DiskView) -> bool:
+    """Return True for a retry that got the dot of a stored row, while the node clock is being rebuilt."""
+    if not disk.is_rebuilding_clock or operation.before is None:
+        return False
+    return any(write.dot == operation.dot for write in writes_in(operation.key, operation.before))
 
 
 class DurableBeforeSeen(Checker):
@@ -33,7 +40,7 @@ class DurableBeforeSeen(Checker):
     def on_acked(self, operation: ClientWrite) -> None:
         disk = self._oracle.disks[operation.node]
         row = self._oracle.logical_row(operation.node, operation.key)
-        if not disk.clock.covers(operation.dot):
+        if not disk.clock.covers(operation.dot) and not _awaits_rebuild(operation, disk):
             raise self.fail(f"{operation} was acknowledged, but the clock on the disk does not cover it")
         if not contains_or_supersedes(row, operation.dot, operation.stamp, operation.value):
             raise self.fail(f"{operation} was acknowledged, but the disk holds {row}")
@@ -113,10 +120,11 @@ class AckedWritesSurvive(Checker):
     """
 
     def on_restarted(self, node: str, rows: dict[Key, Register], clock: NodeClock) -> None:
-        for number in sorted(self._oracle.disks[node].acked):
+        disk = self._oracle.disks[node]
+        for number in sorted(disk.acked):
             operation = self._history.operations[number]
             problem = self._describe_loss(operation, rows)
-            if problem is None and not clock.covers(operation.dot):
+            if problem is None and not clock.covers(operation.dot) and not _awaits_rebuild(operation, disk):
                 problem = f"has a clock that does not cover {operation}"
             if problem is not None:
                 raise self.fail(f"{node} restarted and {problem}")
