@@ -200,4 +200,10 @@ class BackupManager:
                 future.set_exception(error)
 
         self._engine.call_between_commits(take)
-        return await asyncio.wait_for(future, SNAPSHOT_TIMEOUT_S)
+        try:
+            async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
+                return await future
+        except (TimeoutError, asyncio.CancelledError):
+            if not future.cancelled() and future.exception() is None:  # it was taken at the last moment
+                future.result().close()
+            raise

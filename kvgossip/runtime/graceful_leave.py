@@ -41,7 +41,8 @@ async def leave_cluster(engine: Engine, replica: Replica, network: PeerNetwork) 
     left = None
     with suppress(TimeoutError, KvGossipError):
         leave_request = await_reply(partial(engine.leave, timeout_ms))
-        left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)
+        # A canceled task may be stopping the node, and ``asyncio.timeout`` mishandles that before 3.11.3.
+        left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)  # noqa: TID251
     if not isinstance(left, LeaveResult):
         # The leave did not finish. Report no notified peers, and estimate the unreplicated writes from
         # earlier anti-entropy exchanges.

@@ -75,7 +75,8 @@ class MemberSubscription:
         """Return the next event, or None on timeout or once the stream is finished."""
         if not self._queue and self.end_reason is None:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._wakeup.wait(), timeout_s)
+                async with asyncio.timeout(timeout_s):
+                    await self._wakeup.wait()
         self._wakeup.clear()
         return self._queue.popleft() if self._queue else None
 

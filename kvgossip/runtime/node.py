@@ -579,9 +579,8 @@ class Node(ClientWrites):
             self.resource_meter.has_lost_file = self.file_problem is not None
             engine.handle_vitals(self.resource_meter.read())
             with suppress(TimeoutError):
-                await asyncio.wait_for(
-                    engine.disk_changed.wait(), self.settings.tuning.vitals_interval_ms / 1_000
-                )
+                async with asyncio.timeout(self.settings.tuning.vitals_interval_ms / 1_000):
+                    await engine.disk_changed.wait()
 
     async def _sample_replication_lag(self) -> None:
         while True:

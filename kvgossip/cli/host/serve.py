@@ -448,7 +448,8 @@ async def _wait_for_stop_or_secret(stop_requested: "asyncio.Event", settings: "S
             read_secrets(settings.data_dir / SECRET)
             return True
         with suppress(TimeoutError):
-            await asyncio.wait_for(stop_requested.wait(), SECRET_POLL_INTERVAL_S)
+            async with asyncio.timeout(SECRET_POLL_INTERVAL_S):
+                await stop_requested.wait()
     return False
 
 

@@ -50,7 +50,8 @@ class AsyncFollower(LiveMapping):
         is_ready = self._start()
         if self._wait_s and self.age == inf:
             with suppress(TimeoutError):
-                await asyncio.wait_for(is_ready.wait(), self._wait_s)
+                async with asyncio.timeout(self._wait_s):
+                    await is_ready.wait()
             if self.age == inf:
                 await self.close()
                 raise self._initial_load_error(self._pool.node_order)

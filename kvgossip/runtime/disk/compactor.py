@@ -75,7 +75,8 @@ class Compactor:
     async def run(self) -> None:
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._requested.wait(), aligned_delay_s(POLL_INTERVAL_S))
+                async with asyncio.timeout(aligned_delay_s(POLL_INTERVAL_S)):
+                    await self._requested.wait()
             started_s = time.monotonic()
             try:
                 if self._requested.is_set() or await self._is_due(started_s):
