@@ -122,7 +122,7 @@ def serving(
     *,
     port: int = 0,
 ) -> Iterator[RunningServer]:
-    """Serve ``node`` in a thread of its own."""
+    """Serve ``node`` in a thread of its own. On exit, its log is complete."""
     loop = make_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
@@ -138,6 +138,8 @@ def serving(
         loop.call_soon_threadsafe(loop.stop)
         thread.join(DEADLINE_S)
         loop.close()
+        with patch("kvgossip.runtime.telemetry.log.CLOSE_TIMEOUT_S", DEADLINE_S):
+            node._log.close()
 
 
 @contextmanager

@@ -149,9 +149,8 @@ def test_running_copy_of_a_data_directory_is_detected_and_logged(tmp_path: Path)
             await until_async(lambda: all_alive(first, second, copy))
             replicas = {node.replica.status().replica for node in (first, second, copy)}
             assert len(replicas) == 3
-            message = "".join(node.lines.getvalue() for node in (second, copy))
-            assert "copy-found" in message
-            assert "peer-was-copy" in first.lines.getvalue()
+            await until_async(lambda: any("copy-found" in node.lines.getvalue() for node in (second, copy)))
+            await until_async(lambda: "peer-was-copy" in first.lines.getvalue())
 
     run(main())
 
