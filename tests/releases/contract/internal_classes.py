@@ -17,16 +17,20 @@ from kvgossip.client.client import Mv
 from kvgossip.client.collections import Named
 from kvgossip.client.views import MapItems, MapValues
 from kvgossip.model.aggregate import Estimate
+from kvgossip.model.health import HealthProblem
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
 from kvgossip.model.member import AccountMode, Load, Member, MemberClaim, MemberState
+from kvgossip.model.redis_offer import RedisRole
 from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.memory_limit import MemorySizes
 from kvgossip.runtime.telemetry.log import Level, Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.link import LinkCounters
 from kvgossip.runtime.transport.wan.tuning import CongestionControl
 from kvgossip.security.auth.active_accounts import AccountChanges
+from kvgossip.service.confirmation import Cause
 from kvgossip.service.errors import Reason
 from kvgossip.service.key_browser import Page
 from kvgossip.service.mirror_markers import Link, Marker
@@ -75,6 +79,10 @@ INTERNAL_CLASSES = {
     "internal LinkCounters": LinkCounters,
     "internal AccountChanges": AccountChanges,
     "internal AccountMode": AccountMode,
+    "internal Activity": Activity,
+    "internal Cause": Cause,
+    "internal HealthProblem": HealthProblem,
+    "internal RedisRole": RedisRole,
     "internal Link": Link,
     "internal Marker": Marker,
     "internal MemorySizes": MemorySizes,
