@@ -11,9 +11,9 @@ Each release has a directory next to this file:
 0.3.0 and the last release in one cluster with the current code, or the one whose peculiarity they are about.
 Nodes older than 0.3.0 are rejected (``test_refused.py``).
 
-To add a release such as 0.7.0, add it to ``RELEASES`` with its commit, and generate its directory:
+To add a release such as 0.8.0, add it to ``RELEASES`` with its commit, and generate its directory:
 
-    python -m tests.releases.make_release 0.7.0
+    python -m tests.releases.make_release 0.8.0
 
 Then add its new Python names to ``contract/names.txt``.
 
@@ -22,10 +22,13 @@ The current code is this checkout, unless ``NEW_CODE=/another/checkout`` is set.
 
 import os
 import tarfile
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+import pytest
 
 from tests.releases.nodes import Code
 from tests.releases.visible_state import Contents
@@ -148,11 +151,20 @@ RELEASES = (
         has_replicated_accounts=False,
     ),
     Release("0.6.0", commit="4853ef0d5e569c1f8ca2220b28448df2bcff1718", software="0.6.0.dev0"),
+    Release("0.7.0", commit="b9d9ba2c8d4ab3ad5ef95b39b20fc412eb5a14e8", software="0.7.0.dev0"),
 )
 
-FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES[:5]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES[:6]
 LAST = RELEASES[-1]
 """The release from which a rolling upgrade is promised."""
+
+
+def cases_of(releases: Iterable[Release]) -> list[object]:
+    """Return a test case for each release. All but that of the last release are marked ``extended``."""
+    return [
+        pytest.param(release, id=release.name, marks=() if release is LAST else pytest.mark.extended)
+        for release in releases
+    ]
 
 
 def unpack(archive: Path, into: Path) -> str | None:

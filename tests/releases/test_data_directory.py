@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, MixedCluster, check_no_errors, stop
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, unpack
+from tests.releases.release import CURRENT, FIFTH, FIRST, RELEASES, SECOND, Release, cases_of, unpack
 from tests.releases.visible_state import (
     KINDS,
     Directory,
@@ -247,9 +247,7 @@ def test_a_mirror_resumes_from_the_state_file_of_0_5_0(tmp_path, monkeypatch, ca
         assert mirrored(destination) == {"kept": b"mirrored", "changed": b"later"}
 
 
-@pytest.mark.parametrize(
-    "old", [item for item in RELEASES if item.has_mirror_markers], ids=lambda item: item.name
-)
+@pytest.mark.parametrize("old", cases_of(item for item in RELEASES if item.has_mirror_markers))
 def test_a_mirror_honors_the_marker_and_the_state_file_of_a_release(old, tmp_path, capfd):
     with mirrored_pair(old, tmp_path) as (source, destination):
         (marker,) = call(destination, "GET", "/v1/mirrors").json()["mirrors"]

@@ -1,4 +1,4 @@
-"""Nodes of release 0.3.0, which has no gateways, beside the present code in a cluster with zones."""
+"""Nodes of a release beside the present code in a cluster with zones. Release 0.3.0 has no gateways."""
 
 import json
 from collections.abc import Sequence
@@ -9,12 +9,11 @@ import pytest
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.faults.calls import call, has_key, members, put, status
 from tests.releases.nodes import MixedCluster
-from tests.releases.release import CURRENT, RELEASES
+from tests.releases.release import CURRENT, Release
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
 
-WITHOUT_GATEWAYS = next(release for release in RELEASES if release.name == "0.3.0")
 BULK_KEYS = 40
 """More than ``hot_after_exchange_max``, so that anti-entropy has to spread them within a zone as well."""
 
@@ -25,13 +24,13 @@ BULK_KEYS = 40
     ids=["mixed within each zone", "zone against zone"],
 )
 def test_writes_of_either_version_reach_every_zone(
-    names: str, shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    compatible: Release, names: str, shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A name gives the zone and the version of a node. Addresses ascend, as they rank possible gateways."""
     monkeypatch.setenv(f"{TUNING_PREFIX}EXCHANGE_INTERVAL_MS", "2000")
     monkeypatch.setenv(f"{TUNING_PREFIX}PROBE_INTERVAL_MS", "500")
     (tmp_path / "secret").write_text("a secret for this test")
-    codes = {"old": WITHOUT_GATEWAYS.build(shared), "new": CURRENT}
+    codes = {"old": compatible.build(shared), "new": CURRENT}
     with MixedCluster("zones", tmp_path, tmp_path / "secret") as cluster:
         for name, peer in zip(names.split(), sorted(free_addresses(4)), strict=True):
             zone, version, _ = name.split("-")
@@ -39,7 +38,7 @@ def test_writes_of_either_version_reach_every_zone(
         cluster.wait_converged()
         nodes = cluster.nodes
         for node in nodes:
-            assert (status(node)["software"] == WITHOUT_GATEWAYS.software) == ("old" in node.name)
+            assert (status(node)["software"] == compatible.software) == ("old" in node.name)
         wait_replicated(nodes, [key for node in nodes for key in write(node, "steady", 1)])
 
         a, b = nodes[:2], nodes[2:]

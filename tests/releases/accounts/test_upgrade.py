@@ -18,15 +18,15 @@ from tests.releases.accounts.stored import (
     wait_converged,
 )
 from tests.releases.nodes import MixedCluster, error_lines, stop
-from tests.releases.release import CURRENT, LAST, RELEASES, Release, unpack
+from tests.releases.release import CURRENT, RELEASES, Release, cases_of, unpack
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
 
-WITH_ACCOUNTS = [release for release in RELEASES if release.has_replicated_accounts]
+WITH_ACCOUNTS = cases_of(release for release in RELEASES if release.has_replicated_accounts)
 
 
-@pytest.mark.parametrize("old", WITH_ACCOUNTS, ids=lambda release: release.name)
+@pytest.mark.parametrize("old", WITH_ACCOUNTS)
 def test_stored_revocations_outlast_an_outdated_file_and_member(old: Release, tmp_path: Path) -> None:
     unpack(old.data, tmp_path)
     tokens = json.loads((tmp_path / TOKENS).read_text())
@@ -49,10 +49,13 @@ def test_stored_revocations_outlast_an_outdated_file_and_member(old: Release, tm
         assert {(each["node"], each["created_ms"] > 0) for each in credentials} == {(REVOKER, True)}
 
 
-def test_revocations_cross_versions_and_survive_a_downgrade(shared: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("earlier", WITH_ACCOUNTS)
+def test_revocations_cross_versions_and_survive_a_downgrade(
+    earlier: Release, shared: Path, tmp_path: Path
+) -> None:
     """The old node has missed the stored revocations, and learns them from the upgraded one."""
-    released = LAST.build(shared)
-    unpack(LAST.data, tmp_path)
+    released = earlier.build(shared)
+    unpack(earlier.data, tmp_path)
     tokens = json.loads((tmp_path / TOKENS).read_text())
     with MixedCluster(CLUSTER, tmp_path, tmp_path / "secret") as cluster:
         new, old = cluster.add(REVOKER, CURRENT), cluster.add(STALE, released)
