@@ -161,7 +161,7 @@ class PeerRegistry:
 
     def vote_on_clock(self, now: Now) -> None:
         """Recompute the clock correction (``protocol/clock_skew.py``) from the peers that are live now."""
-        self._clock.vote({peer.member.replica for peer in self.membership.table.live()}, now)
+        self._clock.vote(self.membership.table.live_replicas(), now)
 
     def _release_address(self, dropped: Member) -> None:
         """Discard the handshake state of a dropped member, unless another replica has its address now."""

@@ -92,6 +92,8 @@ class TtlFormat:
 
     def _log_outdated_members(self) -> None:
         """Log each member that cannot read TTL histories, once each time that it comes up."""
+        if not self._logged_members and not self._has_cluster_switched():
+            return  # spares every timer a pass over the members
         outdated = [peer.member for peer in self._table.live() if peer.member.features < TTL_HISTORY_SINCE]
         # Until the switch, an older member can read every row, as in any rolling upgrade.
         if outdated and not self._has_cluster_switched():

@@ -17,6 +17,7 @@ because an idle node sends too few frames to spread a suspicion quickly.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import ceil, log10
+from operator import attrgetter
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
@@ -40,10 +41,10 @@ ChooseAddresses = Callable[[int], Sequence[Address]]
 @dataclass(slots=True)
 class _QueuedUpdate:
     update: Record | Claim
+    replica: ReplicaId
+    is_record: bool
+    size_bytes: int
     transmit_count: int = 0
-
-    def send_order(self) -> tuple[int, bool]:
-        return self.transmit_count, isinstance(self.update, Record)
 
     def is_replaced_by(self, newer: Record | Claim) -> bool:
         """Return True if a newer update about the same member makes this one obsolete."""
@@ -56,6 +57,9 @@ class _QueuedUpdate:
         return self.update.claim != newer.claim
 
 
+_SEND_ORDER = attrgetter("transmit_count", "is_record")
+
+
 class MemberUpdateQueue:
     def __init__(self, tuning: Tuning, outbox: Outbox, choose_peers: ChooseAddresses) -> None:
         self._tuning = tuning
@@ -64,6 +68,8 @@ class MemberUpdateQueue:
         self._items: dict[ReplicaId, list[_QueuedUpdate]] = {}
         self._next_round_ms: int | None = None
         self._last_round_ms = 0
+        self._transmit_limit = 0
+        """The limit at the last transmission, which no queued update has reached."""
 
     def __len__(self) -> int:
         return sum(map(len, self._items.values()))
@@ -73,7 +79,8 @@ class MemberUpdateQueue:
         if replica not in self._items and len(self._items) >= QUEUED_MEMBERS_MAX:
             del self._items[next(iter(self._items))]
         kept = [item for item in self._items.get(replica, []) if not item.is_replaced_by(update)]
-        self._items[replica] = [*kept, _QueuedUpdate(update)]
+        queued = _QueuedUpdate(update, replica, isinstance(update, Record), item_bytes(update))
+        self._items[replica] = [*kept, queued]
 
     def clear(self) -> None:
         self._items.clear()
@@ -107,7 +114,7 @@ class MemberUpdateQueue:
         chosen = self._choose(bytes_max)
         for item in chosen:
             item.transmit_count += 1
-        self._drop_fully_transmitted(member_count)
+        self._drop_fully_transmitted(chosen, member_count)
         if not chosen:
             return None
         records = tuple(item.update for item in chosen if isinstance(item.update, Record))
@@ -118,18 +125,23 @@ class MemberUpdateQueue:
         queued = [item for items in self._items.values() for item in items]
         chosen = []
         bytes_left = bytes_max
-        for item in sorted(queued, key=_QueuedUpdate.send_order):
-            size = item_bytes(item.update)
-            if size <= bytes_left:
+        for item in sorted(queued, key=_SEND_ORDER):
+            if item.size_bytes <= bytes_left:
                 chosen.append(item)
-                bytes_left -= size
+                bytes_left -= item.size_bytes
             if bytes_left < CLAIM_BYTES:  # not even the smallest update fits
                 break
         return chosen
 
-    def _drop_fully_transmitted(self, member_count: int) -> None:
+    def _drop_fully_transmitted(self, chosen: Sequence[_QueuedUpdate], member_count: int) -> None:
         limit = self._tuning.news_mult * max(ceil(log10(member_count + 1)), 1)
-        for replica, items in list(self._items.items()):
+        if limit < self._transmit_limit:  # the cluster has shrunk, so any update may have reached it
+            replicas = list(self._items)
+        else:
+            replicas = list(dict.fromkeys(item.replica for item in chosen if item.transmit_count >= limit))
+        self._transmit_limit = limit
+        for replica in replicas:
+            items = self._items[replica]
             remaining = [item for item in items if item.transmit_count < limit]
             if remaining:
                 self._items[replica] = remaining

@@ -17,7 +17,7 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.indirect_probe import LARGE_CLUSTER, IndirectProber, Pinger, PingRelay, Probe
 from kvgossip.protocol.swim.member_rows import TrackedMember
 from kvgossip.protocol.swim.member_table import MemberTable
-from kvgossip.protocol.swim.suspicion import LocalHealth, Suspicion
+from kvgossip.protocol.swim.suspicion import FINAL_PINGS, LocalHealth
 from kvgossip.wire.messages import Ack, Nack, Ping, PingReq
 
 NEWCOMER_PROBES = 5
@@ -27,13 +27,6 @@ NEWCOMER_GRACE_WINDOW_MS = 60_000
 
 Ignoring more would hide dead members for too long.
 """
-FINAL_PINGS = 12
-"""The number of direct pings to a suspect before it is declared down, at two per probe timeout.
-
-It is high enough to tolerate 50% frame loss. The first response stops them.
-"""
-FINAL_PINGS_AFTER_DEADLINE = 4
-"""How many of the ``FINAL_PINGS`` are sent at or after the deadline: pings 9 to 12 in the diagram below."""
 TIMED_PROBES_MAX = 32
 """The number of recent probes whose start is kept. On a slow link, an ack arrives several probes later."""
 
@@ -138,7 +131,7 @@ class FailureDetector:
 
     def next_deadline_ms(self) -> int:
         probe_ms = self._next_probe_ms if self._probe is None else self._probe.next_step_ms()
-        suspicions_ms = map(self._next_final_step_ms, self._table.suspects.values())
+        suspicions_ms = [suspicion.next_step_ms for suspicion in self._table.suspects.values()]
         return min([probe_ms, *self.relay.deadlines_ms(), *suspicions_ms])
 
     # -- the probe
@@ -251,31 +244,16 @@ class FailureDetector:
         If any frame has arrived from the suspect since the suspicion began, its timeout starts over instead.
         """
         for replica, suspicion in list(self._table.suspects.items()):
-            if now_ms < self._next_final_step_ms(suspicion):
+            if now_ms < suspicion.next_step_ms:
                 continue
             peer = self._table.peers[replica]
             if peer.heard_ms is not None and peer.heard_ms >= suspicion.started_ms:
                 self._table.restart_suspicion(replica, now_ms)
             elif suspicion.final_ping_count < FINAL_PINGS:
-                suspicion.final_ping_count += 1
-                suspicion.last_ping_ms = now_ms
+                suspicion.record_final_ping(now_ms)
                 self.ping_now(peer)
             else:
                 self._table.declare(replica, MemberState.DOWN)
-
-    def _next_final_step_ms(self, suspicion: Suspicion) -> int:
-        """Return the time of the next step in the diagram above.
-
-        Each node that confirms the suspicion shortens the timeout, which can move the deadline into the past.
-        A pause keeps the overdue pings from being sent all at once. It allows three times the normal rate,
-        and the last ping gets a full timeout.
-        """
-        timeout_ms = self._tuning.probe_timeout_ms
-        pings_before_deadline = FINAL_PINGS - FINAL_PINGS_AFTER_DEADLINE
-        pings_past_deadline = suspicion.final_ping_count - pings_before_deadline  # negative before it
-        scheduled_ms = suspicion.deadline_ms + pings_past_deadline * timeout_ms // 2
-        pause_ms = timeout_ms // 6 if suspicion.final_ping_count < FINAL_PINGS else timeout_ms
-        return max(scheduled_ms, suspicion.last_ping_ms + pause_ms)
 
 
 # -- whom to probe

@@ -8,7 +8,7 @@ Invariants:
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 
 from xxhash import xxh3_64_intdigest
@@ -102,6 +102,8 @@ class MemberRows:
         """The absent members that are known only second-hand. A full table evicts these first."""
         self._departed: dict[ReplicaId, TrackedMember] = {}
         """The members that have left or are forgotten."""
+        self._live: dict[ReplicaId, TrackedMember] | None = None
+        """The result of ``live``, which every timer needs. A change discards it, and never modifies it."""
         self._dropped: list[ReplicaId] = []
         self._change_count = 0
         for row in stored_rows:
@@ -116,8 +118,11 @@ class MemberRows:
 
     def live(self) -> Iterator[TrackedMember]:
         """Yield the live peers, except any previous owner of this node's address."""
-        local_address = self.local_member.peer
-        return (peer for peer in self.peers.values() if peer.is_live and peer.member.peer != local_address)
+        return iter(self._live_by_replica().values())
+
+    def live_replicas(self) -> Set[ReplicaId]:
+        """Return the replica IDs of the peers that ``live`` yields."""
+        return self._live_by_replica().keys()
 
     @property
     def has_live(self) -> bool:
@@ -187,11 +192,27 @@ class MemberRows:
             assert all(replica in self.peers for replica in index)
         assert self.fingerprint == fingerprint & _U64_MASK
         assert self.present_count == 1 + sum(p.claim.is_present for p in self.peers.values())
+        assert self._live is None or list(self._live) == list(self._find_live())
+
+    def _live_by_replica(self) -> dict[ReplicaId, TrackedMember]:
+        if self._live is None:
+            self._live = self._find_live()
+        return self._live
+
+    def _find_live(self) -> dict[ReplicaId, TrackedMember]:
+        local_address = self.local_member.peer
+        return {
+            replica: peer
+            for replica, peer in self.peers.items()
+            if peer.is_live and peer.member.peer != local_address
+        }
 
     # -- updates, for use by ``MemberTable``
 
     def _set_local_row(self, local_member: Member, claim: MemberClaim) -> None:
         self._add_to_fingerprint(-_row_hash(self.local_member, self.claim) + _row_hash(local_member, claim))
+        if local_member.peer != self.local_member.peer:
+            self._live = None
         self.local_member, self.claim = local_member, claim
 
     def _insert(self, peer: TrackedMember) -> None:
@@ -219,6 +240,7 @@ class MemberRows:
         """Remove a member that is not present, and so is not in the zone pools or in ``present_count``."""
         replica = peer.member.replica
         del self.peers[replica]
+        self._live = None
         self.to_reconnect.pop(replica, None)
         self._evictable.pop(replica, None)
         self._departed.pop(replica, None)
@@ -245,6 +267,9 @@ class MemberRows:
             pool.add(replica)
         else:
             pool.discard(replica)
+        is_listed = peer.is_live and peer.member.peer != self.local_member.peer
+        if self._live is not None and is_listed != (replica in self._live):
+            self._live = None
         _update_index(self.to_reconnect, peer, belongs=peer.needs_reconnect)
         _update_index(self._evictable, peer, belongs=peer.is_evictable)
         _update_index(self._departed, peer, belongs=peer.claim.state >= MemberState.LEFT)

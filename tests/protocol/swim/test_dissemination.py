@@ -50,6 +50,16 @@ def test_an_item_is_sent_a_multiple_of_the_logarithm_of_the_size(member_count: i
     assert len(queue.queue) == 0
 
 
+def test_a_shrinking_cluster_also_ends_the_updates_that_are_not_being_sent() -> None:
+    queue = QueueDriver()
+    queue.add(claim(1, DOWN))
+    for _ in range(5):
+        queue.take(member_count=100)
+    queue.add(claim(2, DOWN))
+    assert queue.take(bytes_max=CLAIM_BYTES, member_count=3) == update_message(claim(2, DOWN))
+    assert queue.take(member_count=3) == update_message(claim(2, DOWN))
+
+
 def test_least_transmitted_updates_go_first() -> None:
     queue = QueueDriver()
     queue.add(claim(1, DOWN), claim(2, DOWN), claim(3, DOWN))

@@ -344,3 +344,17 @@ def test_a_member_that_left_makes_room_in_a_full_table(monkeypatch: pytest.Monke
         node.table.merge_record(record(member(number)), 0)
     assert node.known_ids() == {2, 4}
     node.table.check_invariants()
+
+
+def test_the_live_peers_follow_changes_and_keep_the_order_of_the_table() -> None:
+    driver = TableDriver().merge(record(member(2)), record(member(3)))
+    table = driver.table
+    assert list(table.live_replicas()) == [2, 3]
+    table.declare(R2, DOWN)
+    assert list(table.live_replicas()) == [3]
+    driver.merge(claim(2, ALIVE, incarnation=1))
+    assert [peer.member.replica for peer in table.live()] == [2, 3]
+    table.set_local_member(replace(table.local_member, peer=member(3).peer))
+    assert list(table.live_replicas()) == [2]
+    table.clear()
+    assert not table.live_replicas()

@@ -73,3 +73,16 @@ def test_local_stall_extends_the_timeout() -> None:
     before_ms = pending.deadline_ms
     pending.discount_stall(60_000)
     assert pending.deadline_ms == before_ms + 60_000
+
+
+def test_the_next_step_follows_every_change_of_the_deadline() -> None:
+    pending = suspicion(100)
+    lead_ms = pending.deadline_ms - pending.next_step_ms
+    pending.confirm(ReplicaId(2))
+    assert pending.next_step_ms == pending.deadline_ms - lead_ms
+    pending.discount_stall(60_000)
+    assert pending.next_step_ms == pending.deadline_ms - lead_ms
+    pending.shorten_to_minimum()
+    assert pending.next_step_ms == pending.deadline_ms - lead_ms
+    pending.record_final_ping(pending.next_step_ms)
+    assert pending.next_step_ms == pending.deadline_ms - lead_ms + TUNING.probe_timeout_ms // 2
