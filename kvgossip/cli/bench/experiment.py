@@ -43,6 +43,7 @@ from kvgossip.cli.bench.workload import PlannedWrite, Workload
 from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.formats.text import pluralize
+from kvgossip.model.causality.node_clock import NodeClock
 
 READS_HZ = 100.0
 WRITES_HZ_MAX = 1_000.0
@@ -323,7 +324,13 @@ def _agree(statuses: Sequence[NodeStatus], earlier: Sequence[NodeStatus]) -> boo
     """Return whether the Merkle roots are equal, or every node clock covers all the ``earlier`` ones."""
     if len({status.root for status in statuses}) == 1:
         return True
-    return all(status.clock.includes(old.clock) for status in statuses for old in earlier)
+    required = _distinct_clocks(earlier)
+    return all(clock.includes(old) for clock in _distinct_clocks(statuses) for old in required)
+
+
+def _distinct_clocks(statuses: Sequence[NodeStatus]) -> list[NodeClock]:
+    """Most nodes of a large cluster have the same clock, so this saves comparing every pair of nodes."""
+    return list({frozenset(status.clock.ranges.items()): status.clock for status in statuses}.values())
 
 
 def _sent_totals(statuses: Sequence[NodeStatus]) -> Counter[tuple[str, str]]:
