@@ -85,6 +85,7 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
             ("LATENCY, P50", "replication_p50_ms", _milliseconds),
             ("LATENCY, P99", "replication_p99_ms", _milliseconds),
             ("DUPLICATES/WRITE", "duplicates_per_write", "{:.1f}".format),
+            ("PER NODE", "duplicates_per_write_per_node", "{:.3f}".format),
         ],
     }
     for title, columns in tables.items():
@@ -240,6 +241,7 @@ def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
         ("Replication latency, p50", "replication_p50_ms", _milliseconds),
         ("Replication latency, p99", "replication_p99_ms", _milliseconds),
         ("Duplicates per replicated write", "duplicates_per_write", "{:.1f}".format),
+        ("  per receiving node", "duplicates_per_write_per_node", "{:.3f}".format),
         ("Read latency, p50", "read_p50_ms", _milliseconds),
         ("Read latency, p99", "read_p99_ms", _milliseconds),
         ("Write latency, p50", "write_p50_ms", _milliseconds),

@@ -324,4 +324,7 @@ def _mechanism_figures(outcome: RunMeasurements) -> Figures:
         for unit in ("duplicates", "bytes"):
             if (total := total_of(outcome.replication.received, unit)) is not None:
                 figures[f"{unit}_per_write"] = total / len(latencies_ms)
+        if "duplicates_per_write" in figures:
+            receiver_count = len(outcome.names) - 1
+            figures["duplicates_per_write_per_node"] = figures["duplicates_per_write"] / receiver_count
     return figures

@@ -200,10 +200,12 @@ def test_the_log_of_a_dead_node_is_quoted_on_one_line() -> None:
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--nodes 1", "must be between 2 and 128"),
+        ("--nodes 1", "must be between 2 and 256"),
+        ("--simulate --nodes 257", "must be between 2 and 256"),
         ("--vary nodes=4,33", "where the limit is 32; add --simulate"),
         ("--simulate --conflicts", "which simulated nodes lack"),
-        ("--simulate --nodes 128 --keys 100000", "at most 31,250 keys"),
+        ("--simulate --nodes 256 --keys 100000", "at most 15,625 keys"),
+        ("--simulate --vary nodes=4,256 --keys 100000", "256 simulated nodes can hold at most"),
         ("--simulate --loss 1%", "--loss needs --rtt"),
         ("--keys 10 --differences 11", "exceeds the 10 keys; raise --keys"),
         ("--rtt 150", "for milliseconds, write 150ms"),
@@ -227,7 +229,7 @@ def test_the_log_of_a_dead_node_is_quoted_on_one_line() -> None:
         ("--keys 2000000 --differences 100%", "the limit is 1,000,000"),
         ("--vary color=1,2", "cannot be varied; choose from nodes"),
         ("--vary nodes=3", "must list 2 to 10 values"),
-        ("--vary nodes=3,999", "nodes: '999' must be between 2 and 128"),
+        ("--vary nodes=3,999", "nodes: '999' must be between 2 and 256"),
         ("--vary differences=1%,200", "1% and 200 give the same scenario"),
         ("--keys 5 --vary keys=6,7", "contradicts --vary keys"),
         ("--vary keys=6,7 --vary nodes=2,3 --vary zones=1,2", "one parameter, or two"),

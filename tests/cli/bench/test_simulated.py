@@ -3,6 +3,7 @@
 import asyncio
 import json
 import multiprocessing
+from collections import Counter
 from concurrent.futures import Future
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 from kvgossip.cli.bench.clock import SimulatedLoop, now_s
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.cli.bench.replication import Replication
 from kvgossip.cli.bench.result import Figures, figures_of
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate, simulate_all
@@ -61,6 +63,13 @@ def test_simulated_run_verifies_every_key(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(SimulatedNode, "read_all", lose_first_key)
     run = simulate(SimulatedTarget(2, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
     assert (run.verification.key_count, run.verification.wrong_count) == (11, 1)
+
+
+def test_duplicates_of_ordinary_writes_are_also_reported_per_receiving_node() -> None:
+    run = simulate(SimulatedTarget(3, None, 1, Tuning()), ExperimentPlan(10, 10, 0.1), 1)
+    run.replication = Replication([1.0, 2.0], Counter({("rumor", "duplicates"): 6}))
+    reported = figures_of(run)
+    assert (reported["duplicates_per_write"], reported["duplicates_per_write_per_node"]) == (3, 1.5)
 
 
 def test_interrupted_sweep_keeps_runs_that_overtook_a_longer_one(monkeypatch: pytest.MonkeyPatch) -> None:
