@@ -494,22 +494,38 @@ class Engine:
 
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
-            due_ms = self._replica.next_deadline_ms()
-            if due_ms is not None and not self._is_closing:
-                self._timer.set(due_ms)
         except Exception:
             self._record_internal_error()
             return
         self._update_readiness()
-        for effect in effects:
+        # The links write their frames in the next loop iteration, in the order of its callbacks. Waking them
+        # first puts them ahead of whatever the other effects schedule, and of the timer.
+        sends = [effect for effect in effects if type(effect) is Send]
+        others = [effect for effect in effects if type(effect) is not Send] if sends else effects
+        for effect in (*sends, *others):
             try:
                 self._perform(effect)
             except Exception:
                 self._record_internal_error()
+        if sends:
+            self._loop.call_soon(self._set_timer)
+        else:
+            self._set_timer()
         if self._stalled_at_s is not None:
             self._answer_stalled_writes()
         if batcher.may_stage() and not self._is_closing:
             self._schedule_pump()
+
+    def _set_timer(self) -> None:
+        if self._is_closing:
+            return
+        try:
+            due_ms = self._replica.next_deadline_ms()
+        except Exception:
+            self._record_internal_error()
+            return
+        if due_ms is not None:
+            self._timer.set(due_ms)
 
     def _answer_stalled_writes(self) -> None:
         """Answer the staged writes, including a long transaction that has ended since the stall began."""
@@ -587,15 +603,18 @@ class ReplicaTimer:
         self._handle: asyncio.Handle | None = None
         self._due_ms = 0
         """The deadline for which the timer was set. It may have been in the past already."""
+        self._latest_due_ms = 0
+        """The current deadline, which may have moved past ``_due_ms``."""
         self._planned_s = 0.0
         """When the timer should fire. A stall is measured against this time."""
 
     def set(self, due_ms: int) -> None:
         """Schedule a wakeup for the monotonic time ``due_ms``.
 
-        If the deadline has moved later, an existing timer that fires soon is kept, because an early wakeup is
-        harmless. A distant timer is rescheduled, which is cheaper than waking an idle node needlessly.
+        If the deadline has moved later, an existing timer that fires soon is kept, and then only sets itself
+        again. A distant timer is rescheduled, which is cheaper than waking an idle node needlessly.
         """
+        self._latest_due_ms = due_ms
         now_s = time.monotonic()
         if self._handle is not None:
             fires_soon = self._due_ms < now_s * 1_000 + _TIMER_FAR_MS
@@ -614,11 +633,16 @@ class ReplicaTimer:
             self._handle.cancel()
 
     def _fire(self) -> None:
-        if time.monotonic() - self._planned_s < STALL_THRESHOLD_S:
-            self._wake()
-        else:
+        now_s = time.monotonic()
+        if now_s - self._planned_s >= STALL_THRESHOLD_S:
             self._on_stall()
             self._wake_after(_DRAIN_ITERATIONS)
+        elif now_s * 1_000 < self._latest_due_ms:
+            # With nothing due, ``on_due`` would still run the timers and hooks of all components.
+            self._handle = None
+            self.set(self._latest_due_ms)
+        else:
+            self._wake()
 
     def _wake_after(self, iterations: int) -> None:
         if iterations:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -16,20 +17,29 @@ from kvgossip.config import Tuning
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Effect, Now
-from kvgossip.node.interface.results import Rejected, RejectReason, Result, WriteOutcomes, Written
+from kvgossip.node.interface.effects import Done, Effect, Lane, Now, Send
+from kvgossip.node.interface.results import (
+    NoChange,
+    Rejected,
+    RejectReason,
+    Result,
+    Ticket,
+    WriteOutcomes,
+    Written,
+)
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import engine as engine_module
 from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.disk import commit_delay
-from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine
+from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine, ReplicaTimer
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.pause_detector import PauseDetector
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
+from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
@@ -142,6 +152,48 @@ def test_no_input_reaches_the_replica_while_the_store_is_closed(monkeypatch: pyt
         monkeypatch.setattr(store, "close", close)
         assert await engine.stop(DEADLINE_S)
         assert (replica.calls, timers) == ([], [None])
+
+    run(main())
+
+
+@pytest.mark.parametrize("run", [run, asyncio.run])
+def test_frames_are_written_after_responses_and_before_all_other_work(
+    monkeypatch: pytest.MonkeyPatch, run: Callable[[Coroutine[None, None, None]], None]
+) -> None:
+    async def main() -> None:
+        replica, call_soon = StubReplica(due_ms=0), asyncio.get_running_loop().call_soon
+        engine, record = make_engine(replica, MemoryStore(0)), replica.calls.append
+        effects = [Done(Ticket(1), NoChange()), Send(Address("peer"), b"frame", Lane.WRITES)]
+        monkeypatch.setattr(replica, "take_effects", lambda may_commit: effects)
+        monkeypatch.setattr(replica, "next_deadline_ms", lambda: record("deadline"))
+        engine.attach(cast(Transport, SimpleNamespace(send=lambda *_: call_soon(record, "frame"))))
+
+        def reply(result: Result | KvGossipError) -> None:
+            record("response")
+            call_soon(record, "follow-up")
+
+        engine._register_reply(Ticket(1), reply)
+        await until_async(lambda: len(replica.calls) == 4)
+        assert replica.calls == ["response", "frame", "follow-up", "deadline"]
+        await engine.stop(DEADLINE_S)
+
+    run(main())
+
+
+def test_replica_is_not_woken_for_a_deadline_that_has_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine_module, "STALL_THRESHOLD_S", DEADLINE_S)
+
+    async def main() -> None:
+        calls: list[str] = []
+        timer = ReplicaTimer(on_due=lambda: calls.append("due"), on_stall=lambda: calls.append("stall"))
+        later_ms = int((time.monotonic() + NEVER_S) * 1_000)
+        timer.set(0)
+        timer.set(later_ms)
+        await until_async(lambda: bool(calls) or timer._due_ms == later_ms)
+        assert calls == []
+
+        timer.set(0)
+        await until_async(lambda: calls == ["due"])
 
     run(main())
 
