@@ -2,9 +2,9 @@
 
 The router and a task cost several times as much as the rest of a GET. A simple request needs neither: it is a
 GET, HEAD or PUT of one key that needs no percent-decoding, its body has arrived, and it has only common
-headers (``api/http_server/header_validation.py``). Only a PUT may have a query parameter: the ``ttl`` of a
-key, or the ``field`` or ``member`` of a map or set. The fast path builds responses with the same functions as
-the routed handlers, so they are identical byte for byte.
+headers (``api/http_server/header_validation.py``). Only a PUT may have a query: the ``ttl`` of a key, its
+``copies`` and ``max-wait``, or the ``field`` or ``member`` of a map or set. The fast path builds responses
+with the same functions as the routed handlers, so they are identical byte for byte.
 
 The GETs of one event loop iteration are served together at its end, because a batched read costs half as much
 per row. Writes are batched in the same way (``runtime/engine.py``).
@@ -16,10 +16,12 @@ key is unreadable, a precondition fails, or an ``mv`` key has several large sibl
 
 import asyncio
 import logging
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from time import monotonic
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -28,19 +30,30 @@ from kvgossip.api.collections.element import key_from_plain_target
 from kvgossip.api.http.cors import AllowedHosts
 from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, parse_query, read_max_wait
 from kvgossip.api.http.request import FastPathHeaders, Request
 from kvgossip.api.http.response import CONNECTION_CLOSE, BufferedResponse, Response, keep_alive_lines
 from kvgossip.api.http.session import SESSION_HEADER
 from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.api.http_server.interfaces import FastPathResponder
+from kvgossip.api.http_server.request_reader import KIND_BYTES, PLAIN_NAME
 from kvgossip.api.keys import kv, mv
 from kvgossip.api.keys.mv import write_condition
-from kvgossip.api.keys.writes import build_put_response, explain_failure
+from kvgossip.api.keys.writes import (
+    COPIES_PARAMETERS,
+    add_acks,
+    build_put_response,
+    explain_failure,
+    read_ack_goal,
+)
 from kvgossip.errors import KvGossipError, TokenError
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
 from kvgossip.node.interface.results import Written
+from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION
 from kvgossip.runtime.stream_budget import SLICE_S
 from kvgossip.service import operations, validation
@@ -54,8 +67,19 @@ READ_BATCH_MAX = 32
 _KV_KIND_BYTE, _MV_KIND_BYTE, _SET_KIND_BYTE = int(Kind.KV), int(Kind.MV), int(Kind.SET)
 _READ_METHODS = ("GET", "HEAD")
 _PATH_LABELS: Mapping[int, str] = {int(kind): f"/v1/{kind.name.lower()}/" for kind in CLIENT_KINDS}
+_TARGET_WITH_COPIES = re.compile(
+    rb"/v1/(?P<kind>kv|mv)/(?P<name>%b)\?(?P<query>[\w.:&=-]{1,128})" % PLAIN_NAME
+)
+"""A target whose query may be an ``_AckWait``."""
 
 _log = logging.getLogger("kvgossip.api")
+
+
+class _AckWait(NamedTuple):
+    """The parameters ``copies`` and ``max-wait`` of a PUT."""
+
+    goal: AckGoal
+    wait_ms: int
 
 
 class _PendingRequest(Struct):
@@ -66,6 +90,7 @@ class _PendingRequest(Struct):
     headers: FastPathHeaders
     caller: Caller
     responder: FastPathResponder
+    ack_wait: _AckWait | None = None
 
 
 class FastPath:
@@ -91,8 +116,13 @@ class FastPath:
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
         """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
         headers, key, method = request.head.fast_path_headers, request.key, request.method
-        if key is None and method == "PUT" and headers is not None and headers.condition is NO_CONDITION:
-            key = key_from_plain_target(request.target)  # a map field or a set member
+        ack_wait = None
+        if key is None and method == "PUT" and headers is not None:
+            if match := _TARGET_WITH_COPIES.fullmatch(request.target):
+                ack_wait = _read_ack_wait(match["query"])
+                key = None if ack_wait is None else Key(KIND_BYTES[match["kind"]] + match["name"])
+            elif headers.condition is NO_CONDITION:
+                key = key_from_plain_target(request.target)  # a map field or a set member
         if headers is None or key is None or request.body is None:
             return False
         caller: Caller | None = self._anonymous_caller
@@ -106,7 +136,7 @@ class FastPath:
         can_serve_now = caller.can_serve_now() if headers.session else self._node.is_ready
         if not can_serve_now:
             return False
-        pending = _PendingRequest(request, key, headers, caller, responder)
+        pending = _PendingRequest(request, key, headers, caller, responder, ack_wait)
         if method == "PUT":
             return self._begin_put(pending, request.body)
         if method not in _READ_METHODS or request.ttl is not None:
@@ -224,9 +254,31 @@ class FastPath:
         try:
             if isinstance(outcome, Written):
                 response = build_put_response(pending.caller, pending.request, pending.key, outcome)
+                if pending.ack_wait is not None:
+                    # In the next iteration, so that the write itself is sent to the peers first.
+                    asyncio.get_running_loop().call_soon(self._wait_for_acks, pending, outcome.dot, response)
+                    return
             else:
                 assert isinstance(outcome, Exception)  # a PUT always writes
                 response = self._failed_put_response(pending, outcome)
+            pending.responder.send_fast_response(self._finalize(pending, response), is_last=False)
+        except Exception:
+            self._send_internal_error(pending)
+
+    def _wait_for_acks(self, pending: _PendingRequest, dot: Dot, response: BufferedResponse) -> None:
+        assert pending.ack_wait is not None
+        goal, wait_ms = pending.ack_wait
+        try:
+            reply = partial(self._finish_ack_wait, pending, response)
+            self._node.begin_find_copies(dot, goal, wait_ms, reply)
+        except Exception:
+            self._send_internal_error(pending)
+
+    def _finish_ack_wait(
+        self, pending: _PendingRequest, response: BufferedResponse, acks: WriteAckReport
+    ) -> None:
+        try:
+            add_acks(response, acks)
             pending.responder.send_fast_response(self._finalize(pending, response), is_last=False)
         except Exception:
             self._send_internal_error(pending)
@@ -259,3 +311,13 @@ class FastPath:
         response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
         encoded = response.encode(is_head=method == "HEAD", connection=CONNECTION_CLOSE)
         pending.responder.send_fast_response(encoded, is_last=True)
+
+
+def _read_ack_wait(raw_query: bytes) -> _AckWait | None:
+    """Return None unless the query has ``copies``, perhaps ``max-wait``, nothing else, and is valid."""
+    try:
+        query = parse_query(raw_query.decode(), (*COPIES_PARAMETERS, MAX_WAIT_PARAMETER))
+        goal = read_ack_goal(query)
+        return None if goal is None else _AckWait(goal, int(read_max_wait(query) * 1_000))
+    except (ProblemError, OperationError):
+        return None

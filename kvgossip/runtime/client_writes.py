@@ -135,10 +135,19 @@ class ClientWrites:
 
     async def find_copies(self, dot: Dot, *, goal: AckGoal | None = None, wait_ms: int = 0) -> WriteAckReport:
         """Return the members that have acknowledged ``dot``, waiting up to ``wait_ms`` for ``goal``."""
-        result = await await_reply(
-            lambda reply: self._require_engine().find_copies(dot, goal, wait_ms, reply)
-        )
-        return result if isinstance(result, WriteAckReport) else WriteAckReport(dot, ())
+        result = await await_reply(lambda reply: self.begin_find_copies(dot, goal, wait_ms, reply))
+        assert isinstance(result, WriteAckReport)
+        return result
+
+    def begin_find_copies(
+        self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Callable[[WriteAckReport], None]
+    ) -> None:
+        """The report lists no members if the node stops during the wait."""
+
+        def report(result: Result | KvGossipError) -> None:
+            reply(result if isinstance(result, WriteAckReport) else WriteAckReport(dot, ()))
+
+        self._require_engine().find_copies(dot, goal, wait_ms, report)
 
     async def wait_for_handoff(self) -> None:
         """Return once a handoff that is in progress has ended."""

@@ -238,6 +238,7 @@ TARGETS = [
         b"/v1/kv/" + name
         for name in (b"a?ttl=60", b"a?ttl=0", b"a?x=1", b"a?", b"f" * 1_025, b"\\", b"[", b"^")
     ),
+    *(b"/v1/kv/a?copies=1", b"/v1/mv/a?replicas=2&max-wait=1", b"/v1/kv/a?copies=0", b"/v1/kv/a?max-wait=1"),
     *(b"/v1/map/a?member=f", b"/v1/map/a?field=", b"/v1/map/a?field=f+g", b"/v1/map/a?field=f&x=1"),
     *(b"/v1/mv/a", b"/v1/kv", b"/v1/kw/a", b"/livez", b"/", b"*", b"http://n/v1/kv/a", b"//v1/kv/a"),
 ]

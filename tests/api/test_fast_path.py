@@ -123,6 +123,25 @@ def test_only_a_put_with_a_valid_ttl_and_no_other_parameter_uses_fast_path(
     assert fast_responses == ["HTTP/1.1 201 Created", "HTTP/1.1 200 OK"]
 
 
+@pytest.mark.parametrize("path", ["/v1/kv/a", "/v1/mv/a"])
+def test_put_with_valid_copies_uses_fast_path(fast_responses: list[str], path: str) -> None:
+    with serving(memory_node()) as server:
+        for query in ("copies=0", "copies=1&max-wait=61", "copies=1&replicas=1", "copies=1&x=1"):
+            assert server.put(f"{path}?{query}", b"x").status == 400
+        assert server.get(f"{path}?copies=1").status == 400
+        assert fast_responses == []
+
+        for query in ("copies=1", "max-wait=2.5&replicas=2"):
+            assert server.put(f"{path}?{query}", b"x").headers["kv-copies"] == "1/1"
+    assert fast_responses == ["HTTP/1.1 201 Created", "HTTP/1.1 202 Accepted"]
+
+
+def test_failure_to_ask_for_copies_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Node, "begin_find_copies", lambda *_: 1 / 0)
+    with serving(memory_node()) as server:
+        assert server.put("/v1/kv/a?copies=1", b"x").status == 500
+
+
 def test_put_of_a_plainly_named_element_uses_fast_path(fast_responses: list[str]) -> None:
     with serving(memory_node()) as server:
         assert server.put("/v1/map/a?field=f+g", b"1").status == 201

@@ -21,19 +21,19 @@ from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR, TARGET_BYTES_M
 from kvgossip.api.http_server.header_validation import CACHED_HEAD_BYTES_MAX, HeadCache
 from kvgossip.model.ids import Key, Kind
 
-_NAME = rb"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}"
+PLAIN_NAME = rb"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}"
 _TTL = rb"[0-9a-z.]{1,32}"
 _COMMON_REQUEST_LINE = re.compile(
     rb"(?P<method>GET|HEAD|PUT|DELETE|POST)"
     rb" (?P<target>/v1/(?P<kind>kv|mv)/(?P<name>%b)(?:|\?ttl=(?P<ttl>%b))|/[!-\"$-~]{0,%d})"
-    rb" HTTP/1\.1\r\n" % (_NAME, _TTL, TARGET_BYTES_MAX - 1)
+    rb" HTTP/1\.1\r\n" % (PLAIN_NAME, _TTL, TARGET_BYTES_MAX - 1)
 )
 """A request line so plain that it needs no validation by httptools.
 
 ``kind`` and ``name`` match only if the target names a key that needs no percent-decoding, and has either no
 query or only a ``ttl``.
 """
-_KINDS = {b"kv": bytes([Kind.KV]), b"mv": bytes([Kind.MV])}
+KIND_BYTES = {b"kv": bytes([Kind.KV]), b"mv": bytes([Kind.MV])}
 _NO_LINE_END = re.compile(rb"[^\r\n]")
 _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE", "POST")}
 
@@ -114,7 +114,7 @@ class RequestReader:
             return self._parse_uncached(connection, line)
         self._head_parser = None
         method, target, kind, name, ttl = line.groups()
-        key = None if name is None else Key(_KINDS[kind] + name)
+        key = None if name is None else Key(KIND_BYTES[kind] + name)
         body_offset = end + len(HEAD_TERMINATOR)
         # A shortcut for the most common case: no body, and no pipelined request after this one.
         if body_offset == len(data) and not head.has_body:
@@ -146,7 +146,7 @@ class RequestReader:
             self._head_cache.store(headers, head)
         key, ttl = None, None
         if line is not None and line["name"] is not None:
-            key, ttl = Key(_KINDS[line["kind"]] + line["name"]), line["ttl"]
+            key, ttl = Key(KIND_BYTES[line["kind"]] + line["name"]), line["ttl"]
         return self._build_request(connection, method, target, head, key, ttl, body_offset)
 
     def _skip_empty_lines(self) -> None:

@@ -31,7 +31,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key, format_id
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import Written
-from kvgossip.node.interface.status import MemberAckStatus
+from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
@@ -186,6 +186,10 @@ async def wait_for_acks(node: Node, response: Response, goal: AckGoal, wait_s: f
     if not isinstance(response, BufferedResponse) or response.dot is None:
         return
     acks = await node.find_copies(response.dot, goal=goal, wait_ms=int(wait_s * 1_000))
+    add_acks(response, acks)
+
+
+def add_acks(response: BufferedResponse, acks: WriteAckReport) -> None:
     if acks.members:  # empty if the node stopped during the wait
         response.add_headers({COPIES_HEADER: f"{acks.count}/{len(acks.members)}"})
     if not acks.is_goal_reached:
