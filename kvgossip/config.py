@@ -37,7 +37,7 @@ it omits writes that the node has; it never claims a write that the node lacks."
 
 WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different versions reject each other."""
-FEATURES = 10
+FEATURES = 11
 """The protocol feature level of this release.
 
 Each node publishes it as ``wire_version`` in its member record. Release 0.3.0, the oldest that can connect,
@@ -72,6 +72,8 @@ LEAF_RANGES_SINCE = 9
 """A node with at least this feature level compares ranges at any Merkle tree level, and long listings."""
 LEDGER_SYNC_SINCE = 10
 """A node with at least this feature level compares the changes to an account directly with a peer."""
+GROUPS_SINCE = 11
+"""A node with at least this feature level uses the replication log in any zone, and acts as a relay."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12
@@ -147,7 +149,7 @@ class Tuning:
 
     rumor_inline_bytes_max: int = 4 << 10
     """The largest entry that gossip sends inline. A larger entry is only announced, and peers that lack it
-    fetch it. The replication log of a small cluster also carries larger entries while the peers keep up.
+    fetch it. The replication log also carries larger entries while the peers keep up.
 
     Raise it to deliver such entries one round trip sooner. A peer may then receive each of them several
     times.
@@ -225,9 +227,9 @@ class Tuning:
     # Gossip
 
     mechanism: Mechanism = Mechanism.DEFAULT
-    """How the node replicates writes. ``default`` uses the replication log in a small cluster with one zone,
-    and rumor mongering otherwise. ``rumors`` never uses the log. With ``anti-entropy``, the node pushes
-    nothing, and writes wait for the next anti-entropy round.
+    """How the node replicates writes. ``default`` uses the replication log, and rumor mongering for whatever
+    that misses. ``rumors`` never uses the log. With ``anti-entropy``, the node pushes nothing, and writes
+    wait for the next anti-entropy round.
 
     The last two are for comparing the mechanisms. Set the same value on all nodes.
     """
@@ -239,13 +241,13 @@ class Tuning:
     """
 
     own_fanout: int = 32
-    """The number of peers to which the node that accepts a write sends it immediately, if that is more than
-    ``fanout``. They are all in its own zone, and a gateway does the same with writes from other zones. If
-    this covers every live peer in a cluster with one zone, the node tells them once all have the write, and
-    none of them forwards it.
+    """The most peers in its zone to which a node sends a write from the replication log. A zone with more
+    peers is split into groups, and a write takes two hops. A zone that is too large even for that, by default
+    above 289 nodes, uses rumors, whose first round goes to this many peers. Set the same value on all nodes
+    of a zone.
 
-    Raise it so that more nodes receive a write in one hop; a node that accepts many writes then sends more.
-    Set it to 1 to send to only ``fanout`` peers.
+    Raise it so that larger zones need only one hop; a node that accepts many writes then sends more. Set it
+    to 1 to use plain rumor mongering with ``fanout`` peers.
     """
 
     rumor_k: int = 2
@@ -287,8 +289,9 @@ class Tuning:
     ``true`` is for experiments: nodes stop sooner, and gossip misses more of them.
     """
 
-    rumor_coalesce_ms: int = 2
-    """How long an update waits so that other updates can be sent in the same message.
+    rumor_coalesce_ms: int = 0
+    """How long an update waits so that other updates can be sent in the same message. With 0, an idle node
+    sends at once, and a busy one waits 2 ms.
 
     Raise it to send fewer messages during a burst of writes. Every write is then replicated that much later.
     """
@@ -612,6 +615,20 @@ class Tuning:
     Lower it to save memory. Streams then wait for each other sooner, and clients that do not read are
     disconnected sooner.
     """
+
+    @property
+    def may_use_log(self) -> bool:
+        """The log can stand in only for gossip that pushes, and skips the peers known to have an update."""
+        return (
+            self.mechanism is Mechanism.DEFAULT
+            and self.rumor_targets is RumorTargets.INFORMED
+            and self.rumor_direction is RumorDirection.PUSH
+        )
+
+    @property
+    def uses_groups(self) -> bool:
+        """True if the log is also used with zones and with more than ``own_fanout`` peers."""
+        return self.may_use_log and self.own_fanout > 1
 
     @staticmethod
     def of(profile: Profile) -> "Tuning":

@@ -39,7 +39,12 @@ class VersionLineage(NamedTuple):
         # A touched register keeps its timestamp and first dot, and gains a second dot, so it incorporates the
         # earlier version although the timestamps are equal.
         is_touch = len(self.own_dots) > 1 and self.own_dots[:1] == other.own_dots[:1]
-        return other.version_vector is None and (self.stamp > other.stamp or is_touch)
+        return other.version_vector is None and (self._lww_rank > other._lww_rank or is_touch)
+
+    @property
+    def _lww_rank(self) -> tuple[Stamp, int]:
+        """The start of an LWW register's order. Two nodes that write in the same millisecond can tie."""
+        return self.stamp, self.own_dots[0].writer if self.own_dots else 0
 
     def replacing(self, earlier: "VersionLineage") -> "VersionLineage":
         """Return this version with the dots of ``earlier``, which it replaced, recorded as superseded.

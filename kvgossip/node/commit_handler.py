@@ -66,8 +66,8 @@ class CommitHandler:
         """Respond to the clients and peers that were waiting for ``pending`` to become durable."""
         for ticket, result in pending.results:
             self._effects.add(Done(ticket, result))
-        for job in pending.jobs:
-            self._finish_job(job, pending, now_ms)
+        to_forward = [job for job in pending.jobs if self._finish_job(job, pending, now_ms)]
+        self._disseminator.finish_commit(to_forward, pending.rows, now_ms)
 
     def fail(self, error: StoreError, now_ms: int) -> Rejected:
         """Reject the in-flight batch and the one staged on top of it, and return the latter's rejection.
@@ -132,8 +132,8 @@ class CommitHandler:
         self._admission.handle_commit_rejected(failure.in_flight_reason, detail)
         self._effects.log("commit-failed", reason=failure.detail, final=int(failure.is_fatal))
 
-    def _finish_job(self, job: MergeJob, pending: PendingBatch, now_ms: int) -> None:
-        """Acknowledge a peer's message whose entries are now durable, and gossip the new ones."""
+    def _finish_job(self, job: MergeJob, pending: PendingBatch, now_ms: int) -> bool:
+        """Acknowledge a peer's message whose entries are now durable. Return True to pass them on."""
         self._components.traffic.count_merged(job)
         self._components.lag.on_merged(job, pending.rows, now_ms)
         should_gossip = True
@@ -147,8 +147,7 @@ class CommitHandler:
                     should_gossip = self._exchanges.merges.finish_give(job, origin, now_ms)
         except CorruptRowError as error:  # fail only this exchange: other jobs share the batch
             self._effects.log_corrupt_row(error, peer=job.sender)
-        if should_gossip:
-            self._disseminator.forwarder.handle_merged(job, pending.rows, now_ms)
+        return should_gossip
 
     def _abort_exchange_if_removals_lost(self, discarded: PendingBatch) -> None:
         """Abort the running anti-entropy exchange if ``discarded`` removed rows on its behalf.

@@ -20,7 +20,7 @@ from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import Message
 
-_GOSSIP_MESSAGES = (messages.RumorPush, messages.RumorAnswer)
+_GOSSIP_MESSAGES = (messages.RumorPush, messages.RumorAnswer, messages.RelayReport)
 _WRITING_MESSAGES = (
     messages.RumorPush,
     messages.Chunk,
@@ -153,6 +153,8 @@ class InboundDispatcher:
                 self._handle_push(sender, message, now)
             case messages.RumorAnswer():
                 self._disseminator.handle_ack(sender, message, now_ms)
+            case messages.RelayReport():
+                self._disseminator.handle_relay_report(sender, message, now_ms)
             case messages.Ping() | messages.Ack() | messages.PingReq() | messages.Nack():
                 self._peers.receive(sender, message, now)
             case messages.MemberSyn() | messages.MemberAck() | messages.MemberAck2() | messages.MemberNews():

@@ -27,6 +27,7 @@ KINDS: dict[type, str] = {
     messages.RumorPush: "rumor",
     messages.RumorAnswer: "rumor",
     messages.RumorPull: "rumor",
+    messages.RelayReport: "log",
     messages.RouteAsk: "rumor",
     messages.RouteAnswer: "rumor",
     messages.ChunkAsk: "transfer",
@@ -59,7 +60,7 @@ KINDS: dict[type, str] = {
 ``frontier`` is the agreement on the GC horizon. The replication log uses the same types as rumors, but its
 pushes and their acknowledgments count as ``log``.
 """
-KIND_NAMES = (*dict.fromkeys(KINDS.values()), "log", "exchange")
+KIND_NAMES = (*dict.fromkeys(KINDS.values()), "exchange")
 LOG, RUMORS, ANTI_ENTROPY = ("log", "rumors", "anti-entropy")
 """The log includes its replays, and rumors include the pushes between zones."""
 _MECHANISMS = {ArrivalPath.LOG: LOG, ArrivalPath.RUMOR: RUMORS, ArrivalPath.EXCHANGE: ANTI_ENTROPY}
@@ -99,10 +100,8 @@ class TrafficStats:
         mechanism = _MECHANISMS[arrival_path(job)]
         new_count = job.update_count
         self._new_counts[mechanism] += new_count
-        self._superseded_counts[mechanism] += job.lost_count
-        self._duplicate_counts[mechanism] += (
-            len(job.was_new) - new_count - job.lost_count - job.rejected_count
-        )
+        self._superseded_counts[mechanism] += len(job.lost)
+        self._duplicate_counts[mechanism] += len(job.was_new) - new_count - len(job.lost) - job.rejected_count
         self._fetched_bytes[mechanism] += job.fetched_bytes
 
     def received(self) -> dict[str, Received]:

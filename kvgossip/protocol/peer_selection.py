@@ -3,7 +3,7 @@
 Each pick goes to a random peer in another zone with probability ``cross_zone_share``, regardless of the
 zones' sizes. This bounds the share of probes and membership messages that cross zones, while every zone is
 still reached by many paths. If the local zone has no eligible peer, one peer is picked from the others.
-Without zones, all peers count as local. Writes cross zones through one gateway node per zone instead
+Without zones, all peers count as local. Writes cross zones through one receiver per zone instead
 (``protocol/cross_zone/``).
 
 The cost depends on the number of peers drawn, not on the cluster size.

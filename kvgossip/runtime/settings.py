@@ -25,7 +25,13 @@ CLUSTER_NAME_CHARS_MAX = 64
 DEFAULT_CLUSTER = "kvgossip"
 SEEDS_MAX = 256
 WAIT_FOR_SEEDS_S_MAX = 86_400
-_TUNING_WITH_ZERO = (*MemorySizes._fields, "repair_bytes_per_s", "redis_idle_ms", "commit_timeout_ms")
+_TUNING_WITH_ZERO = (
+    *MemorySizes._fields,
+    "repair_bytes_per_s",
+    "redis_idle_ms",
+    "commit_timeout_ms",
+    "rumor_coalesce_ms",
+)
 """The tuning settings for which 0 means automatic or unlimited."""
 
 T = TypeVar("T")

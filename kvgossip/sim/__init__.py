@@ -13,7 +13,7 @@ Each question has its own ``kvgossip sim`` command::
     mutants    Do the checkers catch deliberate bugs?          mutants, mutant_runner
     datatypes  Are rare, scripted situations handled?          datatypes, counter_resets, *_scenarios
     bootstrap  Does a new node copy all the data?              bootstrap
-    progress   Can hot keys stall replication or GC?           progress
+    progress   Can hot keys or a fault stall replication?      progress, spread
     ttl        Does every short history obey the TTL rules?    ttl
     members    Does SWIM work with a thousand nodes?           swim, swim_report
     glomers    How does it score on Gossip Glomers?            glomers

@@ -24,6 +24,7 @@ from kvgossip.sim.datatypes import (
     stale_rejoin,
 )
 from kvgossip.sim.expiry import partitions
+from kvgossip.sim.spread import single_faults
 from kvgossip.sim.swim import bounds, experiments
 from kvgossip.sim.swim.experiments import Metrics
 from kvgossip.sim.world.checker import Violation
@@ -81,7 +82,10 @@ BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
     "new_site": partial(bootstrap.run, bootstrap.new_site),
     "restart": partial(bootstrap.run, bootstrap.restart),
 }
-PROGRESS_EXPERIMENTS: dict[str, Experiment] = {name: partial(progress.run, name) for name in progress.ROUTES}
+PROGRESS_EXPERIMENTS: dict[str, Experiment] = {
+    **{name: partial(progress.run, name) for name in progress.ROUTES},
+    **{fault.__name__: partial(single_faults.run, fault) for fault in single_faults.FAULTS},
+}
 _ALL_EXPERIMENTS = MEMBER_EXPERIMENTS | DATATYPE_EXPERIMENTS | BOOTSTRAP_EXPERIMENTS | PROGRESS_EXPERIMENTS
 
 

@@ -7,6 +7,7 @@ When you change a quoted line, update its mutant: a test checks that each text o
 from kvgossip.sim.datatypes.mutants import DATATYPE_MUTANTS
 from kvgossip.sim.expiry.mutants import EXPIRY_MUTANTS
 from kvgossip.sim.history.mutants import HISTORY_MUTANTS
+from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
 from kvgossip.sim.swim.mutants import MEMBER_MUTANTS
 from kvgossip.sim.world.mutant import Mutant, MutantError
 
@@ -347,48 +348,6 @@ MUTANTS: tuple[Mutant, ...] = (
         "ClustersStayApart",
         first_seed=284,
     ),
-    # -- the replication log
-    # A writer confirms delivery to all peers as soon as one peer has acknowledged.
-    Mutant(
-        "all-have-what-one-has",
-        "protocol/gossip/log_sender.py",
-        "max(cursor.start for cursor in cursors), self.acked_by_all",
-        "max(cursor.start for cursor in cursors), max(cursor.acked for cursor in cursors)",
-        "AllHaveIt",
-    ),
-    # A writer confirms delivery of log entries that were sent to all peers but not yet acknowledged.
-    Mutant(
-        "all-have-what-was-sent",
-        "protocol/gossip/log_sender.py",
-        "max(cursor.start for cursor in cursors), self.acked_by_all",
-        "max(cursor.start for cursor in cursors), min(cursor.sent for cursor in cursors)",
-        "AllHaveIt",
-    ),
-    # A writer confirms delivery to all peers of log entries that one peer's cursor skipped.
-    Mutant(
-        "all-have-what-one-has-skipped",
-        "protocol/gossip/log_sender.py",
-        "max(cursor.start for cursor in cursors), self.acked_by_all",
-        "min(cursor.start for cursor in cursors), self.acked_by_all",
-        "AllHaveIt",
-    ),
-    # The acknowledgment of one push also counts for earlier pushes, which may have been lost.
-    Mutant(
-        "all-have-what-lies-before-an-answer",
-        "protocol/gossip/log_sender.py",
-        "        while pushes and pushes[0].is_acked:\n",
-        "        while any(push.is_acked for push in pushes):\n",
-        "AllHaveIt",
-        first_seed=79,
-    ),
-    # A node trusts a delivery confirmation from a writer that sees a different set of live members.
-    Mutant(
-        "all-of-other-members-have-it",
-        "protocol/gossip/deferred_rumors.py",
-        "return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE",
-        "return confirmation.members != NOT_ALL_REACHABLE",
-        "AllHaveIt",
-    ),
     # -- watches
     # A watch resumes on a node that lacks writes that the client has already seen.
     Mutant(
@@ -598,16 +557,16 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "gossip-leaves-its-zone",
         "node/replication/disseminator.py",
-        "set_targets([peer.address for peer in self._zones.same_zone] if other_zones else targets)",
-        "set_targets(targets)",
+        "targets = [peer.address for peer in self._zones.same_zone]",
+        "pass",
         "WritesCrossOnce",
         first_seed=16,
     ),
     # A node ignores a request to relay writes to zones that the sender cannot reach.
     Mutant(
         "hub-does-not-relay",
-        "node/replication/disseminator.py",
-        "if isinstance(origin, RumorOrigin) and origin.relay_to:",
+        "node/replication/forwarder.py",
+        "if push is not None and push.relay_to:",
         "if False:",
         "HubConnectsBranches",
         experiment="blocked_branches",
@@ -688,6 +647,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *DATATYPE_MUTANTS,
     *EXPIRY_MUTANTS,
     *HISTORY_MUTANTS,
+    *SPREAD_MUTANTS,
     *MEMBER_MUTANTS,
 )
 

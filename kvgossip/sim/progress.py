@@ -60,6 +60,7 @@ class Route:
 
 ROUTES = {
     "log": Route((("",) * 3, ("",) * 4), hop_count=1),
+    "groups": Route((("",) * 5, ("",) * 6), hop_count=2, own_fanout=3),
     "rumors": Route((("",) * 4,), hop_count=2, own_fanout=1),
     "gateways": Route((("a", "b", "b"), ("a", "b", "c"), ("a", "b", "a", "b")), hop_count=1),
     "relays": Route(((HUB, "a", "b", "b"), (HUB, "a", "b", "c")), hop_count=2),

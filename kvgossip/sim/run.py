@@ -13,6 +13,7 @@ A run has five phases:
 """
 
 import traceback
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -28,14 +29,15 @@ from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.protocol.gossip.groups import split_into_groups
 from kvgossip.sim.case import Case, Report
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
 from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
 from kvgossip.sim.checkers.deletes import LiveValuesStay, NoResurrection
+from kvgossip.sim.checkers.dissemination import AllHaveIt
 from kvgossip.sim.checkers.durability import (
     AckedWritesSurvive,
-    AllHaveIt,
     CopiesAreReal,
     DurableBeforeSeen,
     LeavingHandsOver,
@@ -106,6 +108,8 @@ CHECKERS: tuple[type[Checker], ...] = (
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
 """Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
+GROUPED_SHARE = 0.7
+"""Of the runs with a zone of more than three nodes, the fraction in which it has groups."""
 SEED_NODE_COUNT = 2
 """The number of seed nodes, which are the first nodes of the cluster."""
 WRITES_MIN = 500
@@ -182,6 +186,8 @@ class Simulation:
         self._has_hub = hub is not None
         if hub is not None:
             self._layout, count = hub, len(hub.zones)
+        zones = [""] * (case.nodes or count) if self._layout is None else self._layout.zones
+        self._tuning = draw_groups(self._rng("groups"), self._tuning, max(Counter(zones).values()))
         self.cluster.network.wan_link = None if self._layout is None else self._layout.wan_link
         self.cluster.checkers += [checker(self.cluster.history, self.cluster.oracle) for checker in CHECKERS]
         for _ in range(case.nodes or count):
@@ -555,6 +561,19 @@ def draw_tuning(rng: Random) -> Tuning:
         hot_after_exchange_max=rng.choice((2, 32)),
         expired_kept_ms=rng.choice((10_000, 30_000)),
         frontier_interval_ms=rng.choice((6_000, 20_000, 120_000)),
+    )
+
+
+def draw_groups(rng: Random, tuning: Tuning, zone_size: int) -> Tuning:
+    """In some runs, lower ``own_fanout`` so far that the largest zone just fits into groups.
+
+    A zone of three then forms them once a node joins, and a full one falls back to rumors.
+    """
+    if rng.random() >= (GROUPED_SHARE if zone_size > 3 else GROUPED_SHARE / 4):
+        return tuning
+    members = [address_of(number) for number in range(zone_size)]
+    return replace(
+        tuning, own_fanout=next(n for n in range(2, zone_size + 2) if split_into_groups(members, n))
     )
 
 

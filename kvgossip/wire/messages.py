@@ -262,13 +262,14 @@ class SupersededWrites(NamedTuple):
 
 
 class DeliveryConfirmation(NamedTuple):
-    """Tells the receiver of a push which writes have reached every node, so that it need not gossip them.
+    """Tells the receiver of a push which writes have been delivered, so that it need not gossip them.
 
-    The origin, A, confirms that all its live peers have acknowledged the log positions from ``acked_from`` up
-    to but excluding ``acked_to``. ``members`` is a hash of those peers and A, with which the receiver checks
-    that A has left nobody out. A is sending the writes in this push to the same peers, and expects to confirm
-    them within ``wait_ms``. The receiver holds back its gossip of them, and forwards them only if that
-    confirmation does not come.
+    The sender, A, confirms that all peers of its log have acknowledged the positions from ``acked_from`` up
+    to but excluding ``acked_to``, and that the relays among them have reported those (``RelayReport``).
+    ``members`` is a hash of the zone's live members, with which the receiver checks that A has left nobody
+    out. A is sending the writes in this push to the same peers, and expects to confirm them within
+    ``wait_ms``. The receiver holds back its gossip of them, and forwards them only if that confirmation does
+    not come.
 
     The record has three forms:
 
@@ -302,6 +303,7 @@ class RumorPush:
 
     A push that carries only a ``confirmation`` is not acknowledged. ``relay_to`` lists the zones to which the
     receiver should forward the updates on the sender's behalf (from feature level ``RELAYS_SINCE`` on).
+    ``is_for_relay`` asks it to pass them on to its group (from ``GROUPS_SINCE`` on).
     """
 
     sequence: int
@@ -310,6 +312,7 @@ class RumorPush:
     superseded: tuple[SupersededWrites, ...] = ()
     confirmation: DeliveryConfirmation | None = None
     relay_to: tuple[str, ...] = ()
+    is_for_relay: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +321,17 @@ class RumorAnswer:
 
     sequence: int
     was_new: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class RelayReport:
+    """Tells a writer that its log positions ``[start, end)`` have reached a second member of a relay's group.
+
+    A relay that is the only live member of its group reports them at once.
+    """
+
+    start: int
+    end: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -930,6 +944,7 @@ Message = (
     | RumorPush
     | RumorAnswer
     | RumorPull
+    | RelayReport
     | ChunkAsk
     | Chunk
     | ExchangeMessage

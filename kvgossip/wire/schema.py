@@ -315,9 +315,11 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         superseded=appended(_superseded, ()),
         confirmation=appended(_confirmation, None),
         relay_to=appended(_zones, ()),
+        is_for_relay=appended(flag, False),
     ),
     _message(21, messages.RumorAnswer, sequence=_u64, was_new=_any_blob),
     _message(22, messages.RumorPull),
+    _message(23, messages.RelayReport, start=_u64, end=_u64),
     _message(30, messages.ChunkAsk, key=_key, digest=_u128, offset=_size),
     _message(31, messages.Chunk, key=_key, digest=_u128, offset=_size, data=_any_blob, successor=_successor),
     # Anti-entropy

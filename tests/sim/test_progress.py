@@ -7,6 +7,8 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.experiment_runner import run_experiment
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.spread.single_faults import FAULTS
 from kvgossip.sim.world.network import WanLink
 from kvgossip.sim.world.scheduler import MS
 from kvgossip.wire.codec import decode
@@ -16,12 +18,19 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize(
-    ("route", "seed"), [("log", 2), ("rumors", 2), ("gateways", 3), ("relays", 1), ("anti_entropy", 1)]
+    ("route", "seed"),
+    [("log", 2), ("groups", 2), ("rumors", 2), ("gateways", 3), ("relays", 1), ("anti_entropy", 1)],
 )
 def test_keys_advance_over_every_route(route: str, seed: int) -> None:
     outcome = run_experiment(route, seed)
     assert outcome.violation is None, outcome.violation
     assert outcome.metrics["versions"] >= 20
+
+
+@pytest.mark.parametrize("fault", [fault.__name__ for fault in FAULTS])
+def test_rumors_repair_a_single_fault(fault: str) -> None:
+    for seed in sorted({0, 1, *(mutant.first_seed for mutant in MUTANTS if mutant.experiment == fault)}):
+        assert run_experiment(fault, seed).violation is None, seed
 
 
 def test_large_values_regain_their_speed_after_the_round_trip_has_grown() -> None:

@@ -75,6 +75,8 @@ MESSAGES: dict[str, messages.Message] = {
     ),
     "RumorAnswer": messages.RumorAnswer(7, b"\x01\x00"),
     "RumorPull": messages.RumorPull(),
+    "RumorPush for a relay": messages.RumorPush(9, (), (), is_for_relay=True),
+    "RelayReport": messages.RelayReport(3, 8),
     "ChunkAsk": messages.ChunkAsk(OFFER.key, OFFER.digest, 65_536),
     "Chunk": messages.Chunk(OFFER.key, OFFER.digest, 65_536, b"chunk"),
     "ExchangeOpen": messages.ExchangeOpen(11, 12, ROOT, 1_000, 13),
@@ -156,6 +158,8 @@ GOLDEN: dict[str, str] = {
     "RumorPush from a log": "019614099192c404016b6579c405656e747279909094cf01020304050607080308ccc8",
     "RumorAnswer": "01931507c4020100",
     "RumorPull": "019116",
+    "RumorPush for a relay": "019814099090909090c3",
+    "RelayReport": "0193170308",
     "ChunkAsk": "01941ec40402626967c4100000000000000000000000000000fedcce00010000",
     "Chunk": "01951fc40402626967c4100000000000000000000000000000fedcce00010000c4056368756e6b",
     "ExchangeOpen": (

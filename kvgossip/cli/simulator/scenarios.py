@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 _ACTIONS = {
     "datatypes": ("run data type and replication scenarios", "one_server --seeds 200", 20),
     "bootstrap": ("simulate adding a site", "new_site --seeds 200", 20),
-    "progress": ("simulate hot keys on slow links", "gateways --seeds 50", 5),
+    "progress": (
+        "simulate hot keys on slow links, or a single fault while writes spread",
+        "gateways --seeds 50",
+        5,
+    ),
 }
 """The summary of each action, the arguments of its example, and its default number of seeds."""
 
@@ -50,6 +54,8 @@ def _summarize_progress(name: str, outcomes: "list[ExperimentOutcome]") -> str:
     if not passed:
         return line
     shares = ", ".join(
-        f"{part} {max(run[part] for run in passed):.0%}" for part in ("lag", "bootstrap", "gc")
+        f"{part} {max(run[part] for run in passed):.0%}"
+        for part in ("lag", "bootstrap", "gc")
+        if part in passed[0]
     )
     return f"{line}; {sum(run['versions'] for run in passed):.0f} versions; most of a bound used: {shares}"

@@ -1,6 +1,6 @@
 """Views of the member table: the zone map for cross-zone replication, and the statuses for operators."""
 
-from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
+from kvgossip.config import GATEWAYS_SINCE, GROUPS_SINCE, RELAYS_SINCE
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import Member
@@ -30,6 +30,7 @@ def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
         is_healthy=member.is_fit,
         supports_gateways=member.features >= GATEWAYS_SINCE,
         can_relay=member.features >= RELAYS_SINCE,
+        has_groups=member.features >= GROUPS_SINCE,
     )
 
 

@@ -392,8 +392,8 @@ class EntryStager:
         if is_new_value and group_commit.disk_full_reason is not None and not is_urgent_entry(key, data):
             _reject_for_full_disk(job)
             return
-        if merged is None and not group_commit.has_applied(remote.dots()):
-            job.lost_count += 1
+        if merged is None:
+            (job.duplicates if group_commit.has_applied(remote.dots()) else job.lost).append(index)
         group_commit.hlc.observe(remote.last_stamp, now)
         group_commit.stage_dots(remote.known_dots())
         if index in job.superseded:  # having an entry's effect includes that of the writes it replaced
@@ -519,7 +519,9 @@ class DuplicateRumors:
         for index, entry, remote in decoded:
             if not self._is_known(job, entry, remote):
                 unknown.append((index, entry, remote))
-            elif index in job.superseded:
+                continue
+            job.duplicates.append(index)
+            if index in job.superseded:
                 # The message also names the writes that this entry overwrote. They count as applied too.
                 self._group_commit.stage_clock(job.superseded[index])
         return unknown

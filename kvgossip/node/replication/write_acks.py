@@ -8,7 +8,8 @@ A query's *goal* is the number of replicas to wait for. A query without a goal o
 so members respond to it immediately.
 
 A goal of a few replicas does not need a response from every member of a large cluster. A query with a goal
-therefore goes to at most ``INITIAL_FANOUT`` members at first, and to the others after ``RETRY_MS``.
+therefore goes to at most ``SPARE_COUNT`` more members than it needs at first, and to the others after
+``RETRY_MS``.
 """
 
 from collections.abc import Callable
@@ -30,7 +31,7 @@ from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import RangeAsk, WriteAsk, WriteTold
 from kvgossip.wire.schema import WRITE_WAIT_MS_MAX
 
-INITIAL_FANOUT = 32
+SPARE_COUNT = 31
 RETRY_MS = 500
 """After this delay the request goes to all live members that have not acknowledged the write."""
 STATUS_TIMEOUT_MS = 2_000
@@ -262,7 +263,7 @@ class WriteAckTracker:
         # Members that are down count too, so that a partition does not shrink a majority.
         members = [local_member, *(peer.member for peer in self._table.expected_members())]
         zone = None if goal is None else goal.zone
-        eligible = [member.replica for member in members if zone is None or member.zone == zone]
+        eligible = frozenset(member.replica for member in members if zone is None or member.zone == zone)
         # The query covers the counters from this one through ``dot.counter``: by default, a single write.
         first_counter = goal.first_counter if goal is not None and goal.first_counter else dot.counter
         targets = self._queryable_members(is_range=first_counter < dot.counter)
@@ -272,16 +273,18 @@ class WriteAckTracker:
         else:
             required = goal.required_count(len(eligible))
             timeout_ms = min(wait_ms, WRITE_WAIT_MS_MAX)
-            if len(targets) > INITIAL_FANOUT:
+            initial_count = required - 1 + SPARE_COUNT
+            if len(targets) > initial_count:
                 self._rng.shuffle(targets)
-                targets = targets[:INITIAL_FANOUT]
+                targets.sort(key=lambda target: target[1] not in eligible)
+                targets = targets[:initial_count]
         # A range (Redis ``WAIT``) consists of local writes, which commit in order, so the last one decides.
         counts_itself = local_member.replica in eligible and self._group_commit.committed_clock.covers(dot)
         return _AckQuery(
             ticket=ticket,
             dot=dot,
             first_counter=first_counter,
-            eligible=frozenset(eligible),
+            eligible=eligible,
             required=required,
             deadline_ms=now_ms + timeout_ms,
             retry_at_ms=now_ms + RETRY_MS,

@@ -21,7 +21,7 @@ from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage, lineage_o
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.store.interface import RowChange, RowSummary
 from kvgossip.store.merkle_tree import LeafCorrection
-from kvgossip.wire.messages import DeliveryConfirmation, RumorPush
+from kvgossip.wire.messages import DeliveryConfirmation, InlineEntry, RumorPush
 
 
 @dataclass(slots=True)
@@ -142,8 +142,10 @@ class MergeJob:
     """
     rejected_count: int = 0
     """The items that could not be fetched or merged. An exchange with any such item is incomplete."""
-    lost_count: int = 0
-    """The items that this node had not seen, but which its own rows supersede."""
+    lost: list[int] = field(default_factory=list)
+    """The indexes of the items that this node had not seen, but which its own rows supersede."""
+    duplicates: list[int] = field(default_factory=list)
+    """The indexes of the inline entries that this node had already applied."""
     fetched_bytes: int = 0
     """The size of the large entries that were fetched for it. Only one job counts a shared transfer."""
     is_disk_full: bool = False
@@ -186,13 +188,16 @@ class RumorOrigin:
     """The zones to which the sender asks this node to forward the entries."""
     relayed_keys: tuple[Key, ...] = ()
     """The keys of the push in the order of its items, if they are to be forwarded to ``relay_to``."""
+    entries: tuple[InlineEntry, ...] = ()
+    is_for_relay: bool = False
+    """True if the sender asks this node to pass the entries on to its group."""
 
     @classmethod
     def of(cls, push: RumorPush) -> "RumorOrigin":
-        if not push.relay_to:
-            return cls(push.sequence, push.confirmation)
-        keys = [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
-        return cls(push.sequence, push.confirmation, push.relay_to, tuple(keys))
+        keys: tuple[Key, ...] = ()
+        if push.relay_to:
+            keys = (*(entry.key for entry in push.entries), *(offer.key for offer in push.offers))
+        return cls(push.sequence, push.confirmation, push.relay_to, keys, push.entries, push.is_for_relay)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,9 +4,11 @@ A *zone* is a group of nodes, such as a data center, and traffic between zones i
 of a node's own zone are its *neighbors*. One node of each zone is its *gateway*: the first live member in a
 ranking that all nodes compute alike. In the examples, A1 is the gateway of zone A, and A2 is its neighbor.
 
-**New writes** are pushed by their origin to one *receiver* in each other zone, normally the gateway, which
-gossips them there (``protocol/gossip/``). If the link to a zone fails, they go through a *relay*, a third
-zone that forwards them to that *target*. A write that has no way to a zone is *left to anti-entropy*.
+**New writes** are pushed by their origin to one *receiver* in each other zone, which spreads them there
+like its own (``protocol/gossip/``). In a small zone, that is the gateway. In a larger one, each origin has a
+receiver of its own, so that no node does all the work. If the link to a zone fails, they go through a
+*relay*, a third zone that forwards them to that *target*. A write that has no way to a zone is *left to
+anti-entropy*.
 
 **Anti-entropy** between zones runs between their gateways. Another node *delegates* its exchange to its
 gateway, and *bypasses* the gateway only if that fails. A running transfer *reserves* the peer's zone, so that

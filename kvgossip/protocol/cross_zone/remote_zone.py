@@ -4,8 +4,11 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+from xxhash import xxh3_64_intdigest
+
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
+from kvgossip.protocol.cross_zone.zone_map import ZoneMember
 from kvgossip.protocol.cross_zone.zone_queue import ZonePush, ZoneQueue
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorPush
@@ -19,15 +22,20 @@ BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, entries=(), offers=())
 
 The receiver then delays anti-entropy, which would fetch the same entries while they are in transit.
 """
+BACKLOG_DELIVERED = RumorPush(ZONE_SEQUENCE_BASE + 2, entries=(), offers=())
+"""Tells a gateway that the announced push has arrived at another receiver in its zone."""
 
 
 @dataclass(slots=True)
 class RemoteZone:
     name: str
+    gateway: Address
     queue: ZoneQueue
     receivers: "ZoneReceivers"
     route: "ZoneRoute"
     race: "ReceiverRace"
+    announced_sequence: int | None = None
+    """The last unacknowledged push that was announced to the gateway, but sent to another receiver."""
     relay_seekers: list[Address] = field(default_factory=list)
     """The live peers that are looking for a relay, and wait to learn whether this node reaches the zone."""
     anti_entropy_due_ms: int | None = None
@@ -50,6 +58,21 @@ PROBED_MAX = 4
 PROBE_ROUNDS = 2
 """How many times the probes are sent, one ``rumor_timeout_ms`` apart."""
 AVOID_MS = 30_000
+GATEWAY_ONLY_MEMBERS_MAX = 3
+"""In a zone of up to this size, passing on all writes from other zones does not overload the gateway."""
+
+
+def order_receivers(members: Sequence[ZoneMember], writer: Address) -> list[Address]:
+    """Return a zone's live ``members``, given by rank, with the preferred receiver of ``writer`` first.
+
+    Rendezvous hashing spreads the writers over the healthy members, and moves few when one comes or goes.
+    """
+    addresses = [member.address for member in members]
+    fit = [member.address for member in members if member.is_bootstrapped and member.is_healthy]
+    if fit and len(members) > GATEWAY_ONLY_MEMBERS_MAX and all(member.has_groups for member in members):
+        preferred = max(fit, key=lambda address: xxh3_64_intdigest(f"{writer} {address}".encode()))
+        addresses.sort(key=lambda address: address != preferred)
+    return addresses
 
 
 class ProbeResult(Enum):
@@ -86,7 +109,7 @@ class ZoneReceivers:
         self._tuning = tuning
         self._outbox = outbox
         self.members: Sequence[Address] = ()
-        """The zone's live members by rank, gateway first. Never empty after ``set_members``."""
+        """The zone's live members, in the order of preference. Never empty after ``set_members``."""
         self._standbys: Sequence[Address] = ()
         self._avoided_until_ms: dict[Address, int] = {}
         self._probing: _ProbeState | None = None
@@ -182,7 +205,7 @@ class ZoneReceivers:
         probing.deadline_ms = now_ms + self._tuning.rumor_timeout_ms
 
     def _by_preference(self, now_ms: int) -> list[Address]:
-        """Return the members by rank, with those that are still being avoided moved to the end."""
+        """Return the members, with those that are still being avoided moved to the end."""
         self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if now_ms < ms}
         return sorted(self.members, key=lambda address: address in self._avoided_until_ms)
 
@@ -194,10 +217,11 @@ LATE_MS = 200
 class ReceiverRace:
     """Detects a receiver that is much slower than its neighbors, long before a push to it would fail.
 
-    A receiver gossips a write only after committing it, so its slow or hung disk would delay its whole zone.
-    When a push is late, standbys are therefore probed, while pushes continue. If one responds before the push
-    is acknowledged, it takes over. In a partition or on a congested link, the probes fare no better than the
-    push, and nothing changes. A push is raced only once, because a later probe might only reveal a heal.
+    A receiver passes a write on only after committing it, so its slow or hung disk would delay its whole
+    zone. When a push is late, standbys are therefore probed, while pushes continue. If one responds before
+    the push is acknowledged, it takes over. In a partition or on a congested link, the probes fare no better
+    than the push, and nothing changes. A push is raced only once, because a later probe might only reveal a
+    heal.
     """
 
     def __init__(self, tuning: Tuning, outbox: Outbox) -> None:

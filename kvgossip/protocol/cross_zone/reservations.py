@@ -7,7 +7,8 @@ Each zone has at most one reservation, which expires when its peer falls silent.
 Exchanges also wait while a zone is pushing a backlog of writes. Suppose that B1 has megabytes of writes to
 push to this node over a slow link. Anti-entropy would find them missing, and fetch them a second time. B1
 therefore sends a ``BACKLOG_NOTICE`` ahead of each large push, and anti-entropy with zone B waits until
-shortly after that push has arrived.
+shortly after that push has arrived. If the receiver is not the gateway, which runs anti-entropy, B1 sends
+the gateway the notice too, and later ``BACKLOG_DELIVERED``.
 """
 
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ from enum import Enum, auto
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.cross_zone.remote_zone import BACKLOG_NOTICE
+from kvgossip.protocol.cross_zone.remote_zone import BACKLOG_DELIVERED, BACKLOG_NOTICE
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 from kvgossip.wire import messages
 
@@ -72,7 +73,7 @@ class ZoneReservations:
         match message:
             case messages.RumorPush(sequence=BACKLOG_NOTICE.sequence) if peer.is_live:
                 self._record_backlog_notice(peer, now_ms)
-            case messages.RumorPush() if message.entries:
+            case messages.RumorPush() if message.entries or message.sequence == BACKLOG_DELIVERED.sequence:
                 self._record_push(peer, now_ms)
             # A chunk only shows that the peer is active. The offer of its entry counts as the transfer.
             case messages.Compare() | messages.ChunkAsk() | messages.Chunk():

@@ -1,10 +1,10 @@
-"""Sends new writes to one node in each other zone, which then gossips them within its zone.
+"""Sends new writes to one node in each other zone, which then spreads them within its zone.
 
 Suppose that this node, A2, accepts a write. It keeps a ``RemoteZone`` for zone B, with three parts:
 
-* ``queue`` says what to send. ``add`` queues the key, ``_flush`` pushes it shortly afterward, and
+* ``queue`` says what to send. ``add`` queues the key, ``_flush`` pushes it, and
   ``handle_ack`` removes it.
-* ``receivers`` says which node gets the pushes, normally B1.
+* ``receivers`` says which node gets the pushes, here B1.
 * ``route`` says whether they go directly to B, or through a relay.
 
 If a push to B1 fails, ``_fail_pushes`` queues its keys again, and two searches run side by side:
@@ -31,6 +31,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import VersionLineage
 from kvgossip.protocol.cross_zone.remote_zone import (
+    BACKLOG_DELIVERED,
     BACKLOG_NOTICE,
     PROBE,
     ProbeResult,
@@ -38,10 +39,11 @@ from kvgossip.protocol.cross_zone.remote_zone import (
     RemoteZone,
     ZoneReceivers,
     ZoneRoute,
+    order_receivers,
 )
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 from kvgossip.protocol.cross_zone.zone_queue import SendWindow, Update, ZonePush, ZoneQueue
-from kvgossip.protocol.gossip.pushes import ReadRow
+from kvgossip.protocol.gossip.pushes import Coalescer, ReadRow
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RouteAnswer, RouteAsk, RumorAnswer
 
@@ -56,10 +58,11 @@ class ZoneSender:
         self._map = ZoneMap()
         self._zones: dict[str, RemoteZone] = {}
         self._zone_by_address: dict[Address, RemoteZone] = {}
-        self._sequences = count(BACKLOG_NOTICE.sequence + 1)
-        """Numbers the pushes. Lower numbers identify the empty pushes ``PROBE`` and ``BACKLOG_NOTICE``."""
+        self._sequences = count(BACKLOG_DELIVERED.sequence + 1)
+        """Numbers the pushes. Lower numbers identify the empty pushes, such as ``PROBE``."""
+        self._coalescer = Coalescer(tuning)
         self._flush_ms: int | None = None
-        """When to send the queued updates. They wait briefly, so that several writes share a push."""
+        """When to send the queued updates. On a busy node, they wait briefly for others."""
         self.peers_to_sync: list[Address] = []
         """One node of each zone to which anti-entropy has to deliver writes that were discarded here."""
         self.sent_count = 0
@@ -71,16 +74,16 @@ class ZoneSender:
         """The unacknowledged keys of the zone that is furthest behind."""
         return max((len(zone.queue.unacked) for zone in self._zones.values()), default=0)
 
-    def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
+    def set_map(self, zone_map: ZoneMap, local_address: Address, now_ms: int) -> None:
         """Apply a membership change, and requeue the writes whose receiver or relay is no longer live."""
         previous = self._zones
         self._map = zone_map
         self._zones = {}
         self._zone_by_address = {}
         for name, members in zone_map.other_zones.items():
-            zone = previous[name] if name in previous else self._new_zone(name)
+            zone = previous[name] if name in previous else self._new_zone(name, members[0].address)
             self._zones[name] = zone
-            self._set_receivers(zone, members, now_ms)
+            self._set_receivers(zone, members, local_address, now_ms)
         for name, zone in previous.items():
             if name not in self._zones:
                 self._stop_relaying_through(zone, zone.queue.take_all(), now_ms)
@@ -117,6 +120,11 @@ class ZoneSender:
         taken, self.peers_to_sync = self.peers_to_sync, []
         return taken
 
+    def send_due(self, now_ms: int) -> None:
+        """Send the updates that were just added, unless they wait for more."""
+        if self._flush_ms is not None and self._flush_ms <= now_ms:
+            self.handle_timer(now_ms)
+
     def flush_now(self, now_ms: int) -> None:
         """Send what is queued without waiting for more, because this node is about to leave."""
         if self._flush_ms is not None:
@@ -143,6 +151,9 @@ class ZoneSender:
             return
         zone.queue.acknowledge(window, ack.sequence, now_ms)
         zone.route.use_direct_link()
+        if ack.sequence == zone.announced_sequence:
+            zone.announced_sequence = None
+            self._outbox.send(zone.gateway, BACKLOG_DELIVERED)
         if is_small:  # the delay of a large push includes the time to fetch its entries
             zone.route.record_round_trip(now_ms - push.started_ms)
         self.useful_count += sum(map(bool, ack.was_new))
@@ -221,13 +232,18 @@ class ZoneSender:
 
     # -- membership
 
-    def _new_zone(self, name: str) -> RemoteZone:
+    def _new_zone(self, name: str, gateway: Address) -> RemoteZone:
         queue = ZoneQueue(self._tuning, self._load, self._load_offer)
         receivers, race = ZoneReceivers(self._tuning, self._outbox), ReceiverRace(self._tuning, self._outbox)
-        return RemoteZone(name, queue, receivers, ZoneRoute(self._tuning), race)
+        return RemoteZone(name, gateway, queue, receivers, ZoneRoute(self._tuning), race)
 
-    def _set_receivers(self, zone: RemoteZone, members: Sequence[ZoneMember], now_ms: int) -> None:
+    def _set_receivers(
+        self, zone: RemoteZone, members: Sequence[ZoneMember], local_address: Address, now_ms: int
+    ) -> None:
         live = [member.address for member in members]
+        zone.gateway = live[0]
+        if self._tuning.uses_groups:
+            live = order_receivers(members, local_address)
         standbys = [member.address for member in members if member.is_healthy and member.can_relay]
         zone.receivers.set_members(live, standbys)
         for address in live:
@@ -255,7 +271,7 @@ class ZoneSender:
         if len(zone.queue.unacked) > self._tuning.rumors_hot_max:
             zone.queue.drop_oldest()
             self._leave_to_anti_entropy(zone)
-        self._flush_by(now_ms + self._tuning.rumor_coalesce_ms)
+        self._flush_by(self._coalescer.record_update(now_ms))
 
     def _flush_by(self, at_ms: int) -> None:
         self._flush_ms = at_ms if self._flush_ms is None else min(self._flush_ms, at_ms)
@@ -296,6 +312,9 @@ class ZoneSender:
             window.unsent or zone.queue.held or batch.size >= self._tuning.batch_bytes_max // 4
         ):
             self._outbox.send(to, BACKLOG_NOTICE)
+            if to != zone.gateway:
+                zone.announced_sequence = sequence
+                self._outbox.send(zone.gateway, BACKLOG_NOTICE)
         relay_to = batch.relay_to
         if relay_to and not self._can_relay(to):  # a node of an older release has become the receiver
             relay_to = ()
@@ -363,9 +382,8 @@ class ZoneSender:
 
     def _leave_to_anti_entropy(self, zone: RemoteZone) -> None:
         """Request a sync with the remote zone's gateway. ``take_peers_to_sync`` hands the request over."""
-        gateway = zone.receivers.members[0]
-        if gateway not in self.peers_to_sync:
-            self.peers_to_sync.append(gateway)
+        if zone.gateway not in self.peers_to_sync:
+            self.peers_to_sync.append(zone.gateway)
 
     # -- using a relay
 

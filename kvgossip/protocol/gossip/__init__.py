@@ -1,6 +1,16 @@
-"""Fast, best-effort dissemination of new writes within a zone. Anti-entropy repairs whatever it misses.
+"""Fast dissemination of new writes within a zone. Anti-entropy repairs whatever it misses.
 
-A write leaves its *origin* (or *writer*), the node that accepted it, in one of two ways.
+A write enters a zone at its *origin* (or *writer*): the node that accepted it from a client or from another
+zone. The replication log takes it to every member once, and rumor mongering takes over where that fails.
+
+**The replication log** is an in-memory queue of entries, which a node sends to a fixed set of peers in order.
+A *position* is the serial number of a log entry. In a small zone, the origin's log goes to all its peers. A
+larger zone is split into *groups*, and the log goes to the origin's own group and to one *relay* in each
+other group. The relay passes the entries on to its group from a second log, and *reports* that to the origin.
+
+The receivers *defer* their gossip, and drop it once the sender's *confirmation* says that those positions
+have been delivered. In a cluster with a single group, a peer that returns from an outage gets what it missed
+in a *replay*.
 
 **Rumor mongering** follows Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry,
 "Epidemic Algorithms for Replicated Database Maintenance" (1987), section 1.4. A *rumor* is one version of a
@@ -13,11 +23,9 @@ For example, with ``rumor_k`` = 2, A sends a rumor to B, which lacked it and now
 it to C and D, which both had it already, so A stops. A node also stops when every reachable peer is known to
 have the rumor, when a newer version replaces it, or when it is the oldest of too many.
 
-**The replication log** carries most writes in a small cluster, but not large entries or keys that are already
-hot. It is an in-memory queue of the origin's writes, which the origin sends to every peer in order. A
-*position* is the serial number of a log entry. The receivers *defer* their gossip, and drop it once the
-origin sends a *confirmation* that all peers have those positions. A peer that returns from an outage gets
-what it missed in a *replay*.
+Random contacts can miss a node, so each node also makes sure that its *successors*, the next members in a
+fixed order, have the rumor. Rumors carry unconfirmed writes, large entries, and all writes of a zone that is
+too large for two hops.
 
 Both send *pushes*: batches of inline entries and offers. The acknowledgment of a push has one byte per item
 (``was_new``), which is 1 if the peer lacked it. A *probe* is an empty push that tells a loss from a slow
@@ -29,9 +37,10 @@ node clock would have a gap at 7 until the next anti-entropy exchange. The push 
 as *superseded*, and the peer marks both as applied. A version's *lineage* holds these dots and its own
 (``model/version_lineage.py``).
 
-In reading order: ``rumor_mongering`` spreads and retires rumors, ``hot_rumors`` schedules their rounds and
-has the paper's variants, and ``rumor_sender`` delivers them. ``pushes`` has what all senders share.
-``replication_log`` keeps the log, ``log_sender`` and ``log_replay`` send it, and ``deferred_rumors`` is the
-receivers' side. ``node/replication/disseminator.py`` feeds committed writes to these state machines, and
+In reading order: ``groups`` divides a zone. ``replication_log`` keeps a log in a ``log_buffer``,
+``log_sender`` and ``log_replay`` send it, and ``relay_reports`` and ``deferred_rumors`` are the receivers'
+side. ``rumor_mongering`` spreads and retires rumors, ``hot_rumors`` schedules their rounds and has the
+paper's variants, and ``rumor_sender`` delivers them. ``pushes`` has what all senders share.
+``node/replication/disseminator.py`` feeds committed writes to these state machines, and
 ``protocol/cross_zone/`` carries them to other zones.
 """

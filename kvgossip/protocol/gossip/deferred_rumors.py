@@ -1,7 +1,8 @@
-"""Defers gossip about updates that their writer is already sending to every peer from its replication log.
+"""Defers gossip about updates that replication logs are already taking to every peer.
 
-The writer's later pushes confirm the positions that all of its live peers have acknowledged. A confirmation
-is valid only if the writer and this node have the same set of live members. Confirmed updates need no gossip
+Here, the *writer* is the node whose log an update came from, which may be a relay. Its later pushes confirm
+the positions that its peers have. A confirmation is valid only if the writer and this node see the same live
+members in their zone. Confirmed updates need no gossip,
 and are dropped. So that no write depends on its writer alone, an unconfirmed update becomes a rumor:
 
 * after ``rumor_interval_ms`` without a push, because the writer may have crashed (a writer with slow peers
@@ -51,7 +52,7 @@ class DeferredRumors(Generic[T]):
         self._forward = forward
         self._writers: dict[Address, _Writer[T]] = {}
         self.members_fingerprint = NOT_ALL_REACHABLE
-        """A hash of the set of live cluster members, including this node. The caller must update it."""
+        """A hash of the live members of the zone, including this node. The caller must update it."""
         self.deferred_count = 0
         self.suppressed_count = 0
         """The number of updates that were never gossiped, because their delivery was confirmed."""
@@ -63,10 +64,6 @@ class DeferredRumors(Generic[T]):
         never matches, although it is also the initial value of ``members_fingerprint``.
         """
         return confirmation.members == self.members_fingerprint != NOT_ALL_REACHABLE
-
-    def disable(self) -> None:
-        """Match no confirmation until the fingerprint is set again, so that nothing more is deferred."""
-        self.members_fingerprint = NOT_ALL_REACHABLE
 
     def defer(
         self,

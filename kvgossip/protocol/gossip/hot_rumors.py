@@ -1,6 +1,7 @@
 """The hot rumors, the schedule of their rounds, and the policy that chooses their targets and ends them.
 
-A new rumor waits a few milliseconds for its first round, and later rounds are ``rumor_interval_ms`` apart.
+A new rumor has its first round at once or within milliseconds, and later rounds are ``rumor_interval_ms``
+apart.
 
 A key has at most one hot rumor. A rumor that is retired or overwritten is not removed from the schedule or
 from a push in flight. Whoever takes a rumor from there therefore checks ``is_hot`` first.
@@ -14,6 +15,7 @@ from random import Random
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
+from kvgossip.protocol.gossip.pushes import Coalescer
 from kvgossip.protocol.peer_selection import choose_at_random
 
 
@@ -24,7 +26,13 @@ class Rumor:
     """The hash of the entry. It identifies the version, but does not order versions."""
     known_by: set[Address]
     """The peers that have sent or acknowledged this version, or that were left to anti-entropy."""
+    source: Address | None = None
+    """The peer that sent it. It may have used its log, and so cannot count as a successor."""
     useless_count: int = 0
+    has_lost_interest: bool = False
+    """True if it is sent to no more random peers, and waits only for its successors."""
+    successors_until_ms: int | None = None
+    """When it stops waiting for successors that do not acknowledge it. None before its first round."""
     pending_peers: set[Address] = field(default_factory=set)
     """The peers for which this rumor is queued or unacknowledged."""
     is_scheduled: bool = False
@@ -48,6 +56,7 @@ class Rumor:
 class HotRumors:
     def __init__(self, tuning: Tuning) -> None:
         self._tuning = tuning
+        self._coalescer = Coalescer(tuning)
         self.by_key: OrderedDict[Key, Rumor] = OrderedDict()
         """The hot rumors, oldest first."""
         self._first_rounds: deque[Rumor] = deque()
@@ -55,7 +64,7 @@ class HotRumors:
         self._later_rounds: deque[Rumor] = deque()
         """All other scheduled rumors, ordered likewise.
 
-        Each of the two queues has one fixed delay, so appending keeps it sorted without a heap.
+        In each of the two queues, a later rumor is never due earlier, so no heap is needed.
         """
 
     def is_hot(self, rumor: Rumor) -> bool:
@@ -66,9 +75,9 @@ class HotRumors:
         del self.by_key[rumor.key]
 
     def schedule_first_round(self, rumor: Rumor, now_ms: int) -> None:
-        """Schedule a new rumor after a short delay, so that a burst of writes shares one message."""
+        """Schedule a new rumor so that a burst of updates shares one message."""
         rumor.is_scheduled = True
-        rumor.next_round_ms = now_ms + self._tuning.rumor_coalesce_ms
+        rumor.next_round_ms = self._coalescer.record_update(now_ms)
         self._first_rounds.append(rumor)
 
     def schedule_later_round(self, rumor: Rumor, now_ms: int) -> None:
@@ -88,10 +97,13 @@ class HotRumors:
             for rumor in rounds:
                 rumor.next_round_ms = now_ms
 
+    def is_first_round_due(self, now_ms: int) -> bool:
+        return bool(self._first_rounds) and self._first_rounds[0].next_round_ms <= now_ms
+
     def run_due_rounds(self, spread: Callable[[Rumor, int], None], now_ms: int) -> None:
         """Call ``spread(rumor, now_ms)`` for each hot rumor whose round is due."""
         # Once the oldest new rumor is due, all new rumors are sent with it, so that they share pushes.
-        if self._first_rounds and self._first_rounds[0].next_round_ms <= now_ms:
+        if self.is_first_round_due(now_ms):
             for _ in range(len(self._first_rounds)):
                 self._run_next_round(self._first_rounds, spread, now_ms)
         while self._later_rounds and self._later_rounds[0].next_round_ms <= now_ms:
@@ -136,21 +148,28 @@ class RumorPolicy:
         return address not in rumor.pending_peers
 
     def choose_targets(
-        self, rumor: Rumor, peers: Sequence[Address], is_eligible: Callable[[Address], bool]
+        self,
+        rumor: Rumor,
+        peers: Sequence[Address],
+        is_eligible: Callable[[Address], bool],
+        *,
+        taken: int = 0,
     ) -> list[Address]:
         """Choose the peers for one round: ``fanout``, or ``own_fanout`` for a local write's first round.
 
-        That first round can be wider because no peer has the write yet, so no delivery is wasted.
+        That first round can be wider because no peer has the write yet, so no delivery is wasted. ``taken``
+        is the number of successors that the round already has. They leave room for at least one random peer.
         """
         if self.uses_direct_mail:
             return list(filter(is_eligible, peers))
         tuning = self._tuning
-        chosen = choose_at_random(self._rng, peers, count=tuning.fanout, is_eligible=is_eligible)
-        if rumor.is_unsent_local_write and len(chosen) < tuning.own_fanout:
+        count = max(tuning.fanout - taken, 1) if taken else tuning.fanout
+        chosen = choose_at_random(self._rng, peers, count=count, is_eligible=is_eligible)
+        if rumor.is_unsent_local_write and taken + len(chosen) < tuning.own_fanout:
             chosen += choose_at_random(
                 self._rng,
                 peers,
-                count=tuning.own_fanout - len(chosen),
+                count=tuning.own_fanout - taken - len(chosen),
                 is_eligible=lambda address: address not in chosen and is_eligible(address),
             )
         return chosen

@@ -12,34 +12,33 @@ and the peer keeps up while they are within its allowance.
 All peers share one send timer. When it fires, a *round* sends every peer the entries that are waiting for it.
 Three delays let writes share a push:
 
-* A round starts ``rumor_coalesce_ms`` (2 ms by default) after a write.
+* A round starts at once after a write, but 2 ms later on a busy node (``Coalescer``).
 * If writes are frequent and peers respond slowly, ``LogPacer`` pauses between rounds.
 * While a push is in flight, entries that do not fill another one wait until ``PARTIAL_BATCH_DELAY_MS`` after
   it was sent, much as in Nagle's algorithm.
 
-Every push carries the latest confirmation, with a fingerprint of the live members. If no push follows soon
-after the acknowledgments, an empty one is sent. ``deferred_rumors.py`` is the receiving side.
+Every push carries the latest confirmation, with a fingerprint of the live members. It covers the positions
+that every peer has acknowledged, and that every relay has also reported (``relay_reports.py``). If no push
+follows soon, an empty one is sent. ``deferred_rumors.py`` is the receiving side.
 """
 
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from itertools import accumulate
-from statistics import median_low
 from typing import NamedTuple
 
 from kvgossip.config import Tuning
-from kvgossip.model.causality.dot import Dot
-from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.protocol.flow_control.allowance import Allowance
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import HIGH_LATENCY_BATCHES_MAX
 from kvgossip.protocol.flow_control.retransmission import PushTimer
-from kvgossip.protocol.gossip.log_replay import LOG_BYTES_MAX, WINDOW_BYTES_MAX, LogReplay, bytes_of
+from kvgossip.protocol.gossip.log_buffer import LogBuffer, LogPacer
+from kvgossip.protocol.gossip.log_replay import WINDOW_BYTES_MAX, LogReplay, bytes_of
 from kvgossip.protocol.gossip.pushes import (
+    BUSY_DELAY_MS,
     NO_ACK_SEQUENCE,
     PUSHES_MAX,
-    SUPERSEDED_DOT_BYTES,
     TIMEOUTS_MAX,
     encode_superseded,
 )
@@ -48,6 +47,7 @@ from kvgossip.wire.messages import (
     NOT_ALL_REACHABLE,
     DeliveryConfirmation,
     InlineEntry,
+    RelayReport,
     RumorAnswer,
     RumorPush,
 )
@@ -64,15 +64,18 @@ CONFIRM_DELAY_DIVISOR = 5
 
 
 class LogSender:
-    def __init__(self, tuning: Tuning, outbox: Outbox, buffer: "LogBuffer", pacer: "LogPacer") -> None:
+    def __init__(self, tuning: Tuning, outbox: Outbox, buffer: LogBuffer, pacer: LogPacer) -> None:
         self._tuning = tuning
         self._outbox = outbox
         self._buffer = buffer
         self._pacer = pacer
         self._cursors: Collection[LogCursor] = ()
         self._members_fingerprint = NOT_ALL_REACHABLE
+        self._is_confirming = False
         self.acked_by_all = buffer.end
         """All live peers have acknowledged the log up to this position."""
+        self._delivered_to = buffer.end
+        """The relays among them have also reported it up to this position."""
         self.confirm_at_ms: int | None = None
         """When to send the latest confirmation to the peers that no push has carried it to."""
         self.send_at_ms: int | None = None
@@ -82,26 +85,43 @@ class LogSender:
         self.probe_at_ms: int | None = None
         self._probes_left = 0
 
-    def set_peers(self, cursors: "Collection[LogCursor]", members_fingerprint: int) -> None:
+    def set_peers(
+        self, cursors: "Collection[LogCursor]", members_fingerprint: int, *, is_confirming: bool
+    ) -> None:
+        if members_fingerprint != self._members_fingerprint:
+            # The relays have reported on other groups, or have not reached a new member.
+            for cursor in cursors:
+                cursor.relayed_from = cursor.relayed_to = self._buffer.end
         self._cursors = cursors
         self._members_fingerprint = members_fingerprint
+        self._is_confirming = is_confirming
 
     def schedule_send(self, at_ms: int) -> None:
         if self.send_at_ms is None or at_ms < self.send_at_ms:
             self.send_at_ms = at_ms
 
-    def schedule_round(self, now_ms: int) -> None:
-        """Schedule a push to every peer, after the coalescing delay and the pacer's pause."""
-        self.schedule_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pacer.pause_ends_ms))
+    def schedule_round(self, at_ms: int) -> None:
+        """Schedule a push to every peer for ``at_ms``, or for the end of the pacer's pause."""
+        self.schedule_send(max(at_ms, self._pacer.pause_ends_ms))
+
+    def schedule_after_ack(self, now_ms: int) -> None:
+        """Schedule the entries that have waited for an acknowledgment. More are likely to join them."""
+        busy_delay_ms = 0 if self._pacer.is_suspended(now_ms) else BUSY_DELAY_MS
+        self.schedule_round(now_ms + (self._tuning.rumor_coalesce_ms or busy_delay_ms))
+
+    def send_due(self, now_ms: int) -> None:
+        if self.send_at_ms is not None and self.send_at_ms <= now_ms:
+            self.send_at_ms = None
+            if self._cursors:
+                self._pacer.record_round([cursor.round_trip_ms for cursor in self._cursors], now_ms)
+                confirmation = self._build_confirmation()
+                for cursor in self._cursors:
+                    self.send(cursor, now_ms, confirmation)
 
     def handle_timer(self, now_ms: int) -> None:
         if self.probe_at_ms is not None and self.probe_at_ms <= now_ms:
             self.probe_stalled(now_ms)
-        if self.send_at_ms is not None and self.send_at_ms <= now_ms:
-            self.send_at_ms = None
-            self._pacer.record_round([cursor.round_trip_ms for cursor in self._cursors], now_ms)
-            for cursor in self._cursors:
-                self.send(cursor, now_ms)
+        self.send_due(now_ms)
         if self.confirm_at_ms is not None and self.confirm_at_ms <= now_ms:
             self.confirm_at_ms = None
             # The pushes of a paused round will carry the confirmation, which then needs no other message.
@@ -109,7 +129,10 @@ class LogSender:
             if not is_round_paused:
                 self._send_confirmations()
 
-    def send(self, cursor: "LogCursor", now_ms: int) -> None:
+    def send(
+        self, cursor: "LogCursor", now_ms: int, confirmation: DeliveryConfirmation | None = None
+    ) -> None:
+        """Push what the peer has room for. A round passes in ``confirmation``, which its pushes share."""
         cursor.track_burst(self._buffer.end, self._tuning, now_ms)
         while cursor.sent < self._buffer.end and cursor.has_capacity and not cursor.is_unresponsive:
             in_flight = cursor.pushes
@@ -120,7 +143,7 @@ class LogSender:
             if now_ms < ready_ms:
                 self.schedule_send(ready_ms)
                 return
-            self._push_next_batch(cursor, now_ms)
+            self._push_next_batch(cursor, confirmation or self._build_confirmation(), now_ms)
 
     def time_out(self, cursor: "LogCursor", now_ms: int) -> None:
         """Send a probe if the pushes may still be queued on a busy link, and otherwise retransmit them."""
@@ -165,11 +188,10 @@ class LogSender:
     def _has_large_backlog(self, cursor: "LogCursor") -> bool:
         return self._buffer.end - cursor.acked > self._tuning.hot_after_exchange_max
 
-    def _push_next_batch(self, cursor: "LogCursor", now_ms: int) -> None:
+    def _push_next_batch(self, cursor: "LogCursor", confirmation: DeliveryConfirmation, now_ms: int) -> None:
         entries, superseded = self._buffer.batch_at(cursor.sent)
         cursor.record_sent(entries, now_ms)
         self.sent_count += len(entries)
-        confirmation = self._build_confirmation()
         cursor.confirmation_sent_up_to = confirmation.acked_to
         push = RumorPush(
             sequence=cursor.sent,
@@ -177,21 +199,23 @@ class LogSender:
             offers=(),  # the log holds only inline entries
             superseded=encode_superseded(superseded),
             confirmation=confirmation,
+            is_for_relay=cursor.is_relay,
         )
         self._outbox.send(cursor.peer.address, push)
 
     # -- confirmations
 
     def update_confirmation(self, now_ms: int) -> None:
-        """Recompute ``acked_by_all``, and schedule a confirmation if it has advanced."""
-        acked_by_all = min((cursor.acked for cursor in self._cursors), default=self._buffer.end)
-        # A single peer has no other node to gossip to, so it needs no confirmation.
-        if acked_by_all > self.acked_by_all and self.confirm_at_ms is None and len(self._cursors) > 1:
+        """Recompute what the peers have, and schedule a confirmation if that has advanced."""
+        cursors = self._cursors
+        self.acked_by_all = min([cursor.acked for cursor in cursors], default=self._buffer.end)
+        delivered_to = min([self.acked_by_all, *[cursor.relayed_to for cursor in cursors if cursor.is_relay]])
+        if delivered_to > self._delivered_to and self.confirm_at_ms is None and self._is_confirming:
             self.confirm_at_ms = now_ms + self._tuning.rumor_interval_ms // CONFIRM_DELAY_DIVISOR
-        self.acked_by_all = acked_by_all
+        self._delivered_to = delivered_to
 
     def _build_confirmation(self) -> DeliveryConfirmation:
-        """Return the range of positions that every live peer has acknowledged.
+        """Return the range of positions that every live peer has acknowledged, and every relay has reported.
 
         It begins at the highest ``start``, because that peer may lack earlier entries. While pushes to some
         peer are being lost, nothing is confirmed, and ``NOT_ALL_REACHABLE`` makes the receivers gossip.
@@ -200,12 +224,14 @@ class LogSender:
         if any(cursor.timeouts for cursor in cursors):
             return DeliveryConfirmation(NOT_ALL_REACHABLE, acked_from=0, acked_to=0)
         wait_ms = WAIT_ROUND_TRIPS * max(cursor.round_trip_ms for cursor in cursors)
-        return DeliveryConfirmation(
-            self._members_fingerprint, max(cursor.start for cursor in cursors), self.acked_by_all, wait_ms
-        )
+        starts = [cursor.start for cursor in cursors]
+        if relayed_starts := [cursor.relayed_from for cursor in cursors if cursor.is_relay]:
+            starts += relayed_starts
+            wait_ms = 2 * max(wait_ms, self._tuning.rumor_interval_ms)  # each hop may take the usual time
+        return DeliveryConfirmation(self._members_fingerprint, max(starts), self._delivered_to, wait_ms)
 
     def _send_confirmations(self) -> None:
-        if len(self._cursors) < 2:  # a single peer has no other node to gossip to
+        if not self._is_confirming or not self._cursors:
             return
         confirmation = self._build_confirmation()
         for cursor in self._cursors:
@@ -230,6 +256,8 @@ class LogPeer(NamedTuple):
     replica: ReplicaId
     supports_wait_hint: bool = False
     """True if the peer's release can be asked to postpone anti-entropy during a replay."""
+    is_relay: bool = False
+    """True if it belongs to another group, to which it passes the entries on."""
 
 
 @dataclass(slots=True)
@@ -261,6 +289,10 @@ class LogCursor:
     acked: int
     """The position after the last entry that the peer has acknowledged without a gap."""
     sent: int
+    is_relay: bool = False
+    relayed_from: int = 0
+    relayed_to: int = 0
+    """A relay has reported the positions from ``relayed_from`` up to this one."""
     confirmation_sent_up_to: int = 0
     """The end of the last confirmed range that the peer was sent."""
     pushes: deque[_Push] = field(default_factory=deque)
@@ -355,6 +387,13 @@ class LogCursor:
             self.timer.restart(now_ms)
         self.unacked_since_ms = pushes[0].sent_ms if pushes else None
 
+    def record_relayed(self, report: RelayReport) -> None:
+        """Extend the reported range. After a lost report, it starts anew."""
+        if report.end > self.relayed_to:
+            if report.start > self.relayed_to:
+                self.relayed_from = report.start
+            self.relayed_to = report.end
+
     def rewind(self, retry_at_ms: int) -> None:
         """Resend from ``acked``. ``TIMEOUTS_MAX`` rewinds in a row mark the peer as unresponsive."""
         self.pushes.clear()
@@ -385,175 +424,3 @@ class LogCursor:
         assert self.acked + sum(push.count for push in self.pushes) == self.sent
         assert len(self.pushes) <= HIGH_LATENCY_BATCHES_MAX
         self.replay.check_invariants()
-
-
-# -- the entries
-
-
-COALESCED_BYTES_MAX = 256 << 10
-"""Writes wait to share a push until they reach this size, at which the cost per message is negligible."""
-
-
-class LogBuffer:
-    """The entries from position ``first`` up to ``end``. Dropping older entries changes no position.
-
-    The log takes the place of rumors in a small cluster, so their limit, ``rumors_hot_max``, applies to it.
-    """
-
-    def __init__(self, tuning: Tuning, first_position: int) -> None:
-        self._tuning = tuning
-        self.first = self.end = first_position
-        self._entries: list[InlineEntry] = []
-        self._superseded: dict[int, tuple[Dot, ...]] = {}
-        """By position, the dots that an entry has superseded within its own commit. Few entries have any.
-
-        If one commit writes a key twice, only the second write is logged.
-        """
-        self._byte_offsets = [0]
-        """For each position from ``first`` to ``end``, the total size of the entries logged before it."""
-        self._latest_positions: dict[Key, int] = {}
-        """Where each key was last logged, before ``_indexed_end``. Built on demand, while a peer lags."""
-        self._indexed_end = first_position
-
-    @property
-    def is_oversized(self) -> bool:
-        return len(self._entries) > self._tuning.rumors_hot_max or self.bytes_from(self.first) > LOG_BYTES_MAX
-
-    def append(self, entries: Sequence[InlineEntry], superseded: Mapping[int, tuple[Dot, ...]]) -> None:
-        """Append committed local writes. ``superseded`` is keyed by the index in ``entries``."""
-        for index, dots in superseded.items():
-            self._superseded[self.end + index] = dots
-        self._entries += entries
-        self.end += len(entries)
-        sizes = [len(key) + len(data) for key, data in entries]
-        start_offset = self._byte_offsets.pop()  # ``accumulate`` yields it again as its first item
-        self._byte_offsets += accumulate(sizes, initial=start_offset)
-
-    def bytes_from(self, position: int) -> int:
-        """Return the size of the entries from ``position`` to the end."""
-        return self._byte_offsets[-1] - self._byte_offsets[position - self.first]
-
-    def has_full_batch(self, start: int) -> bool:
-        """Return True if so much follows ``start`` that a push gains nothing by waiting for more writes."""
-        return (
-            self.end - start >= self._tuning.batch_rows_max or self.bytes_from(start) >= COALESCED_BYTES_MAX
-        )
-
-    def has_key_from(self, position: int, key: Key) -> bool:
-        """Return True if a version of ``key`` is logged at ``position`` or later."""
-        if self._indexed_end < self.end:
-            start = max(self._indexed_end, self.first)
-            keys = [entry.key for entry in self.entries_from(start)]
-            self._latest_positions.update(zip(keys, range(start, self.end), strict=True))
-            self._indexed_end = self.end
-        return self._latest_positions.get(key, -1) >= position
-
-    def entries_from(self, position: int) -> list[InlineEntry]:
-        return self._entries[position - self.first :]
-
-    def batch_at(self, start: int) -> tuple[tuple[InlineEntry, ...], list[tuple[int, tuple[Dot, ...]]]]:
-        """Return the entries of one push, and their superseded dots by index.
-
-        The last entry may take the push beyond ``batch_bytes_max``, so even a large entry can be sent.
-        """
-        index, bytes_max = start - self.first, self._tuning.batch_bytes_max
-        entries = self._entries[index : index + self._tuning.batch_rows_max]
-        if not self._superseded and self.bytes_from(start) < bytes_max:  # the common case
-            return tuple(entries), []
-        superseded: list[tuple[int, tuple[Dot, ...]]] = []
-        size = 0
-        for offset, (key, data) in enumerate(entries):
-            if size >= bytes_max:
-                return tuple(entries[:offset]), superseded
-            size += len(key) + len(data)
-            if dots := self._superseded.get(start + offset):
-                superseded.append((offset, dots))
-                size += SUPERSEDED_DOT_BYTES * len(dots)
-        return tuple(entries), superseded
-
-    def drop_before(self, position: int) -> None:
-        first = self.first
-        if position <= first:
-            return
-        del self._byte_offsets[: position - first]
-        del self._entries[: position - first]
-        self.first = position
-        if len(self._latest_positions) > 2 * len(self._entries):  # most of the index is obsolete
-            self._latest_positions, self._indexed_end = {}, position
-        if self._superseded:
-            for dropped in range(first, position):
-                self._superseded.pop(dropped, None)
-
-    def check_invariants(self) -> None:
-        assert self.end - self.first == len(self._entries) <= self._tuning.rumors_hot_max
-        assert bytes_of(self._entries) == self.bytes_from(self.first) <= LOG_BYTES_MAX
-        assert all(self.first <= position < self.end for position in self._superseded)
-
-
-# -- pacing
-
-
-BUSY_WRITES = 8
-"""A node is busy if it accepts this many writes within ``rumor_interval_ms``."""
-SLOW_CLUSTER_MS = 20
-"""A cluster is slow if more than half of the peers take this long to acknowledge."""
-PAUSE_ROUND_TRIPS = 2
-"""The length of a pause, in multiples of the peers' median round-trip time."""
-PAUSE_PERCENT_MAX = 80
-"""The longest pause, as a percentage of ``rumor_interval_ms``.
-
-After a whole interval without a push, the peers would assume that this node may have crashed, and gossip its
-writes themselves (``deferred_rumors.py``).
-"""
-
-
-class LogPacer:
-    """Decides when the next round may start: if peers respond slowly, a busy node sends fewer, larger pushes.
-
-    A frame and its acknowledgment cost both nodes about as much as ten entries. Slow acknowledgments mean
-    that the peers are short of CPU, are waiting for their disks, or are far away. The node then pauses
-    between rounds, which delays its writes by up to that pause. It never pauses at a low write rate, or while
-    a client waits for replica acknowledgments.
-    """
-
-    def __init__(self, tuning: Tuning) -> None:
-        self._tuning = tuning
-        self._window_ends_ms = 0
-        self._window_count = 0
-        """The writes in the current counting window, which is ``rumor_interval_ms`` long."""
-        self._busy_until_ms = 0
-        self._suspended_until_ms = 0
-        self._waiting_count = self._waiting_bytes = 0
-        """The number and size of the writes since the last round."""
-        self.pause_ends_ms = 0
-        """The earliest time for the next round. A time in the past, such as 0, means no pause."""
-
-    def record_writes(self, count: int, *, size: int, now_ms: int) -> None:
-        """Count writes that are queued for the next round. A full batch ends the pause."""
-        interval_ms = self._tuning.rumor_interval_ms
-        if now_ms >= self._window_ends_ms:
-            self._window_ends_ms, self._window_count = now_ms + interval_ms, 0
-        self._window_count += count
-        if self._window_count >= BUSY_WRITES:
-            self._busy_until_ms = self._window_ends_ms + interval_ms
-        self._waiting_count += count
-        self._waiting_bytes += size
-        if self._waiting_count >= self._tuning.batch_rows_max or self._waiting_bytes >= COALESCED_BYTES_MAX:
-            self.pause_ends_ms = 0
-
-    def record_round(self, round_trips_ms: Collection[int], now_ms: int) -> None:
-        """Set the pause that follows a round of pushes, given the peers' round-trip times."""
-        self._waiting_count = self._waiting_bytes = 0
-        is_busy = now_ms < self._busy_until_ms
-        is_suspended = now_ms < self._suspended_until_ms
-        if not round_trips_ms or not is_busy or is_suspended:
-            return
-        round_trip_ms = median_low(round_trips_ms)
-        if round_trip_ms >= SLOW_CLUSTER_MS:
-            pause_ms_max = self._tuning.rumor_interval_ms * PAUSE_PERCENT_MAX // 100
-            self.pause_ends_ms = now_ms + min(PAUSE_ROUND_TRIPS * round_trip_ms, pause_ms_max)
-
-    def suspend(self, now_ms: int) -> None:
-        """Disable pacing for a while, because a client is waiting for replica acknowledgments."""
-        self.pause_ends_ms = 0
-        self._suspended_until_ms = now_ms + self._tuning.rumor_interval_ms

@@ -20,9 +20,32 @@ Its return triggers anti-entropy, which repairs what it missed.
 """
 SUPERSEDED_DOT_BYTES = 28
 """The approximate encoded size of one superseded dot."""
+BUSY_DELAY_MS = 2
+"""How long a busy sender lets updates wait for others, unless ``rumor_coalesce_ms`` is set."""
 
 ReadRow = Callable[[Key], InlineEntry | Offer | None]
 """Returns a key's committed entry in wire form, or None if it is missing or unreadable."""
+
+
+class Coalescer:
+    """Decides how long an update waits so that others can share its push.
+
+    Waiting helps only if another update is about to follow. A sender therefore waits only while it is *busy*,
+    which means that its previous update came within ``BUSY_DELAY_MS``.
+    """
+
+    __slots__ = ("_delay_ms", "_fixed_ms", "_last_update_ms")
+
+    def __init__(self, tuning: Tuning) -> None:
+        self._fixed_ms = self._delay_ms = tuning.rumor_coalesce_ms
+        self._last_update_ms = -BUSY_DELAY_MS - 1
+
+    def record_update(self, now_ms: int) -> int:
+        """Return when to send an update. All updates of one commit get the same time."""
+        if now_ms != self._last_update_ms and not self._fixed_ms:
+            self._delay_ms = BUSY_DELAY_MS if now_ms - self._last_update_ms <= BUSY_DELAY_MS else 0
+        self._last_update_ms = now_ms
+        return now_ms + self._delay_ms
 
 
 class BatchBudget:

@@ -4,30 +4,38 @@
 normally ends it. This module never merges entries: the replica decides whether a version is new locally, and
 acknowledgments report whether it was new to the peer.
 
-We depart from Demers et al. in three ways:
+We depart from Demers et al. in four ways:
 
 * A rumor is not sent to a peer that sent or acknowledged it. It therefore also ends once every reachable
   peer is known to have it.
-* Rounds are event-driven. One starts a few milliseconds after the first new update and includes all
-  others that have arrived, so the round interval bounds cost, not latency.
+* Rounds are event-driven. One starts as soon as there is a new update, or a few milliseconds later on a
+  busy node, so the round interval bounds cost, not latency.
 * On the origin, the first round goes to more peers (``own_fanout``). If that covers every peer, the
   receivers wait a round before they forward the rumor, as a *backup*.
+* Each round first goes to the node's successors (``groups.py``) that are not known to have the rumor, and
+  the rumor lasts until they have. If one does not acknowledge it within a round, the next is tried as well.
 
 Invariant: at most ``rumors_hot_max`` versions are hot. The oldest is dropped first (see ``take_dropped``).
 """
 
-from collections.abc import Sequence
-from itertools import islice
+from collections.abc import Container, Sequence
+from itertools import chain, islice
 from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage
+from kvgossip.protocol.gossip.groups import NO_SUCCESSORS, Successors
 from kvgossip.protocol.gossip.hot_rumors import HotRumors, Rumor, RumorPolicy
 from kvgossip.protocol.gossip.pushes import ReadRow
 from kvgossip.protocol.gossip.rumor_sender import RumorSender
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RumorAnswer, RumorPull
+
+GROUP_SUCCESSORS = 2
+"""How many members of its group a node makes sure of. With two, one that does not gossip leaves no gap."""
+SUCCESSOR_TIMEOUTS = 3
+"""How long a rumor waits for successors, as a multiple of ``rumor_timeout_ms``."""
 
 
 class RumorMonger:
@@ -41,6 +49,7 @@ class RumorMonger:
         self.delivery = RumorSender(tuning, outbox, load, self._hot, self._policy)
         self._next_pull_ms = 0
         self._targets: Sequence[Address] = ()
+        self._successors = NO_SUCCESSORS
         self.was_dropped = False
         """True if a rumor was evicted by ``rumors_hot_max`` since the last ``take_dropped``."""
         self.useful_count = 0
@@ -61,8 +70,9 @@ class RumorMonger:
         """The number of hot versions that no peer is known to have. Takes linear time."""
         return sum(not rumor.known_by for rumor in self._hot.by_key.values())
 
-    def is_hot(self, key: Key) -> bool:
-        return key in self._hot.by_key
+    @property
+    def hot_keys(self) -> Container[Key]:
+        return self._hot.by_key
 
     # -- inputs
 
@@ -70,12 +80,12 @@ class RumorMonger:
         """Send everything hot at once, because this node is about to leave."""
         self._hot.make_all_due(now_ms)
 
-    def set_targets(self, targets: Sequence[Address]) -> None:
+    def set_targets(self, targets: Sequence[Address], successors: Successors = NO_SUCCESSORS) -> None:
         """Set the live peers to gossip with.
 
         ``targets`` is not copied, so that the nodes of a large simulation can share one list.
         """
-        self._targets = targets
+        self._targets, self._successors = targets, successors
         self.delivery.forget_departed(targets)
         if self._policy.uses_direct_mail:
             for rumor in list(self._hot.by_key.values()):
@@ -90,11 +100,13 @@ class RumorMonger:
         lineage: VersionLineage = NO_LINEAGE,
         *,
         was_deferred: bool = False,
+        is_from_log: bool = False,
     ) -> None:
         """Start spreading a version of ``key`` that is new to this node. ``digest`` identifies the version.
 
         ``source`` is the peer that sent it, or None for a client or another zone. ``was_deferred`` means
-        that it has already waited in ``deferred_rumors.py``.
+        that it has already waited in ``deferred_rumors.py``. ``is_from_log`` means that replication logs are
+        taking it to most peers.
         """
         old = self._hot.by_key.get(key)
         if old is not None:
@@ -115,11 +127,11 @@ class RumorMonger:
             return
 
         known_by = set() if source is None else {source}
-        rumor = Rumor(key, digest, known_by, is_unsent_local_write=source is None, lineage=lineage)
+        rumor = Rumor(key, digest, known_by, source, is_unsent_local_write=source is None, lineage=lineage)
         self._hot.by_key[key] = rumor
         self._made_hot_count += 1
 
-        origin_reaches_all = len(self._targets) <= self._tuning.own_fanout
+        origin_reaches_all = is_from_log or len(self._targets) <= self._tuning.own_fanout
         is_relayed = source is not None and not self._policy.uses_direct_mail
         rumor.is_backup = is_relayed and origin_reaches_all and (old is None or old.is_backup)
         held_until_ms = None if old is None else old.held_until_ms
@@ -158,8 +170,9 @@ class RumorMonger:
             if not self._hot.is_hot(rumor):
                 continue  # overwritten or no longer hot
             self.useful_count += was_new
-            stays_hot = self._policy.record_delivery(rumor, was_new=bool(was_new))
-            if not stays_hot:
+            if not self._policy.record_delivery(rumor, was_new=bool(was_new)):
+                rumor.has_lost_interest = True
+            if rumor.has_lost_interest and not self._unconfirmed_successors(rumor, now_ms):
                 self._hot.retire(rumor)
             elif not rumor.is_scheduled:
                 self._hot.schedule_later_round(rumor, now_ms)
@@ -171,6 +184,12 @@ class RumorMonger:
         if was_unresponsive and self._policy.uses_direct_mail:
             self._send_retained_mail(sender, now_ms)
         return was_unresponsive
+
+    def send_due(self, now_ms: int) -> None:
+        """Run the first round of new rumors, unless they wait for more."""
+        if self._hot.is_first_round_due(now_ms):
+            self._hot.run_due_rounds(self._spread, now_ms)
+            self.delivery.flush_all(now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
         self.delivery.expire_pushes(now_ms)
@@ -231,21 +250,51 @@ class RumorMonger:
         """
         if not self._policy.uses_push:
             return  # the rumor is sent only in response to a pull
-        if not self._targets and not rumor.pending_peers:
+        if rumor.successors_until_ms is None:
+            rumor.successors_until_ms = now_ms + SUCCESSOR_TIMEOUTS * self._tuning.rumor_timeout_ms
+        unconfirmed = self._unconfirmed_successors(rumor, now_ms)
+        if (not self._targets and not rumor.pending_peers) or (rumor.has_lost_interest and not unconfirmed):
             self._hot.retire(rumor)
             return
 
         def is_eligible(address: Address) -> bool:
             return self._policy.may_send_to(rumor, address) and not self.delivery.is_unresponsive(address)
 
-        for address in self._policy.choose_targets(rumor, self._targets, is_eligible):
+        required = list(filter(is_eligible, unconfirmed))
+        for address in required:
             self.delivery.enqueue(rumor, address)
+        if not rumor.has_lost_interest:
+            for address in self._policy.choose_targets(
+                rumor, self._targets, is_eligible, taken=len(required)
+            ):
+                self.delivery.enqueue(rumor, address)
         rumor.is_unsent_local_write, rumor.held_until_ms = False, None
         # In a large cluster, most peers are still eligible, so ``any`` stops early.
         if any(map(is_eligible, self._targets)):
             self._hot.schedule_later_round(rumor, now_ms)
         elif not rumor.pending_peers and not self._is_retained_mail(rumor):
             self._hot.retire(rumor)
+
+    def _unconfirmed_successors(self, rumor: Rumor, now_ms: int) -> list[Address]:
+        """Return the successors that must still acknowledge a rumor.
+
+        One that was sent it in an earlier round may be frozen, so the following peer is included too.
+        """
+        if rumor.successors_until_ms is not None and now_ms >= rumor.successors_until_ms:
+            return []
+        in_group, other_groups = self._successors
+        unconfirmed = []
+        for peers, needed_count in ((in_group, GROUP_SUCCESSORS), (chain.from_iterable(other_groups), 1)):
+            for address in peers:
+                if address == rumor.source or self.delivery.is_unresponsive(address):
+                    continue
+                if address not in rumor.known_by:
+                    unconfirmed.append(address)
+                if address in rumor.known_by or address not in rumor.pending_peers:
+                    needed_count -= 1
+                    if not needed_count:
+                        break
+        return unconfirmed
 
     # -- the pull variant
 

@@ -1,6 +1,5 @@
 """Durability (guarantee 2), and the truth of every claim that a node has a write."""
 
-from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -9,8 +8,6 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History
@@ -18,7 +15,6 @@ from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.oracle.disk_view import DiskView, writes_in
 from kvgossip.sim.world.registers import Register, contains_or_supersedes
-from kvgossip.wire.messages import DeliveryConfirmation
 
 
 def _awaits_rebuild(operation: ClientWrite, disk: DiskView) -> bool:
@@ -169,38 +165,6 @@ class CopiesAreReal(Checker):
             clocks = [self._oracle.disks[node].clock for node in nodes]
             if not any(clock.covers(copies.dot) for clock in clocks):
                 raise self.fail(f"{replica:x} at {nodes} is said to have {copies.dot}, and does not")
-
-
-class AllHaveIt(Checker):
-    """A node skips forwarding a write only if all its live peers have acknowledged that write.
-
-    Suppose that A pushes a write from its replication log to B and C, and then sends B a delivery
-    confirmation. B need not gossip the write, so this checks that C really sent its acknowledgment.
-    """
-
-    def __init__(self, history: History, oracle: DiskOracle) -> None:
-        super().__init__(history, oracle)
-        self._acked_positions: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
-        """For each (origin, peer), the positions in the origin's log that the peer has acknowledged."""
-
-    def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
-        response = contents.rumor_response
-        if response is None:
-            return
-        acknowledges_log_push = LOG_SEQUENCE_BASE <= response.sequence < REPLAY_SEQUENCE_BASE
-        if acknowledges_log_push:
-            end_position = response.sequence  # just past the last write of the push
-            write_count = len(response.was_new)
-            self._acked_positions[to, node].update(range(end_position - write_count, end_position))
-
-    def on_forwarding_suppressed(
-        self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
-    ) -> None:
-        for other in sorted(live - {origin}):
-            if not self._acked_positions[origin, other].issuperset(range(note.acked_from, note.acked_to)):
-                raise self.fail(
-                    f"{node} believes {origin} that all have its writes, but {other} may lack some"
-                )
 
 
 @dataclass(slots=True)

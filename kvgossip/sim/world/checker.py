@@ -133,11 +133,12 @@ class Checker:
         """A node sends a frame to another node."""
 
     def on_forwarding_suppressed(
-        self, node: str, origin: str, note: DeliveryConfirmation, live: set[str]
+        self, node: str, origin: str, note: DeliveryConfirmation, groups: Sequence[set[str]], live: set[str]
     ) -> None:
         """``node`` skips gossiping some writes, because the confirmation ``note`` says its peers have them.
 
-        ``origin`` accepted the writes from clients, and ``live`` has the nodes that ``node`` considers alive.
+        They came from a log of ``origin``. As ``node`` sees its zone, that has the ``groups``, and the
+        members in ``live`` are alive.
         """
 
     def on_steady_write(self, node: str, value: Value) -> None:

@@ -1,17 +1,20 @@
 """The simulator's driver: feeds inputs to replicas, performs their effects and notifies the checkers."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 from random import Random
 
+from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.interface.effects import Commit, Done, Event, Lane, Notify, Now, Send, Visible
+from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replica import Replica
+from kvgossip.protocol.gossip.groups import Groups, split_into_groups
 from kvgossip.sim.world.checker import BootstrapState, Checker, ClockSample, NodeState, Violation
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import FaultCounts
@@ -362,10 +365,14 @@ class Cluster:
             push = decode(data)
             assert isinstance(push, RumorPush)
             assert push.confirmation is not None
-            views = [view for view in replica.members(now) if view.state == "alive"]
-            live = {self._by_address[view.member.peer].name for view in views}
+            views = [view for view in replica.members(now) if view.member.zone == receiver.zone]
+            live = {self._by_address[view.member.peer].name for view in views if view.state == "alive"}
+            groups = [
+                {self._by_address[address].name for address in group}
+                for group in _groups_of(views, receiver.tuning)
+            ]
             for checker in self.checkers:
-                checker.on_forwarding_suppressed(receiver.name, sender.name, push.confirmation, live)
+                checker.on_forwarding_suppressed(receiver.name, sender.name, push.confirmation, groups, live)
 
     # -- inspection
 
@@ -406,6 +413,15 @@ class Cluster:
 
     def log(self, node: SimNode, message: str) -> None:
         self.trace.record(self.scheduler.now_us, node.name, message)
+
+
+def _groups_of(zone: Sequence[MemberStatus], tuning: Tuning) -> Groups:
+    """Return the groups of a zone that uses the replication log, from what a member reports about it."""
+    expected = {view.member.peer for view in zone if view.state != "left" or view.is_self}
+    present = {view.member.peer for view in zone if view.state in ("alive", "suspect") or view.is_self}
+    limit = tuning.own_fanout
+    groups = split_into_groups(expected, limit) or split_into_groups(present, limit)
+    return groups if groups and tuning.uses_groups else [sorted(expected)]
 
 
 def _broken_exchanges(node: SimNode) -> int:

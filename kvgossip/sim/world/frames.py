@@ -32,8 +32,8 @@ class FrameContents:
     """Dots that the sender claims to have applied."""
     referenced_dots: tuple[Dot, ...] = ()
     """Dots that the sender only claims to exist."""
-    rumor_response: messages.RumorAnswer | None = None
-    """The message itself, if the frame acknowledges a gossip push."""
+    gossip: messages.RumorPush | messages.RumorAnswer | None = None
+    """The message itself, if the frame is a push or its acknowledgment."""
     relay_to: tuple[str, ...] = ()
     """The zones to which the receiver is asked to forward the entries."""
 
@@ -51,10 +51,11 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
             )
             digests = tuple((offer.key, offer.digest) for offer in message.offers)
             dots = tuple(dot for offer in message.offers for dot in offer.dots)
-            relay_to = message.relay_to if isinstance(message, messages.RumorPush) else ()
-            return FrameContents(name, entries=entries, digests=digests, dots=dots, relay_to=relay_to)
+            push = message if isinstance(message, messages.RumorPush) else None
+            relay_to = () if push is None else push.relay_to
+            return FrameContents(name, entries, digests, dots=dots, gossip=push, relay_to=relay_to)
         case messages.RumorAnswer():
-            return FrameContents(name, rumor_response=message)
+            return FrameContents(name, gossip=message)
         # Part of a large entry. Empty data means that the sender no longer has the entry with this digest.
         case messages.Chunk():
             return FrameContents(name, digests=((message.key, message.digest),) if message.data else ())

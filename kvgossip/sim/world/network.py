@@ -114,6 +114,8 @@ class SimNetwork:
         self.byte_count = 0
         self.on_frame: OnFrame | None = None
         """Called with every frame while a run is recorded."""
+        self.intercept: Callable[[Address, Address, bytes], bytes | None] | None = None
+        """Lets a scenario replace a frame, or lose it silently by returning None."""
         self._scheduler = scheduler
         self._rng = rng
         self._deliver = deliver
@@ -145,6 +147,10 @@ class SimNetwork:
         if self._is_dropped(source, target):
             self._notify_recorder(source, target, data, None)
             return False
+        if self.intercept is not None:
+            if (replacement := self.intercept(source, target, data)) is None:
+                return True
+            data = replacement
         quality, rng = self.quality, self._rng
         if quality.loss and rng.random() < quality.loss:
             self._injected[Fault.LOSS] += 1

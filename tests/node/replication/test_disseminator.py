@@ -172,8 +172,8 @@ def test_leaving_node_waits_for_its_peers_to_acknowledge_its_log(
 
 @pytest.mark.parametrize(
     ("body_bytes", "zone", "own_fanout"),
-    [(300_000, "", 32), (1, "", 1), (1, "far", 32)],
-    ids=["large entry", "more peers than own_fanout", "several zones"],
+    [(300_000, "", 32), (1, "", 1), (1, "far", 1)],
+    ids=["large entry", "more peers than own_fanout", "zones with an own_fanout of 1"],
 )
 def test_writes_unsuitable_for_the_log_spread_as_rumors(body_bytes: int, zone: str, own_fanout: int) -> None:
     nodes = idle_cluster(last_zone=zone, own_fanout=own_fanout)

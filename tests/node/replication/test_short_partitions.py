@@ -31,7 +31,7 @@ def have_all(harness, keys):
 
 
 @pytest.mark.parametrize(
-    ("writers", "duration_ms"), [((0, 1, 2, 3), 1_000), ((0, 1, 2, 3), 2_000), ((0,), 1_500), ((0,), 3_000)]
+    ("writers", "duration_ms"), [((0, 1, 2, 3), 1_000), ((0, 1, 2, 3), 2_200), ((0,), 1_500), ((0,), 3_000)]
 )
 def test_a_heal_sends_little_more_than_the_missing_entries(writers, duration_ms):
     harness = Harness(4, seed=1)

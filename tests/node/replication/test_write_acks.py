@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.replication.write_acks import INITIAL_FANOUT, AckGoal, Quorum
+from kvgossip.node.replication.write_acks import SPARE_COUNT, AckGoal, Quorum
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
 from tests.node.manual_replica import ManualReplica, kv, run
@@ -113,8 +113,8 @@ def test_unreachable_goal_fails_immediately() -> None:
 
 
 @pytest.mark.long
-def test_large_cluster_queries_a_subset_first_and_the_rest_if_needed() -> None:
-    nodes = cluster(INITIAL_FANOUT + 8)
+def test_large_cluster_queries_a_subset_that_is_large_enough_for_the_goal() -> None:
+    nodes = cluster(SPARE_COUNT + 8)
     n1 = nodes[0]
     requests: list[Send] = []
 
@@ -126,11 +126,18 @@ def test_large_cluster_queries_a_subset_first_and_the_rest_if_needed() -> None:
     written = n1.write(kv("a"), b"1")
     query_acks(n1, written.dot, AckGoal(2))
     run(nodes, 50, drops=record)
-    assert len(requests) == INITIAL_FANOUT
+    assert len(requests) == 1 + SPARE_COUNT
     written = n1.write(kv("a"), b"2")
     ticket = query_acks(n1, written.dot, AckGoal(Quorum.ALL), wait_ms=5_000)
-    run(nodes, 1_500, drops=record)
+    run(nodes, 50, drops=record)
     assert report_of(n1, ticket).count == len(nodes)
+    asked = len(requests)
+    ticket = query_acks(n1, written.dot, AckGoal(2), wait_ms=5_000)
+    run(nodes, 50, drops=lambda send: record(send) or isinstance(codec.decode(send.data), messages.WriteAsk))
+    assert len(requests) - asked == 1 + SPARE_COUNT
+    run(nodes, 500, drops=record)
+    assert len(requests) - asked == 1 + SPARE_COUNT + len(nodes) - 1, "the retry goes to all"
+    assert report_of(n1, ticket).is_goal_reached
 
 
 def test_write_on_a_single_node_has_one_copy() -> None:
@@ -178,7 +185,7 @@ def test_relative_goals_fail_before_the_node_has_found_its_cluster() -> None:
 @pytest.mark.parametrize("goal", [AckGoal(Quorum.ALL), None])
 def test_only_a_query_with_a_goal_skips_the_log_batching_delay(goal: AckGoal | None) -> None:
     writer = cluster(3)[0]
-    pace = writer.replica._components.disseminator._log._pacer
+    pace = writer.replica._components.disseminator._logs._writer_log._pacer
     pace.pause_ends_ms = writer.now.monotonic_ms + 80
     query_acks(writer, writer.write(kv("a"), b"1").dot, goal)
     writer.advance(10)

@@ -39,7 +39,13 @@ class LogDriver:
         self.set_peers(*peers)
 
     def set_peers(self, *peers: LogPeer, down: tuple[LogPeer, ...] = (), now_ms: int = 0) -> Sent:
-        self.log.set_peers(peers, down=[peer.replica for peer in down], members=MEMBERS, now_ms=now_ms)
+        self.log.set_peers(
+            peers,
+            down=[peer.replica for peer in down],
+            members=MEMBERS,
+            now_ms=now_ms,
+            is_confirming=len(peers) > 1,
+        )
         return self.take()
 
     def add(self, names: str, now_ms: int = 0) -> None:
@@ -72,7 +78,7 @@ def summarize(sent: Sent) -> list[str]:
 
 
 def test_writes_are_coalesced_and_sent_to_every_peer_in_order() -> None:
-    driver = LogDriver(A, B)
+    driver = LogDriver(A, B, rumor_coalesce_ms=2)
     driver.add("y", 0)
     driver.add("x", 1)
     assert (driver.log.next_deadline_ms(), driver.timer(1)) == (2, [])

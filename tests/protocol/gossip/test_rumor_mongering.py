@@ -73,7 +73,7 @@ def keys_of(push: RumorPush) -> list[Key]:
 
 
 def test_new_updates_are_sent_together_after_the_coalescing_window() -> None:
-    driver = GossipDriver(A)
+    driver = GossipDriver(A, tuning=with_tuning(rumor_coalesce_ms=2))
     driver.make_hot("x", now_ms=10)
     driver.make_hot("y", now_ms=11)
     due_ms = 10 + driver.tuning.rumor_coalesce_ms
@@ -95,7 +95,7 @@ def test_round_includes_updates_that_arrived_after_the_first() -> None:
 
 
 def test_a_timer_that_comes_early_late_or_twice_is_harmless() -> None:
-    driver = GossipDriver(A)
+    driver = GossipDriver(A, tuning=with_tuning(rumor_coalesce_ms=2))
     driver.make_hot("x")
     assert driver.timer(0) == []
     assert len(driver.timer(500)) == 1

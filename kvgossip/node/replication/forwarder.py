@@ -1,0 +1,207 @@
+"""Passes on the updates that this node has received from peers and committed.
+
+| the updates came | they are |
+|---|---|
+| from a peer's log | deferred: gossiped only if the peer does not confirm their delivery in time |
+| from a peer's log, for this node as a relay | deferred, and added to the relay log |
+| in a replay, which only this node had missed | not passed on |
+| in a push from another zone | spread like local writes, and forwarded to the zones that the push names |
+| as rumors, or by anti-entropy | gossiped |
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kvgossip.config import Tuning
+from kvgossip.model.ids import Address, Key
+from kvgossip.model.version_lineage import NO_LINEAGE, SUPERSEDED_DOTS_MAX, VersionLineage
+from kvgossip.node.replication.log_queue import UnstoredEntry
+from kvgossip.node.replication.zone_logs import ZoneLogs
+from kvgossip.node.write_path.pending_batch import MergeJob, RumorOrigin, StagedRow
+from kvgossip.protocol.cross_zone.sender import ZoneSender
+from kvgossip.protocol.cross_zone.zone_map import ZoneMap
+from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
+from kvgossip.protocol.gossip.log_replay import IncomingReplays, is_replay_marker
+from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
+from kvgossip.wire.messages import DeliveryConfirmation, RelayReport
+
+_Update = tuple[Key, int, StagedRow | None]
+"""A key, the digest of its version, and the row that was committed for the key."""
+
+
+@dataclass(slots=True)
+class _LogInput:
+    """What the jobs of one commit add to a log. A row is added once, even if several jobs changed it."""
+
+    rows: dict[Key, StagedRow] = field(default_factory=dict)
+    unstored: list[UnstoredEntry] = field(default_factory=list)
+    reports: list[tuple[Address, RelayReport]] = field(default_factory=list)
+
+
+class Forwarder:
+    def __init__(
+        self,
+        tuning: Tuning,
+        logs: ZoneLogs,
+        rumors: RumorMonger,
+        cross_zone: ZoneSender,
+        incoming_replays: IncomingReplays,
+    ) -> None:
+        self._logs = logs
+        self._rumors = rumors
+        self._cross_zone = cross_zone
+        self._incoming_replays = incoming_replays
+        self.deferred: DeferredRumors[_Update] = DeferredRumors(tuning, self._gossip_deferred)
+        self._zones = ZoneMap()
+        self._peer_count = 0
+        self._from_other_zones = _LogInput()
+        self._from_other_groups = _LogInput()
+
+    def set_peers(self, zones: ZoneMap, *, peer_count: int) -> None:
+        """``peer_count`` is the number of live peers in this node's zone."""
+        self._zones = zones
+        self._peer_count = peer_count
+
+    def handle_merged(self, jobs: Iterable[MergeJob], rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        """Pass on the updates of ``jobs``. ``rows`` is the whole batch in which they were committed."""
+        for job in jobs:
+            self._handle_job(job, rows, now_ms)
+        if (added := self._from_other_zones).rows or added.unstored:
+            self._from_other_zones = _LogInput()
+            self._logs.add(added.rows.values(), added.unstored, now_ms)
+        if (added := self._from_other_groups).rows or added.unstored or added.reports:
+            self._from_other_groups = _LogInput()
+            self._logs.relay(added.rows.values(), added.unstored, added.reports, now_ms)
+
+    def _handle_job(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        push = job.origin if isinstance(job.origin, RumorOrigin) else None
+        header = None if push is None else push.confirmation
+        has_zones = bool(self._zones.other_zones)
+        if has_zones and self._cross_zone.backlog_count:
+            # If a key is still queued for another zone, the peer's version will be sent in its place.
+            for key, digest, row in _peer_updates(job, rows):
+                self._cross_zone.record_replaced(key, _lineage_of(row, digest))
+        if push is None or header is None:
+            if has_zones:
+                self._forward_with_zones(job, push, _peer_updates(job, rows), now_ms)
+            else:
+                self._gossip(job.sender, _peer_updates(job, rows), now_ms)
+        elif not is_replay_marker(header):
+            self._handle_log_push(job, push, header, _peer_updates(job, rows), now_ms)
+        elif job.updates:  # anti-entropy waits for a replay, or it would fetch the same writes
+            self._incoming_replays.record_merged(now_ms)
+
+    def _handle_log_push(
+        self,
+        job: MergeJob,
+        push: RumorOrigin,
+        header: DeliveryConfirmation,
+        updates: Sequence[_Update],
+        now_ms: int,
+    ) -> None:
+        # The push ends at this position of the sender's log. ``was_new`` has a flag for every entry.
+        start, end = push.sequence - len(job.was_new), push.sequence
+        sender_reaches_all_peers = self.deferred.matches_membership(header)
+        if push.is_for_relay:
+            self._relay_to_group(job, push, updates, RelayReport(start, end), sender_reaches_all_peers)
+        if not sender_reaches_all_peers:
+            for key, digest, row in updates:
+                lineage = _lineage_of(row, digest)
+                self._rumors.make_hot(key, digest, job.sender, now_ms, lineage, is_from_log=True)
+        elif updates and self._peer_count > 1:
+            self.deferred.defer(job.sender, updates, header, start=start, end=end, now_ms=now_ms)
+
+    def _relay_to_group(
+        self,
+        job: MergeJob,
+        push: RumorOrigin,
+        updates: Sequence[_Update],
+        report: RelayReport,
+        has_same_plan: bool,
+    ) -> None:
+        """Relay every entry of a push, because the group may lack even one that this node already had."""
+        added = self._from_other_groups
+        stored = {key: row for key, _, row in updates if row is not None and row.data is not None}
+        added.rows.update(stored)
+        added.unstored += _unstored_entries(job, push, job.lost + job.duplicates)
+        is_complete = len(updates) + len(job.lost) + len(job.duplicates) == len(job.was_new)
+        if has_same_plan and is_complete and all(key in stored for key, _, _ in updates):
+            added.reports.append((job.sender, report))
+
+    def _forward_with_zones(
+        self, job: MergeJob, push: RumorOrigin | None, updates: Sequence[_Update], now_ms: int
+    ) -> None:
+        """Pass on updates that came without a log, in a cluster that has live members in other zones."""
+        peer = self._zones.find(job.sender)
+        if peer is None or peer.zone == self._zones.zone:
+            self._gossip(job.sender, updates, now_ms)
+        elif push is not None and self._logs.has_peers:
+            self._add_to_writer_log(job, push, updates, now_ms)
+        else:
+            self._gossip(None, updates, now_ms)
+        # A sender of release 0.3.0 relies on this node to reach the remaining zones.
+        if peer is not None and not peer.supports_gateways:
+            for key, digest, row in updates:
+                self._cross_zone.add(key, _lineage_of(row, digest), now_ms, except_zone=peer.zone)
+        if push is not None and push.relay_to:
+            self._relay_to_zones(job.sender, push, updates, now_ms)
+
+    def _add_to_writer_log(
+        self, job: MergeJob, push: RumorOrigin, updates: Sequence[_Update], now_ms: int
+    ) -> None:
+        added = self._from_other_zones
+        for key, digest, row in updates:
+            if row is not None and row.data is not None:
+                added.rows[key] = row
+            else:  # it was stored by an earlier commit, while the job was still fetching other entries
+                self._rumors.make_hot(key, digest, None, now_ms)
+        added.unstored += _unstored_entries(job, push, job.lost)
+
+    def _relay_to_zones(
+        self, sender: Address, push: RumorOrigin, updates: Sequence[_Update], now_ms: int
+    ) -> None:
+        """Forward every key of a push to the zones that it names, even keys that were not new here."""
+        lineage_by_key = {key: _lineage_of(row, digest) for key, digest, row in updates}
+        relayed = [(key, lineage_by_key.get(key, NO_LINEAGE)) for key in push.relayed_keys]
+        self._cross_zone.forward(sender, push.relay_to, relayed, now_ms)
+
+    def _gossip(self, source: Address | None, updates: Sequence[_Update], now_ms: int) -> None:
+        """Start rumors. ``source`` is None for updates from another zone, which spread like local writes."""
+        for key, digest, row in updates:
+            self._rumors.make_hot(key, digest, source, now_ms, _lineage_of(row, digest))
+
+    def _gossip_deferred(self, sender: Address, updates: Sequence[_Update], now_ms: int) -> None:
+        """Start rumors for deferred updates whose delivery ``sender`` has not confirmed."""
+        for key, digest, row in updates:
+            self._rumors.make_hot(key, digest, sender, now_ms, _lineage_of(row, digest), was_deferred=True)
+
+
+def _peer_updates(job: MergeJob, rows: Mapping[Key, StagedRow]) -> list[_Update]:
+    """Return the updates of ``job``, except those that are already sent as part of a local write."""
+    updates: list[_Update] = []
+    for key, digest in job.updates:
+        row = rows.get(key)
+        is_also_local_write = row is not None and row.is_local_write
+        if not is_also_local_write:
+            updates.append((key, digest, row))
+    return updates
+
+
+def _unstored_entries(job: MergeJob, push: RumorOrigin, indexes: Iterable[int]) -> list[UnstoredEntry]:
+    """Return some items of a push as they arrived. Offers are left out."""
+    return [
+        UnstoredEntry(
+            push.entries[index],
+            job.superseded[index].dots(SUPERSEDED_DOTS_MAX) if index in job.superseded else (),
+        )
+        for index in indexes
+        if index < len(push.entries)
+    ]
+
+
+def _lineage_of(row: StagedRow | None, digest: int) -> VersionLineage:
+    """Return the lineage of the version ``digest``.
+
+    The result is empty if ``row`` holds another version, because the key changed again in the same batch.
+    """
+    return NO_LINEAGE if row is None or row.digest != digest else row.lineage
