@@ -70,11 +70,13 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "collected_delete": replication_scenarios.collected_delete,
     "isolated_writer": fault_scenarios.isolated_writer,
     "cloned_node": fault_scenarios.cloned_node,
+    "restored_writer": fault_scenarios.restored_writer,
     "leaving_pair": fault_scenarios.leaving_pair,
     "fast_clock": fault_scenarios.fast_clock,
     "future_write": fault_scenarios.future_write,
     "rejecting_disk": fault_scenarios.rejecting_disk,
     "blocked_branches": fault_scenarios.blocked_branches,
+    "broken_zone_link": fault_scenarios.broken_zone_link,
     "idle_expiry": delete_scenarios.idle_expiry,
     "roaming_watchers": delete_scenarios.roaming_watchers,
 }

@@ -8,13 +8,14 @@ from functools import partial
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Kind, make_key
+from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
 from kvgossip.sim.checkers.deletes import LiveValuesStay
 from kvgossip.sim.checkers.durability import CopiesAreReal, DurableBeforeSeen, LeavingHandsOver
 from kvgossip.sim.checkers.identity import OneIdentityEach
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.checkers.writes import WritesSupersede
+from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.clients.hub_writes import HubConnectsBranches
 from kvgossip.sim.clients.session_clients import check_copies
@@ -23,6 +24,8 @@ from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.network import BRANCHES, HUB, WanLink
 from kvgossip.sim.world.scheduler import MS
+from kvgossip.wire.codec import decode
+from kvgossip.wire.messages import RumorPush
 
 NODE_COUNT = 3
 KEY = make_key(Kind.KV, b"k")
@@ -47,7 +50,29 @@ def isolated_writer(seed: int) -> None:
 def cloned_node(seed: int) -> None:
     """A second node starts from a copy of a running node's data directory."""
     harness = Harness(NODE_COUNT, seed, checkers=[OneIdentityEach])
-    _operator(harness).clone(harness.rng.choice(harness.nodes))
+    make_operator(harness).clone(harness.rng.choice(harness.nodes))
+    harness.run_and_check(SETTLE_MS)
+
+
+def restored_writer(seed: int) -> None:
+    """A node returns to an old copy of its directory, and writes before a peer can tell it so."""
+    harness = Harness(NODE_COUNT, seed, checkers=[DurableBeforeSeen])
+    operator = make_operator(harness)
+    restored, *others = harness.rng.sample(harness.nodes, NODE_COUNT)
+    harness.write(restored, "before the backup")
+    harness.run(500)
+    backup = operator.back_up(restored)
+    missing = harness.write(restored, "after the backup")
+    harness.run(500)
+    heal = harness.partition([restored], others)
+    operator.restore(backup)
+    harness.cluster.start(restored)
+    harness.run(500)
+    written = harness.write(restored, "after the restore")
+    harness.run(500)
+    if harness.has_key(restored, missing) or not harness.has_key(restored, written):
+        raise Violation("Shape", "the node did not write while it lacked one of its own writes")
+    heal()
     harness.run_and_check(SETTLE_MS)
 
 
@@ -59,7 +84,7 @@ def leaving_pair(seed: int) -> None:
     harness.write(pair[0], "k")
     harness.run(500)
     for node in pair:
-        _operator(harness).leave(node, lambda: None)
+        make_operator(harness).leave(node, lambda: None)
     if harness.wait(lambda: not any(node.is_up for node in pair), 4 * SETTLE_MS) is None:
         raise Violation("Shape", "the nodes did not leave")
 
@@ -113,6 +138,30 @@ def blocked_branches(seed: int) -> None:
     HubConnectsBranches(harness.cluster).run([KEY], harness.rng)
 
 
-def _operator(harness: Harness) -> Operator:
+def broken_zone_link(seed: int) -> None:
+    """A writer cannot reach one node of its zone, so another forwards the writes as rumors."""
+    zones = ("a", "a", "a", "b", "b")
+    wan_link = WanLink(20 * MS, 10_000_000)
+    harness = Harness(len(zones), seed, zones=zones, wan_link=wan_link, checkers=[WritesCrossOnce])
+    writer, forwarder, unreachable = harness.rng.sample(harness.nodes[:3], 3)
+    forwarded: list[RumorPush] = []
+
+    def record_rumor(source: Address, target: Address, data: bytes, _arrival_us: int | None) -> None:
+        if (source, target) == (forwarder.address, unreachable.address):
+            message = decode(data)
+            if isinstance(message, RumorPush) and message.entries and message.confirmation is None:
+                forwarded.append(message)
+
+    harness.network.on_frame = record_rumor
+    harness.partition([writer], [unreachable])
+    for number in range(10):
+        harness.write(writer, f"k{number}")
+        harness.run(500)
+    if not forwarded:
+        raise Violation("Shape", "no write was forwarded as a rumor")
+
+
+def make_operator(harness: Harness) -> Operator:
+    """Return an operator whose new nodes have all current nodes as their seeds."""
     seeds = [node.address for node in harness.nodes]
     return Operator(harness.cluster, lambda view: harness.make_node(len(harness.nodes), seeds, view=view))

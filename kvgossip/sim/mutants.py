@@ -267,7 +267,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "self.persistent_id, self.is_verified = stored_id, False",
         "self.persistent_id, self.is_verified = stored_id, True",
         "DurableBeforeSeen",
-        first_seed=70,
+        experiment="restored_writer",
     ),
     # A node that discovers that its data directory is a clone keeps the identity of the original.
     Mutant(
@@ -560,7 +560,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "targets = [peer.address for peer in self._zones.same_zone]",
         "pass",
         "WritesCrossOnce",
-        first_seed=16,
+        experiment="broken_zone_link",
     ),
     # A node ignores a request to relay writes to zones that the sender cannot reach.
     Mutant(

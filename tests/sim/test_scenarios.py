@@ -18,11 +18,13 @@ SCENARIOS = [
     "collected_delete",
     "isolated_writer",
     "cloned_node",
+    "restored_writer",
     "leaving_pair",
     "fast_clock",
     "future_write",
     "rejecting_disk",
     "blocked_branches",
+    "broken_zone_link",
     "idle_expiry",
     "roaming_watchers",
 ]
