@@ -13,6 +13,7 @@ from kvgossip.sim import (
     delete_scenarios,
     fault_scenarios,
     history_scenarios,
+    join_scenarios,
     progress,
     replication_scenarios,
 )
@@ -79,6 +80,10 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "broken_zone_link": fault_scenarios.broken_zone_link,
     "idle_expiry": delete_scenarios.idle_expiry,
     "roaming_watchers": delete_scenarios.roaming_watchers,
+    "two_seed_clusters": join_scenarios.two_seed_clusters,
+    "foreign_seed": join_scenarios.foreign_seed,
+    "reused_address": join_scenarios.reused_address,
+    "lost_introducer": join_scenarios.lost_introducer,
 }
 BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
     "new_site": partial(bootstrap.run, bootstrap.new_site),

@@ -328,7 +328,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "self._may_merge(sender, hello, local_start, is_settled=local.is_settled)",
         "True",
         "ClustersStayApart",
-        first_seed=4,
+        experiment="reused_address",
     ),
     # A node that has settled in one cluster still follows a seed into another.
     Mutant(
@@ -336,8 +336,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "node/membership/seed_discovery.py",
         "        return self._record is not DiscoveryRecord.NEW\n",
         "        return self._record is DiscoveryRecord.RESTORED\n",
-        "Invariants",
-        first_seed=39,
+        "ClustersStayApart",
+        experiment="two_seed_clusters",
     ),
     # A node restored from a backup admits its seeds, although they belong to another cluster.
     Mutant(
@@ -346,7 +346,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        return self._record is DiscoveryRecord.RESTORED\n",
         "        return False\n",
         "ClustersStayApart",
-        first_seed=284,
+        experiment="foreign_seed",
     ),
     # -- watches
     # A watch resumes on a node that lacks writes that the client has already seen.
@@ -514,7 +514,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if introducer and self._may_introducer_have_data(introducer):\n",
         "        if False:\n",
         "WholeBeforeServing",
-        first_seed=128,
+        experiment="lost_introducer",
     ),
     # A new node that has stored a write skips bootstrap when it joins a cluster with data.
     Mutant(

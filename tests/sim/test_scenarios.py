@@ -27,6 +27,10 @@ SCENARIOS = [
     "broken_zone_link",
     "idle_expiry",
     "roaming_watchers",
+    "two_seed_clusters",
+    "foreign_seed",
+    "reused_address",
+    "lost_introducer",
 ]
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("name", SCENARIOS)]
