@@ -5,17 +5,24 @@ raises ``Violation``.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.sim.checkers.deletes import LiveValuesStay
+from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
+from kvgossip.sim.checkers.deletes import LiveValuesStay, NoResurrection
 from kvgossip.sim.checkers.sessions import WatchersSeeAll
+from kvgossip.sim.clients.counter_clients import COUNTER_KEYS, FIELDS, submit_recorded
 from kvgossip.sim.clients.watch_clients import WatchClients
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.sim.fault_scenarios import make_operator
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.history import Op
 from kvgossip.sim.world.node import SimNode
+from kvgossip.wire.codec import decode
+from kvgossip.wire.messages import ExchangeOpened
 
 NODE_COUNT = 3
 TUNING = Tuning(expired_kept_ms=1_000, frontier_interval_ms=1_000)
@@ -58,10 +65,63 @@ def roaming_watchers(seed: int) -> None:
     is_forgotten = others[0].running.forget(isolated.running.status().replica, now)
     assert is_forgotten, "the isolated node is not down"
     _write(harness, others[0], keys, None)
-    if harness.wait(lambda: not _holders(others, keys), SETTLE_MS, step_ms=REPLICATION_MS) is None:
-        raise Violation("Shape", "the tombstones were not collected")
+    _wait_for_collection(harness, others, keys)
     heal()
     harness.run_and_check(SETTLE_MS)
+
+
+def stale_backup(seed: int) -> None:
+    """A node is restored with keys that were deleted and collected since.
+
+    Its first exchanges are lost, so it hears of the GC horizon before it has the writes that this covers.
+    """
+    harness = Harness(NODE_COUNT, seed, TUNING, checkers=[NoResurrection])
+    operator = make_operator(harness)
+    restored, *others = harness.rng.sample(harness.nodes, NODE_COUNT)
+    keys = [make_key(kind, b"k") for kind in (Kind.KV, Kind.MV)]
+    _write(harness, others[0], keys, Value(b"v"))
+    backup = operator.back_up(restored)
+    _write(harness, others[0], keys, None)
+    _wait_for_collection(harness, harness.nodes, keys)
+    operator.restore(backup)
+    harness.network.intercept = lambda _, __, data: None if isinstance(decode(data), ExchangeOpened) else data
+    harness.cluster.start(restored)
+    harness.run(3 * TUNING.frontier_interval_ms)
+    harness.cluster.check_invariants()
+    if not restored.running.gc_status().is_behind or not _holders([restored], keys):
+        raise Violation("Shape", "the restored node is not behind, or has no deleted key")
+    harness.network.intercept = None
+    harness.run_and_check(SETTLE_MS)
+
+
+def collected_counter(seed: int) -> None:
+    """A counter is deleted and collected without a node, which adds to its old total and then returns."""
+    harness = Harness(NODE_COUNT, seed, TUNING, checkers=[ChangesAddUp])
+    cluster, rng = harness.cluster, harness.rng
+    isolated, *others = rng.sample(harness.nodes, NODE_COUNT)
+    key = rng.choice((*COUNTER_KEYS, *FIELDS))
+
+    def submit(node: SimNode, op: Op) -> None:
+        cluster.feed(node, partial(submit_recorded, cluster, node, key, op, rng.randint(1, 1_000)))
+        harness.run(REPLICATION_MS)
+
+    submit(isolated, Op.INCREMENT)
+    if len(_holders(harness.nodes, [key])) < NODE_COUNT:
+        raise Violation("Shape", "the first increment was not replicated")
+    heal = harness.partition([isolated], others)
+    harness.run(SETTLE_MS)
+    if not make_operator(harness).forget(others[0], isolated.running.status().replica):
+        raise Violation("Shape", "the isolated node is not down")
+    submit(others[0], Op.DELETE)
+    _wait_for_collection(harness, others, [key])
+    submit(isolated, Op.INCREMENT)
+    heal()
+    harness.run_and_check(SETTLE_MS)
+
+
+def _wait_for_collection(harness: Harness, nodes: Sequence[SimNode], keys: Sequence[Key]) -> None:
+    if harness.wait(lambda: not _holders(nodes, keys), SETTLE_MS, step_ms=REPLICATION_MS) is None:
+        raise Violation("Shape", "the tombstones were not collected")
 
 
 def _write(harness: Harness, node: SimNode, keys: Sequence[Key], value: Value | None) -> None:

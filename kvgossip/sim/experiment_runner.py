@@ -80,6 +80,8 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "broken_zone_link": fault_scenarios.broken_zone_link,
     "idle_expiry": delete_scenarios.idle_expiry,
     "roaming_watchers": delete_scenarios.roaming_watchers,
+    "stale_backup": delete_scenarios.stale_backup,
+    "collected_counter": delete_scenarios.collected_counter,
     "two_seed_clusters": join_scenarios.two_seed_clusters,
     "foreign_seed": join_scenarios.foreign_seed,
     "reused_address": join_scenarios.reused_address,

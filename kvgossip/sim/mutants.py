@@ -469,7 +469,7 @@ MUTANTS: tuple[Mutant, ...] = (
         " or not self._group_commit.committed_clock.includes(latest.seen)",
         "",
         "Invariants",
-        first_seed=4,
+        experiment="stale_backup",
     ),
     # Entries from a peer that missed a GC horizon are merged without a check for deleted values.
     Mutant(
@@ -478,7 +478,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    if not origin.is_sender_behind:\n",
         "    if True:\n",
         "NoResurrection",
-        first_seed=303,
+        experiment="stale_backup",
     ),
     # An anti-entropy exchange continues after a new GC horizon has taken effect.
     Mutant(

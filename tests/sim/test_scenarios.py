@@ -27,6 +27,8 @@ SCENARIOS = [
     "broken_zone_link",
     "idle_expiry",
     "roaming_watchers",
+    "stale_backup",
+    "collected_counter",
     "two_seed_clusters",
     "foreign_seed",
     "reused_address",

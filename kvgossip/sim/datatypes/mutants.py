@@ -251,7 +251,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         old="        self._resets.record(key, entry)\n",
         new="",
         invariant="ChangesAddUp",
-        first_seed=87,
+        experiment="collected_counter",
     ),
     # A shard that continues after its counter was deleted and collected brings the deleted increments back.
     Mutant(
