@@ -67,6 +67,8 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "rejected_fetch": replication_scenarios.rejected_fetch,
     "refused_commit": replication_scenarios.refused_commit,
     "quick_overwrite": replication_scenarios.quick_overwrite,
+    "two_tombstones": replication_scenarios.two_tombstones,
+    "write_during_exchange": replication_scenarios.write_during_exchange,
     "roaming_session": replication_scenarios.roaming_session,
     "collected_delete": replication_scenarios.collected_delete,
     "isolated_writer": fault_scenarios.isolated_writer,

@@ -53,7 +53,7 @@ MUTANTS: tuple[Mutant, ...] = (
         'return xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         'return 0 if data[1] == 1 else xxh3_128_intdigest(b"%d:%b%b" % (len(key), key, data), seed)',
         "NodeClockIsHonest",
-        first_seed=16,
+        experiment="two_tombstones",
     ),
     # -- durability, merging, clocks and identity
     # A read returns a staged write that is not durable yet.
@@ -88,7 +88,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "parts = session.clock.split(CLOCK_PART_REPLICAS)",
         "parts = self._read_clock()[0].split(CLOCK_PART_REPLICAS)",
         "NodeClockIsHonest",
-        first_seed=2,
+        experiment="write_during_exchange",
     ),
     # A node sends its node clock after a failed merge, although the peer may lack its version of that key.
     Mutant(

@@ -17,7 +17,7 @@ from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS
 from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import ChunkAsk
+from kvgossip.wire.messages import ChunkAsk, ClockShare, RumorPush
 
 NODE_COUNT = 3
 LARGE_BYTES = Tuning().inline_bytes_max + 1
@@ -66,6 +66,56 @@ def quick_overwrite(seed: int) -> None:
         harness.write(writer, "overwritten")
     large_value = Value(bytes(LARGE_BYTES))
     harness.cluster.requests.write(writer, make_key(Kind.KV, b"large"), large_value, None, lambda _: None)
+    harness.run(REPLICATION_MS)
+    _wait_for_repair(harness)
+
+
+def two_tombstones(seed: int) -> None:
+    """Nodes differ only in the tombstone of one key, and gossip is lost. Raises ``Violation``."""
+    harness = Harness(2, seed, checkers=[NodeClockIsHonest])
+    key = harness.write(harness.nodes[0], "k")
+    harness.run(REPLICATION_MS)
+    harness.network.intercept = _lose_gossip
+    heal = harness.partition(harness.nodes[:1], harness.nodes[1:])
+    for node in harness.rng.sample(harness.nodes, 2):
+        harness.cluster.requests.write(node, key, None, None, lambda _: None)
+        harness.run(REPLICATION_MS)
+    first, second = (node.running.get(key) for node in harness.nodes)
+    if first == second or not all(entry is not None and entry.is_tombstone for entry in (first, second)):
+        raise Violation("Shape", "the nodes do not have two different tombstones")
+    heal()
+    if (
+        harness.wait(lambda: len({node.running.get(key) for node in harness.nodes}) == 1, REPAIR_MS_MAX)
+        is None
+    ):
+        raise Violation("Convergence", "anti-entropy did not replace the older tombstone")
+    _wait_for_repair(harness)
+
+
+def write_during_exchange(seed: int) -> None:
+    """A responder commits a write after the last comparison, and gossip is lost. Raises ``Violation``."""
+    harness = Harness(2, seed, checkers=[NodeClockIsHonest])
+    nodes = {node.address: node for node in harness.nodes}
+    was_committed_in_time: list[bool] = []
+
+    def write_at_responder(_source: Address, target: Address, data: bytes, arrival_us: int | None) -> None:
+        if arrival_us is None or not isinstance(decode(data), ClockShare):
+            return
+        harness.network.on_frame = None
+        responder, key = nodes[target], make_key(Kind.KV, b"late")
+        harness.scheduler.after(
+            0, lambda: harness.cluster.requests.write(responder, key, Value(b"v"), None, lambda _: None)
+        )
+        harness.scheduler.at(
+            arrival_us, lambda: was_committed_in_time.append(harness.has_key(responder, key))
+        )
+
+    harness.network.quality.delay_us = SLOW_LINK_US
+    harness.network.intercept = _lose_gossip
+    harness.network.on_frame = write_at_responder
+    harness.write(harness.rng.choice(harness.nodes), "early")
+    if harness.wait(lambda: any(was_committed_in_time), REPAIR_MS_MAX) is None:
+        raise Violation("Shape", "no write was committed just before the nodes swapped their clocks")
     harness.run(REPLICATION_MS)
     _wait_for_repair(harness)
 
@@ -126,6 +176,10 @@ def _diverge(harness: Harness, value_bytes_by_name: Mapping[bytes, int]) -> None
         cluster.crash(node, is_power_loss=False)
         cluster.start(node)
     heal()
+
+
+def _lose_gossip(_source: Address, _target: Address, data: bytes) -> bytes | None:
+    return None if isinstance(decode(data), RumorPush) else data
 
 
 def _wait_for_repair(harness: Harness) -> None:

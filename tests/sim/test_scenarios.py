@@ -14,6 +14,8 @@ SCENARIOS = [
     "rejected_fetch",
     "refused_commit",
     "quick_overwrite",
+    "two_tombstones",
+    "write_during_exchange",
     "roaming_session",
     "collected_delete",
     "isolated_writer",
