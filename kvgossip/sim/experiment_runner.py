@@ -64,6 +64,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "history_repeats": partial(history_scenarios.run, history_scenarios.repeats),
     "history_conflict": partial(history_scenarios.run, history_scenarios.conflict),
     "history_purge": partial(history_scenarios.run, history_scenarios.purge),
+    "history_late_record": partial(history_scenarios.run, history_scenarios.late_record),
     "rejected_fetch": replication_scenarios.rejected_fetch,
     "refused_commit": replication_scenarios.refused_commit,
     "quick_overwrite": replication_scenarios.quick_overwrite,

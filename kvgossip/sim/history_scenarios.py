@@ -1,6 +1,6 @@
 """Version histories of one key that ``sim check --history`` seldom produces, or judges only at its end.
 
-Each request is replicated before the next one starts, so only a partition makes a write lose a conflict.
+Unless a scenario partitions or slows the network, each request is replicated before the next one starts.
 """
 
 from collections.abc import Callable
@@ -12,8 +12,12 @@ from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.history.cleanup import HistoryIsBounded, PurgedValuesStayGone
 from kvgossip.sim.history.client import DAY_MS, WALK_INTERVAL_MS, check_history
+from kvgossip.sim.history.completeness import HistoryIsComplete
 from kvgossip.sim.history.conflicts import ConflictsAreExact
 from kvgossip.sim.history.lineage import Lineage
+from kvgossip.sim.history.stored_records import records_on
+from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.scheduler import MS
 
 KEY = make_key(Kind.KV, b"k")
 NODE_COUNT = 3
@@ -21,6 +25,8 @@ REPLICATION_MS = 100
 """Enough time for a write to reach every node."""
 REPAIR_MS = 20_000
 """Enough time for the nodes to converge after a short partition."""
+SLOW_LINK_US = (300 * MS, 320 * MS)
+"""A network delay within which a node can commit a purge and erase the values that it has."""
 
 
 def run(scenario: Callable[[Harness], None], seed: int) -> None:
@@ -30,6 +36,10 @@ def run(scenario: Callable[[Harness], None], seed: int) -> None:
     cluster, lineage = harness.cluster, Lineage()
     cluster.requests.submit = lineage.write
     cluster.checkers.append(ConflictsAreExact(cluster.history, cluster.oracle, lineage))
+    completeness = HistoryIsComplete(cluster.history, cluster.oracle, lineage)
+    cluster.checkers.append(completeness)
+    for node in harness.nodes:
+        completeness.on_started(node.name)
     scenario(harness)
     for node in harness.nodes:
         check_history(cluster, node, KEY, is_final=True)
@@ -58,6 +68,9 @@ def repeats(harness: Harness) -> None:
     for number in range(harness.rng.randrange(1, 6)):
         for _ in range(3 * versions_max):
             _put(harness, b"value %d" % number)
+    records = records_on(harness.cluster.oracle.disks[harness.nodes[0].name])[KEY]
+    if all(record.repeat_of is None for record, _ in records):
+        raise Violation("Shape", "no write was recorded as a repeat")
 
 
 def conflict(harness: Harness) -> None:
@@ -81,6 +94,32 @@ def purge(harness: Harness) -> None:
         _put(harness, b"secret %d" % number)
     harness.cluster.requests.change(harness.rng.choice(harness.nodes), Purge(KEY), lambda _: None)
     harness.run(REPLICATION_MS)
+
+
+def late_record(harness: Harness) -> None:
+    """A record reaches a node that has already purged its key, and is read before the cleanup erases it."""
+    cluster = harness.cluster
+    _set_policy(harness, SetPolicy(KEY, DAY_MS, 100))
+    _put(harness, b"replicated secret")
+    writer, purging = harness.rng.sample(harness.nodes, 2)
+    # The record and the purge marker cross on a slow network.
+    delay_us, harness.network.quality.delay_us = harness.network.quality.delay_us, SLOW_LINK_US
+    cluster.requests.write(writer, KEY, Value(b"late secret"), None, lambda _: None)
+    harness.run(REPLICATION_MS)
+    cluster.requests.change(purging, Purge(KEY), lambda _: None)
+    harness.run(REPLICATION_MS)
+    purges = PurgedValuesStayGone(cluster.history, cluster.oracle)
+
+    def has_purged_value() -> bool:
+        return any(purges.find_leftovers(purging.name))
+
+    harness.wait(has_purged_value, REPAIR_MS, step_ms=1)
+    harness.run(1)  # a commit becomes readable just after it is durable
+    if not has_purged_value():
+        raise Violation("Shape", "no purged value was on the disk at the time of the read")
+    check_history(cluster, purging, KEY, is_final=False)
+    harness.network.quality.delay_us = delay_us
+    harness.run(REPAIR_MS)
 
 
 def _set_policy(harness: Harness, policy: SetPolicy) -> None:

@@ -11,6 +11,7 @@ SCENARIOS = [
     "history_repeats",
     "history_conflict",
     "history_purge",
+    "history_late_record",
     "rejected_fetch",
     "refused_commit",
     "quick_overwrite",

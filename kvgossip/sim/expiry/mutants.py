@@ -39,6 +39,6 @@ EXPIRY_MUTANTS: tuple[Mutant, ...] = (
         "and self.at_ms <= wall_ms",
         "and self.at_ms + 2_000 <= wall_ms",
         "TtlsHold",
-        first_seed=3,
+        experiment="expiry",
     ),
 )

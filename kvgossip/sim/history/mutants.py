@@ -49,7 +49,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "if repeat_of is None:",
         "if True:",
         "HistoryIsComplete",
-        first_seed=12,
+        experiment="history_repeats",
     ),
     _mutant(
         "repeats-are-never-trimmed",
@@ -105,6 +105,6 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         "if record.is_covered_by_purge(self._purged_before):",
         "if False:",
         "PurgedValuesStayGone",
-        first_seed=9,
+        experiment="history_late_record",
     ),
 )
