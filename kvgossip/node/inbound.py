@@ -153,6 +153,7 @@ class InboundDispatcher:
                 self._handle_push(sender, message, now)
             case messages.RumorAnswer():
                 self._disseminator.handle_ack(sender, message, now_ms)
+                self._components.write_acks.handle_push_acked(sender, message, now_ms)
             case messages.RelayReport():
                 self._disseminator.handle_relay_report(sender, message, now_ms)
             case messages.Ping() | messages.Ack() | messages.PingReq() | messages.Nack():

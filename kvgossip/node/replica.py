@@ -148,7 +148,8 @@ class Replica(ReplicaQueries):
         ticket = self._take_ticket()
         if goal is not None:
             self._disseminator.skip_batching_delay(now.monotonic_ms)
-        self._components.write_acks.begin(ticket, dot, goal, wait_ms, now.monotonic_ms)
+        logged = self._disseminator.find_logged(dot)
+        self._components.write_acks.begin(ticket, dot, goal, wait_ms, now.monotonic_ms, logged)
         self._react(now)
         return ticket
 

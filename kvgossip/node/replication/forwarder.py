@@ -68,7 +68,7 @@ class Forwarder:
             self._handle_job(job, rows, now_ms)
         if (added := self._from_other_zones).rows or added.unstored:
             self._from_other_zones = _LogInput()
-            self._logs.add(added.rows.values(), added.unstored, now_ms)
+            self._logs.add(list(added.rows.values()), added.unstored, now_ms)
         if (added := self._from_other_groups).rows or added.unstored or added.reports:
             self._from_other_groups = _LogInput()
             self._logs.relay(added.rows.values(), added.unstored, added.reports, now_ms)

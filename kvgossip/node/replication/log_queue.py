@@ -12,7 +12,7 @@ Rumors have a queue for each peer, which keeps only the latest version of a key.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -74,8 +74,11 @@ class LogQueue:
         """When the oldest held entry arrived, or None if none is held."""
         return next(iter(self._held.values())).since_ms if self._held else None
 
-    def add(self, rows: Iterable[StagedRow], now_ms: int, *, hot_keys: Container[Key] = ()) -> None:
-        """Disseminate rows that have data. The new versions of ``hot_keys`` take over their rumors."""
+    def add(self, rows: Collection[StagedRow], now_ms: int, *, hot_keys: Container[Key] = ()) -> bool:
+        """Disseminate rows that have data. Return True if all were appended to the log at once, in order.
+
+        The new versions of ``hot_keys`` take over their rumors.
+        """
         has_log, small_bytes_max = self._log.has_peers, self._tuning.rumor_inline_bytes_max
         entries: list[InlineEntry] = []
         superseded: dict[int, tuple[Dot, ...]] = {}
@@ -106,6 +109,7 @@ class LogQueue:
         if entries:
             self._log.add(entries, superseded, now_ms)
         self.release_held(now_ms)
+        return len(entries) == len(rows)
 
     def add_unstored(self, items: Sequence[UnstoredEntry], now_ms: int) -> None:
         """Log entries as far as there is room. The rest is dropped, because a rumor needs a stored row.

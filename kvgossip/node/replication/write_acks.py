@@ -10,6 +10,10 @@ so members respond to it immediately.
 A goal of a few replicas does not need a response from every member of a large cluster. A query with a goal
 therefore goes to at most ``SPARE_COUNT`` more members than it needs at first, and to the others after
 ``RETRY_MS``.
+
+The replication log often makes the request unnecessary: a peer that acknowledges a push and reports the write
+as new has it on disk. If the log has just sent the write to enough members, they are therefore asked only
+after ``LOG_WAIT_MS``, or once one of them reports it as not new.
 """
 
 from collections.abc import Callable
@@ -25,15 +29,17 @@ from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport, state_of
+from kvgossip.node.replication.zone_logs import LoggedWrite
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable
-from kvgossip.wire.messages import RangeAsk, WriteAsk, WriteTold
+from kvgossip.wire.messages import RangeAsk, RumorAnswer, WriteAsk, WriteTold
 from kvgossip.wire.schema import WRITE_WAIT_MS_MAX
 
 SPARE_COUNT = 31
 RETRY_MS = 500
 """After this delay the request goes to all live members that have not acknowledged the write."""
+LOG_WAIT_MS = 100
 STATUS_TIMEOUT_MS = 2_000
 """The timeout of a query without a goal."""
 
@@ -88,6 +94,8 @@ class _AckQuery:
     """1 if this node is eligible and has the write, otherwise 0."""
     responses: dict[ReplicaId, bool] = field(default_factory=dict)
     """Whether each responding peer has the write."""
+    log_position: int | None = None
+    """The write's position in the replication log, while the query relies on the acknowledgments of that."""
 
     @property
     def has_goal(self) -> bool:
@@ -150,14 +158,22 @@ class WriteAckTracker:
         self._wake_ms: int | None = None
         """When to run ``handle_timer``: no later than the earliest retry or deadline."""
 
-    def begin(self, ticket: Ticket, dot: Dot, goal: AckGoal | None, wait_ms: int, now_ms: int) -> None:
+    def begin(
+        self,
+        ticket: Ticket,
+        dot: Dot,
+        goal: AckGoal | None,
+        wait_ms: int,
+        now_ms: int,
+        logged: LoggedWrite | None,
+    ) -> None:
         """Query the members for ``dot``. ``Done`` carries a ``WriteAckReport``.
 
         The report comes when ``goal`` is reached or after ``wait_ms``. Without a goal, it comes as soon as
         all members have responded.
 
         An unreachable goal fails at once: more replicas than there are members, or a ``Quorum`` while the
-        cluster size is unknown.
+        cluster size is unknown. ``logged`` says where the replication log is sending the write, if it is.
         """
         query = self._new_query(ticket, dot, goal, wait_ms, now_ms)
         query_id = self._next_query_id
@@ -172,7 +188,8 @@ class WriteAckTracker:
         elif query.is_complete:
             self._finish(query_id, query, is_reached=query.is_reached)
         else:
-            self._send_requests(query_id, query, now_ms)
+            if logged is None or not self._rely_on_log(query, logged, now_ms):
+                self._send_requests(query_id, query, now_ms)
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
 
     def handle_response(self, sender: Address, response: WriteTold) -> None:
@@ -191,6 +208,16 @@ class WriteAckTracker:
             del query.pending[sender]
             if query.is_complete:
                 self._finish(response.number, query, is_reached=query.is_reached)
+
+    def handle_push_acked(self, sender: Address, ack: RumorAnswer, now_ms: int) -> None:
+        """Count ``sender`` as a replica of the logged writes that were new to it."""
+        start = ack.sequence - len(ack.was_new)
+        for query_id, query in list(self._queries.items()):
+            if query.log_position is not None and start <= query.log_position < ack.sequence:
+                if ack.was_new[query.log_position - start]:
+                    self.handle_response(sender, WriteTold(query_id, has_write=True))
+                else:  # the peer had it, has a later write, or has rejected it
+                    self._retry(query_id, query, now_ms)
 
     # -- responding to peers
 
@@ -292,13 +319,21 @@ class WriteAckTracker:
             local_count=1 if counts_itself else 0,
         )
 
+    def _rely_on_log(self, query: _AckQuery, logged: LoggedWrite, now_ms: int) -> bool:
+        """Let a query wait for the log's acknowledgments. Return False if they cannot reach its goal."""
+        peers = {peer.address: peer.replica for peer in logged.peers if peer.replica in query.eligible}
+        if query.required is None or query.is_range or query.local_count + len(peers) < query.required:
+            return False
+        query.pending, query.log_position, query.retry_at_ms = peers, logged.position, now_ms + LOG_WAIT_MS
+        return True
+
     def _deadlines_ms(self) -> list[int]:
         of_queries = [min(query.retry_at_ms, query.deadline_ms) for query in self._queries.values()]
         return of_queries + [waiting.deadline_ms for waiting in self._waiting.values()]
 
     def _retry(self, query_id: int, query: _AckQuery, now_ms: int) -> None:
         """Ask every live member that has not acknowledged the write, including any that have come back."""
-        query.retry_at_ms = now_ms + RETRY_MS
+        query.retry_at_ms, query.log_position = now_ms + RETRY_MS, None
         for address, replica in self._queryable_members(is_range=query.is_range):
             has_acknowledged = query.responses.get(replica, False)
             if not has_acknowledged:

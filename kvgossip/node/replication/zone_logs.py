@@ -9,20 +9,32 @@ A relay that loses a push is replaced with the next member of its group. The ent
 reported stay unconfirmed, so the other peers gossip them. Any frame from it makes it a candidate again.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import NamedTuple
 
 from kvgossip.config import Tuning
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.replication.log_queue import LogQueue, UnstoredEntry
 from kvgossip.node.replication.zone_plan import ZonePlan
 from kvgossip.node.write_path.pending_batch import StagedRow
+from kvgossip.protocol.gossip.log_sender import LogPeer
 from kvgossip.protocol.gossip.relay_reports import RelayReports
 from kvgossip.protocol.gossip.replication_log import ReplicationLog
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RelayReport, RumorAnswer
 
+LATEST_ROWS_MAX = 512
+"""The rows of a larger commit are not kept for ``find_latest``."""
 _TOP_BIT = 1 << 63
+
+
+class LoggedWrite(NamedTuple):
+    position: int
+    peers: Sequence[LogPeer]
+    """The responsive peers that have yet to acknowledge it."""
 
 
 class ZoneLogs:
@@ -48,6 +60,11 @@ class ZoneLogs:
         self._plan = ZonePlan()
         self._relays: list[Address] = []
         self._failed_relays: set[Address] = set()
+        self._latest_rows: Sequence[StagedRow] = ()
+        """The rows of the latest commit, if all went straight into the writer's log, at ``_latest_start``."""
+        self._latest_start = 0
+        self._latest_positions: dict[Dot, int] | None = None
+        """The positions of the registers among them. It is built on demand."""
 
     # -- queries
 
@@ -84,21 +101,34 @@ class ZoneLogs:
     def is_delivering(self, peer: Address, missing_count: int, now_ms: int) -> bool:
         return any(log.is_delivering(peer, missing_count, now_ms) for log in self._logs)
 
+    def find_latest(self, dot: Dot) -> LoggedWrite | None:
+        """Return where a ``kv`` write is in the writer's log, if the latest commit has put it there."""
+        if self._latest_positions is None:
+            self._latest_positions = {
+                row.entry.dot: position
+                for position, row in enumerate(self._latest_rows, start=self._latest_start)
+                if isinstance(row.entry, LwwRegister)
+            }
+        position = self._latest_positions.get(dot)
+        return None if position is None else LoggedWrite(position, self._writer_log.peers_lacking(position))
+
     def take_peers_to_sync(self) -> list[Address]:
         return self._writer_log.take_peers_to_sync() + self._relay_log.take_peers_to_sync()
 
     # -- updates
 
-    def add(self, rows: Iterable[StagedRow], unstored: Sequence[UnstoredEntry], now_ms: int) -> None:
+    def add(self, rows: Sequence[StagedRow], unstored: Sequence[UnstoredEntry], now_ms: int) -> None:
         """Disseminate writes that enter the zone at this node."""
         if unstored:
             self._writer_queue.add_unstored(unstored, now_ms)
+        self._latest_start, self._latest_positions = self._writer_log.end, None
         # A key that is still spreading as a rumor stays one, or both would carry its versions.
-        self._writer_queue.add(rows, now_ms, hot_keys=self._rumors.hot_keys)
+        are_all_logged = self._writer_queue.add(rows, now_ms, hot_keys=self._rumors.hot_keys)
+        self._latest_rows = rows if are_all_logged and len(rows) <= LATEST_ROWS_MAX else ()
 
     def relay(
         self,
-        rows: Iterable[StagedRow],
+        rows: Collection[StagedRow],
         unstored: Sequence[UnstoredEntry],
         reports: Iterable[tuple[Address, RelayReport]],
         now_ms: int,

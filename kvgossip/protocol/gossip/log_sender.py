@@ -117,6 +117,8 @@ class LogSender:
                 confirmation = self._build_confirmation()
                 for cursor in self._cursors:
                     self.send(cursor, now_ms, confirmation)
+                if all(cursor.confirmation_sent_up_to >= self._delivered_to for cursor in self._cursors):
+                    self.confirm_at_ms = None
 
     def handle_timer(self, now_ms: int) -> None:
         if self.probe_at_ms is not None and self.probe_at_ms <= now_ms:

@@ -34,6 +34,7 @@ SPREAD_MUTANTS = (
         "min(starts), self._delivered_to",
         "AllHaveIt",
         "lost_frames",
+        first_seed=2,
     ),
     # The acknowledgment of one push also counts for earlier pushes, which may have been lost.
     Mutant(
@@ -82,6 +83,7 @@ SPREAD_MUTANTS = (
         "(((), GROUP_SUCCESSORS), (chain",
         "WritesReachZone",
         "frozen_relay",
+        first_seed=2,
     ),
     # A rumor makes sure of its own group, but leaves the others to chance.
     Mutant(
@@ -91,6 +93,7 @@ SPREAD_MUTANTS = (
         "((), 1)",
         "WritesReachZone",
         "frozen_relay",
+        first_seed=2,
     ),
     # A node never gossips the updates whose delivery was not confirmed.
     Mutant(

@@ -5,7 +5,7 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.interface.status import WriteAckReport
-from kvgossip.node.replication.write_acks import SPARE_COUNT, AckGoal, Quorum
+from kvgossip.node.replication.write_acks import LOG_WAIT_MS, SPARE_COUNT, AckGoal, Quorum
 from kvgossip.wire import codec, messages
 from kvgossip.wire.messages import RumorPush
 from tests.node.manual_replica import ManualReplica, kv, run
@@ -124,6 +124,7 @@ def test_large_cluster_queries_a_subset_that_is_large_enough_for_the_goal() -> N
         return False
 
     written = n1.write(kv("a"), b"1")
+    run(nodes, 50)
     query_acks(n1, written.dot, AckGoal(2))
     run(nodes, 50, drops=record)
     assert len(requests) == 1 + SPARE_COUNT
@@ -137,6 +138,35 @@ def test_large_cluster_queries_a_subset_that_is_large_enough_for_the_goal() -> N
     assert len(requests) - asked == 1 + SPARE_COUNT
     run(nodes, 500, drops=record)
     assert len(requests) - asked == 1 + SPARE_COUNT + len(nodes) - 1, "the retry goes to all"
+    assert report_of(n1, ticket).is_goal_reached
+
+
+def is_request(send: Send) -> bool:
+    return isinstance(codec.decode(send.data), messages.WriteAsk)
+
+
+def test_acknowledgments_of_the_log_count_as_copies_without_a_request() -> None:
+    nodes = cluster(3)
+    ticket = query_acks(nodes[0], nodes[0].write(kv("a"), b"1").dot, AckGoal(Quorum.ALL))
+    assert not any(map(is_request, nodes[0].sends))
+    run(nodes, 5, drops=is_request)
+    assert report_of(nodes[0], ticket).count == 3
+
+
+def test_peer_to_which_a_logged_write_was_not_new_is_asked() -> None:
+    n1, n2 = nodes = cluster(2)
+    ticket = query_acks(n1, n1.write(kv("a"), b"1").dot, AckGoal(2))
+    [push] = [message for message in n1.take_messages() if isinstance(message, RumorPush)]
+    n1.receive(n2, messages.RumorAnswer(push.sequence, b"\0"))  # as if it had rejected the entry
+    assert any(map(is_request, n1.sends))
+    run(nodes, 20)
+    assert ticket not in n1.results
+
+
+def test_members_are_asked_if_the_log_stays_unacknowledged() -> None:
+    n1, _, _ = nodes = cluster(3)
+    ticket = query_acks(n1, n1.write(kv("a"), b"1").dot, AckGoal(2))
+    run(nodes, LOG_WAIT_MS + 5, drops=lambda send: isinstance(codec.decode(send.data), messages.RumorAnswer))
     assert report_of(n1, ticket).is_goal_reached
 
 
