@@ -17,7 +17,7 @@ SIZES = (10, 10, 10, 300_000)
     [
         (Mechanism.DEFAULT, (), {"log": 6, "rumors": 2}),  # the log does not carry the large value
         (Mechanism.RUMORS, (), {"rumors": 8}),
-        (Mechanism.DEFAULT, ("a", "b", "b"), {"rumors": 8}),
+        (Mechanism.DEFAULT, ("a", "b", "b"), {"log": 3, "rumors": 5}),
         (Mechanism.ANTI_ENTROPY, (), {"anti-entropy": 8}),
         (Mechanism.ANTI_ENTROPY, ("a", "b", "b"), {"anti-entropy": 8}),
     ],

@@ -212,13 +212,13 @@ class ZoneLogs:
 
     def handle_timer(self, now_ms: int) -> None:
         self._release_held(now_ms)
-        for log in self._logs:
-            log.handle_timer(now_ms)
+        self._writer_log.handle_timer(now_ms)
+        self._relay_log.handle_timer(now_ms)
         self._replace_failed_relays(now_ms)
 
     def deadlines_ms(self) -> list[int | None]:
-        of_logs = [log.next_deadline_ms() for log in self._logs]
-        return [*of_logs, self._writer_queue.next_deadline_ms(), self._relay_queue.next_deadline_ms()]
+        parts = (self._writer_log, self._relay_log, self._writer_queue, self._relay_queue)
+        return [part.next_deadline_ms() for part in parts]
 
     def check_invariants(self) -> None:
         for part in (self._writer_log, self._relay_log, self._writer_queue, self._relay_queue, self._reports):

@@ -80,6 +80,8 @@ class LogSender:
         """When to send the latest confirmation to the peers that no push has carried it to."""
         self.send_at_ms: int | None = None
         """When the next round is due, or None if none is scheduled."""
+        self.flush_to = buffer.end
+        """The entries before this position do not wait for a push that is in flight."""
         self.sent_count = 0
         """The number of entries sent, summed over all peers and including retransmissions."""
         self.probe_at_ms: int | None = None
@@ -138,7 +140,7 @@ class LogSender:
         cursor.track_burst(self._buffer.end, self._tuning, now_ms)
         while cursor.sent < self._buffer.end and cursor.has_capacity and not cursor.is_unresponsive:
             in_flight = cursor.pushes
-            if in_flight and not self._buffer.has_full_batch(cursor.sent):
+            if in_flight and cursor.sent >= self.flush_to and not self._buffer.has_full_batch(cursor.sent):
                 ready_ms = in_flight[-1].sent_ms + PARTIAL_BATCH_DELAY_MS
             else:
                 ready_ms = cursor.retry_at_ms  # in the past, unless a rewind has postponed sending
