@@ -22,7 +22,7 @@ OPERATOR_SETTINGS = (
     *("block_cache_bytes", "read_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
     *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
     *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s", "script_timeout_ms"),
-    *("redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max", "mechanism"),
+    *("redis_idle_ms", "commit_timeout_ms", "catch_up_ms_max", "mechanism", "own_fanout"),
 )
 """The tuning settings that the page lists, in its order. For the others, it refers to the source."""
 

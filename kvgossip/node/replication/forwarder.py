@@ -80,7 +80,8 @@ class Forwarder:
         if has_zones and self._cross_zone.backlog_count:
             # If a key is still queued for another zone, the peer's version will be sent in its place.
             for key, digest, row in _peer_updates(job, rows):
-                self._cross_zone.record_replaced(key, _lineage_of(row, digest))
+                if row is None or row.digest == digest:  # or else a later job of this batch does it
+                    self._cross_zone.record_replaced(key, _lineage_of(row, digest))
         if push is None or header is None:
             if has_zones:
                 self._forward_with_zones(job, push, _peer_updates(job, rows), now_ms)
@@ -155,7 +156,9 @@ class Forwarder:
                 added.rows[key] = row
             else:  # it was stored by an earlier commit, while the job was still fetching other entries
                 self._rumors.make_hot(key, digest, None, now_ms)
-        added.unstored += _unstored_entries(job, push, job.lost)
+        # A write that lost while it was queued arrives as a superseded dot of the winner, which may be known.
+        with_lost_dots = [index for index in job.duplicates if index in job.superseded]
+        added.unstored += _unstored_entries(job, push, job.lost + with_lost_dots)
 
     def _relay_to_zones(
         self, sender: Address, push: RumorOrigin, updates: Sequence[_Update], now_ms: int

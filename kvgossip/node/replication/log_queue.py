@@ -77,7 +77,8 @@ class LogQueue:
     def add(self, rows: Collection[StagedRow], now_ms: int, *, hot_keys: Container[Key] = ()) -> bool:
         """Disseminate rows that have data. Return True if all were appended to the log at once, in order.
 
-        The new versions of ``hot_keys`` take over their rumors.
+        A new version of one of the ``hot_keys`` takes over its rumor, or both would carry the key. Only a
+        small one returns to the log, and only if that has room.
         """
         has_log, small_bytes_max = self._log.has_peers, self._tuning.rumor_inline_bytes_max
         entries: list[InlineEntry] = []
@@ -91,7 +92,11 @@ class LogQueue:
             earlier = held.get(key) if held else None
             if earlier is not None:
                 row = replace(row, superseded=row.lineage.replacing(earlier.row.lineage).superseded)
-            if not has_log or size > entry_bytes_max or key in hot_keys:
+            stays_rumor = key in hot_keys
+            if stays_rumor and has_log and size <= small_bytes_max and free_bytes > 0 and not held:
+                stays_rumor = False
+                row = replace(row, superseded=self._rumors.end_rumor(key, row.lineage).superseded)
+            if not has_log or size > entry_bytes_max or stays_rumor:
                 self._gossip(row, now_ms)
             elif (free_bytes > 0 and not held) or (
                 size <= small_bytes_max and not self._log.is_in_backlog(key, room)

@@ -122,7 +122,6 @@ class ZoneLogs:
         if unstored:
             self._writer_queue.add_unstored(unstored, now_ms)
         self._latest_start, self._latest_positions = self._writer_log.end, None
-        # A key that is still spreading as a rumor stays one, or both would carry its versions.
         are_all_logged = self._writer_queue.add(rows, now_ms, hot_keys=self._rumors.hot_keys)
         self._latest_rows = rows if are_all_logged and len(rows) <= LATEST_ROWS_MAX else ()
 
@@ -239,9 +238,9 @@ class ZoneLogs:
         failed = [relay for relay in self._relays if self._writer_log.has_lost_pushes(relay)]
         if not self._failed_relays.issuperset(failed):
             self._failed_relays.update(failed)
-            self._choose_writer_peers(now_ms)
+            self._choose_writer_peers(now_ms, is_failover=len(self._failed_relays) == 1)
 
-    def _choose_writer_peers(self, now_ms: int) -> None:
+    def _choose_writer_peers(self, now_ms: int, *, is_failover: bool = False) -> None:
         plan = self._plan
         relays = [
             min(candidates, key=lambda peer: peer.address in self._failed_relays)
@@ -259,4 +258,5 @@ class ZoneLogs:
             members=plan.fingerprint,
             now_ms=now_ms,
             is_confirming=plan.peer_count > 1,
+            is_failover=is_failover,
         )

@@ -100,8 +100,8 @@ def read_zone_plan(table: MemberTable, tuning: Tuning) -> ZonePlan:
         may_replay=may_replay,
         down=[member.replica for member in expected if may_replay and member.replica not in live_ids],
         relay_candidates=[
-            _relay_candidates([by_address[address] for address in group], unable_to_store)
-            for group in live_order.other_groups
+            _relay_candidates([by_address[address] for address in group], number, unable_to_store)
+            for number, group in enumerate(live_order.other_groups)
             if group
         ],
         peer_count=len(by_address),
@@ -118,13 +118,13 @@ def _by_address(live: Sequence[Member]) -> Mapping[Address, Member]:
     return {member.peer: member for member in sorted(live, key=lambda member: member.replica)}
 
 
-def _log_peer(member: Member, *, is_relay: bool = False) -> LogPeer:
-    return LogPeer(member.peer, member.replica, member.features >= WAIT_HINTS_SINCE, is_relay)
+def _log_peer(member: Member, relayed_group: int | None = None) -> LogPeer:
+    return LogPeer(member.peer, member.replica, member.features >= WAIT_HINTS_SINCE, relayed_group)
 
 
-def _relay_candidates(group: list[Member], unable_to_store: frozenset[Address]) -> list[LogPeer]:
+def _relay_candidates(group: list[Member], number: int, unable_to_store: frozenset[Address]) -> list[LogPeer]:
     group.sort(key=lambda member: member.peer in unable_to_store or HealthProblem.STOPPING in member.troubles)
-    return [_log_peer(member, is_relay=True) for member in group]
+    return [_log_peer(member, number) for member in group]
 
 
 def _fingerprint(live: Sequence[Member], groups: Groups) -> int:

@@ -260,8 +260,8 @@ class LogPeer(NamedTuple):
     replica: ReplicaId
     supports_wait_hint: bool = False
     """True if the peer's release can be asked to postpone anti-entropy during a replay."""
-    is_relay: bool = False
-    """True if it belongs to another group, to which it passes the entries on."""
+    relayed_group: int | None = None
+    """The number of the group for which the peer is the relay, or None for a peer in this node's group."""
 
 
 @dataclass(slots=True)

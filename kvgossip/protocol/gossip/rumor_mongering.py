@@ -146,6 +146,10 @@ class RumorMonger:
             self._hot.by_key.popitem(last=False)
             self.was_dropped = True
 
+    def end_rumor(self, key: Key, new_lineage: VersionLineage) -> VersionLineage:
+        """Stop spreading a hot key whose new version uses the log. Return the lineage that it must carry."""
+        return self._supersede(self._hot.by_key[key], new_lineage)
+
     def take_dropped(self) -> bool:
         """Return True if a rumor was dropped since the last call, so that anti-entropy must deliver it."""
         was_dropped, self.was_dropped = self.was_dropped, False

@@ -291,7 +291,7 @@ DATATYPE_MUTANTS: tuple[Mutant, ...] = (
         new="    return ttl.at_ms > gc_horizon.cleared_ms",
         invariant="LateNews",
         experiment="late_news",
-        first_seed=19,
+        first_seed=29,
     ),
     # An old TTL that did take effect is discarded, so elements that only the returning node has survive it.
     Mutant(

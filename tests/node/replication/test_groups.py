@@ -92,6 +92,19 @@ def test_write_that_loses_to_a_concurrent_one_still_reaches_every_node_clock(
     assert len(roots(nodes)) == 1
 
 
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize(("zones", "own_fanout"), [("aa", 32), ("aaaa", 2), ("aabb", 32)])
+def test_hot_key_returns_to_the_log_after_a_large_version(zones: str, own_fanout: int) -> None:
+    nodes = cluster(zones, own_fanout)
+    dots = [nodes[0].write(kv("a"), bytes(300_000)).dot]
+    for _ in range(10):
+        run(nodes, 1)
+        dots.append(nodes[0].write(kv("a"), b"1").dot)
+    run(nodes, 500)
+    assert total(nodes[:1], "log_entries_sent") >= 10
+    assert all(node.replica.clock.covers(dot) for node in nodes for dot in dots)
+
+
 def test_relay_passes_on_a_write_that_it_already_had() -> None:
     nodes = cluster("aaaa", 2)
     nodes[0].write(kv("a"), b"1")
@@ -194,6 +207,19 @@ def test_write_reaches_the_group_of_a_relay_that_dies_after_its_acknowledgment()
     nodes.remove(relay)
     run(nodes, 250)
     assert all(have(nodes, "a"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("zones", "own_fanout"), [("a" * 6, 3), ("aaaabbbb", 32)])
+def test_lost_writes_reach_every_node_clock_past_a_frozen_node(zones: str, own_fanout: int) -> None:
+    nodes = cluster(zones, own_fanout)
+    for frozen in nodes:
+        others = [node for node in nodes if node is not frozen]
+        dots = [node.write(kv(frozen.address), node.address.encode()).dot for node in others]
+        run(others, 3_000, drops=lambda send: isinstance(codec.decode(send.data), messages.ExchangeOpen))
+        assert all(node.replica.clock.covers(dot) for node in others for dot in dots), frozen.address
+        frozen.advance(3_000)
+        run(nodes, 5_000)
 
 
 def test_silent_relay_is_replaced_until_it_responds_again() -> None:
