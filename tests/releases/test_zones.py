@@ -20,8 +20,8 @@ BULK_KEYS = 40
 
 @pytest.mark.parametrize(
     "names",
-    ["a-old-1 a-new-2 b-new-3 b-old-4", "a-old-1 a-old-2 b-new-3 b-new-4"],
-    ids=["mixed within each zone", "zone against zone"],
+    ["a-old-1 a-new-2 b-new-3 b-old-4", "a-old-1 a-old-2 b-new-3 b-new-4", "a-new-1 a-new-2 a-new-3 a-old-4"],
+    ids=["mixed within each zone", "zone against zone", "a zone that needs groups"],
 )
 def test_writes_of_either_version_reach_every_zone(
     compatible: Release, names: str, shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -29,6 +29,7 @@ def test_writes_of_either_version_reach_every_zone(
     """A name gives the zone and the version of a node. Addresses ascend, as they rank possible gateways."""
     monkeypatch.setenv(f"{TUNING_PREFIX}EXCHANGE_INTERVAL_MS", "2000")
     monkeypatch.setenv(f"{TUNING_PREFIX}PROBE_INTERVAL_MS", "500")
+    monkeypatch.setenv(f"{TUNING_PREFIX}OWN_FANOUT", "2")
     (tmp_path / "secret").write_text("a secret for this test")
     codes = {"old": compatible.build(shared), "new": CURRENT}
     with MixedCluster("zones", tmp_path, tmp_path / "secret") as cluster:
