@@ -342,3 +342,12 @@ def test_a_burst_postpones_anti_entropy_with_a_slow_peer_for_a_limited_time() ->
     assert not driver.log.is_delivering(B.address, 4, 3), "it is near"
     assert not driver.log.is_delivering(A.address, 7, 3), "it lacks more than the log has for it"
     assert not driver.log.is_delivering(A.address, 6, 2 + BURST_MS_MAX)
+
+
+@pytest.mark.parametrize("may_replay", [True, False])
+def test_anti_entropy_waits_after_a_heal_only_if_the_log_may_be_replayed(may_replay: bool) -> None:
+    driver = LogDriver(A, B)
+    driver.log.may_replay = may_replay
+    driver.send("x")
+    driver.log.handle_peer_activity(A.address, 900)
+    assert driver.log.is_replaying(901) == may_replay
