@@ -5,8 +5,8 @@
 * The *relay log* has the writes that this node relays for other groups. It goes to this node's group only,
   and stays empty in a zone with a single group.
 
-A relay that loses a push is replaced with the next member of its group. The entries that it has not
-reported stay unconfirmed, so the other peers gossip them. Any frame from it makes it a candidate again.
+A relay that loses a push is replaced with the next member of its group. Until then, its entries stay
+unconfirmed, so the other peers gossip them. Any frame from it makes it a candidate again.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
