@@ -53,6 +53,8 @@ REGRESSION_CASES = (
     Case(8032),
     # The checker required the node clock to cover a repeated delete, although that clock was being rebuilt.
     Case(1114),
+    # The checker counted a member that had been down into the groups, as soon as it was suspect again.
+    Case(1179),
     # The history of a counter that was collected last was not trimmed to its limit.
     Case(3100, has_history=True),
 )

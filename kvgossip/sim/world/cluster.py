@@ -417,11 +417,13 @@ class Cluster:
 
 def _groups_of(zone: Sequence[MemberStatus], tuning: Tuning) -> Groups:
     """Return the groups of a zone that uses the replication log, from what a member reports about it."""
-    expected = {view.member.peer for view in zone if view.state != "left" or view.is_self}
-    present = {view.member.peer for view in zone if view.state in ("alive", "suspect") or view.is_self}
-    limit = tuning.own_fanout
-    groups = split_into_groups(expected, limit) or split_into_groups(present, limit)
-    return groups if groups and tuning.uses_groups else [sorted(expected)]
+    # Members that are down are left out if the zone is too large otherwise. So is one that was down, and of
+    # which the node has since heard only a suspicion.
+    for states in (("alive", "suspect", "down"), ("alive", "suspect"), ("alive",)):
+        members = {view.member.peer for view in zone if view.state in states or view.is_self}
+        if tuning.uses_groups and (groups := split_into_groups(members, tuning.own_fanout)):
+            return groups
+    return [[view.member.peer for view in zone]]
 
 
 def _broken_exchanges(node: SimNode) -> int:
