@@ -70,6 +70,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "quick_overwrite": replication_scenarios.quick_overwrite,
     "two_tombstones": replication_scenarios.two_tombstones,
     "write_during_exchange": replication_scenarios.write_during_exchange,
+    "rewritten_rumor": replication_scenarios.rewritten_rumor,
     "roaming_session": replication_scenarios.roaming_session,
     "collected_delete": replication_scenarios.collected_delete,
     "isolated_writer": fault_scenarios.isolated_writer,

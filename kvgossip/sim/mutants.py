@@ -28,7 +28,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            staged = self.group_commit._staged_row(key)\n"
         "            return InlineEntry(key, staged.data) if staged else self.chunk_server.load(key, 4096)\n",
         "DurableBeforeSeen",
-        first_seed=1,
+        experiment="rewritten_rumor",
     ),
     # An anti-entropy exchange shares node clocks while its requests are still unanswered.
     Mutant(

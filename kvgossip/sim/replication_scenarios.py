@@ -6,9 +6,10 @@ Each scenario has one checker. In ``sim check``, the situation is rare or anothe
 from collections.abc import Mapping
 from random import Random
 
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
+from kvgossip.sim.checkers.durability import DurableBeforeSeen
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.checkers.sessions import MonotonicReads, ReadYourWrites
 from kvgossip.sim.clients.session_clients import SessionClients
@@ -117,6 +118,16 @@ def write_during_exchange(seed: int) -> None:
     if harness.wait(lambda: any(was_committed_in_time), REPAIR_MS_MAX) is None:
         raise Violation("Shape", "no write was committed just before the nodes swapped their clocks")
     harness.run(REPLICATION_MS)
+    _wait_for_repair(harness)
+
+
+def rewritten_rumor(seed: int) -> None:
+    """A key is rewritten while its rumor waits to be sent. Raises ``Violation``."""
+    harness = Harness(NODE_COUNT, seed, Tuning(mechanism=Mechanism.RUMORS), checkers=[DurableBeforeSeen])
+    writer = harness.rng.choice(harness.nodes)
+    for _ in range(50):
+        harness.write(writer, "rewritten")
+        harness.run(1)
     _wait_for_repair(harness)
 
 

@@ -17,6 +17,7 @@ SCENARIOS = [
     "quick_overwrite",
     "two_tombstones",
     "write_during_exchange",
+    "rewritten_rumor",
     "roaming_session",
     "collected_delete",
     "isolated_writer",

@@ -130,7 +130,7 @@ def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bo
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [0, len(late_updates.CASES)])
+@pytest.mark.parametrize("seed", [0, 3 * len(late_updates.CASES)])
 def test_data_on_a_forgotten_node_still_expires_by_its_ttl(seed: int) -> None:
     late_updates.expiry_while_member_removed(seed)
 
