@@ -219,6 +219,7 @@ def test_estimate_tracks_a_restored_node() -> None:
     backup = n2.store.reopen()
     backup._meta[META_RESTORED] = b"\x01"
     keys = write(n1, range(2_000))
+    n1.sends = []  # the other node is down
     restored = ManualReplica("n2", store=backup, tuning=WITHOUT_LOG, start=2, wall_ms=WALL_MS + n1.ms)
     lag = lag_of(restored)
     assert lag is not None
@@ -307,7 +308,7 @@ def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
         pair.run(5_000)
         pair.heal(bytes_per_ms=30)
         lags: list[Lag | None] = []
-        keep_writing(pair, 5_000, lambda: lags.append(lag_of(pair.nodes[1]) if samples else None))
+        keep_writing(pair, 7_000, lambda: lags.append(lag_of(pair.nodes[1]) if samples else None))
         assert any(lags) == samples
         return pair.frames
 
