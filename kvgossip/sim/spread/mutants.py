@@ -82,8 +82,8 @@ SPREAD_MUTANTS = (
         "((in_group, GROUP_SUCCESSORS), (chain",
         "(((), GROUP_SUCCESSORS), (chain",
         "WritesReachZone",
-        "frozen_relay",
-        first_seed=2,
+        "dead_writer",
+        first_seed=10,
     ),
     # A rumor makes sure of its own group, but leaves the others to chance.
     Mutant(
@@ -92,7 +92,7 @@ SPREAD_MUTANTS = (
         "(chain.from_iterable(other_groups), 1)",
         "((), 1)",
         "WritesReachZone",
-        "frozen_relay",
+        "stale_view",
         first_seed=2,
     ),
     # A node never gossips the updates whose delivery was not confirmed.
