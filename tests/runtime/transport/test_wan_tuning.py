@@ -1,5 +1,6 @@
 """Tests the detection of slow paths, and that links enable compression and BBR on them."""
 
+import asyncio
 import errno
 import socket
 
@@ -91,7 +92,9 @@ def test_open_link_adapts_when_its_path_changes(
             assert await state_after_a_frame() == (False, "cubic", "")
             path = LAN._replace(round_trip_s=0.150)
             assert await state_after_a_frame() == (True, algorithm, error)
-            path = LAN
+            path, loop = LAN, asyncio.get_running_loop()
+            hold_ends_s = loop.time() + tuning.SLOW_HOLD_S  # uvloop's clock advances in milliseconds
+            await until_async(lambda: loop.time() > hold_ends_s)
             assert await state_after_a_frame() == (False, "cubic", "")
             assert first.connected[second.address] == 1
 
