@@ -7,10 +7,12 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
 from kvgossip import AsyncClient, Client, UnreachableError
+from kvgossip.client.following import live_mapping
 from kvgossip.client.http import failover
 from kvgossip.node.watches import cursor
 from tests.api.server import RunningServer, memory_node, serving
@@ -40,6 +42,20 @@ def test_a_mapping_follows_every_change(kv):
         assert reported == [("old", "on"), ("new-ui", False), ("old", None)]
         assert flags.get("old", "off") == "off"
         assert flags.age < 15
+
+
+def test_age_includes_a_suspend_and_ignores_a_backward_step(monkeypatch):
+    clocks = SimpleNamespace(monotonic=lambda: 50.0, time=lambda: 10_000.0)
+    monkeypatch.setattr(live_mapping, "time", clocks)
+    flags = live_mapping.LiveMapping("flags/", json=False, on_change=None, cache_file=None)
+    flags._tracker.has_initial_keys = True
+    flags._apply([])
+    clocks.time = lambda: 13_600.0
+    assert flags.age == 3_600
+    flags._apply([])
+    assert flags.age == 0
+    clocks.monotonic, clocks.time = lambda: 55.0, lambda: 10_000.0
+    assert flags.age == 5
 
 
 def test_a_failing_callback_does_not_stop_the_follower(kv, caplog):

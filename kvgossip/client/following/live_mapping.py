@@ -64,6 +64,8 @@ class LiveMapping(Mapping[str, Any]):
         self._on_change = on_change
         self._confirmed_at_s = -inf
         """The monotonic time at which a node last confirmed that the mapping is up to date."""
+        self._confirmed_at_wall_s = -inf
+        """The same by the wall clock, which alone shows a suspend or a paused virtual machine."""
         self._snapshot_path = None if cache_file is None else os.fspath(cache_file)
         self._has_unsaved = False
         self._saved_source = self._tracker.copy_source
@@ -100,7 +102,10 @@ class LiveMapping(Mapping[str, Any]):
         keys have arrived.
         """
         self._current_values()
-        return max(time.monotonic() - self._confirmed_at_s, 0.0)
+        return self._age_s()
+
+    def _age_s(self) -> float:
+        return max(time.monotonic() - self._confirmed_at_s, time.time() - self._confirmed_at_wall_s, 0.0)
 
     def _current_values(self) -> dict[str, Any]:
         """Every read goes through here, so that a subclass can make sure that a stream is being read."""
@@ -130,7 +135,7 @@ class LiveMapping(Mapping[str, Any]):
         if self._tracker.has_initial_keys:
             now_s = time.monotonic()
             if not self._tracker.health.problems or self._confirmed_at_s == -inf:
-                self._confirmed_at_s = now_s
+                self._confirmed_at_wall_s, self._confirmed_at_s = time.time(), now_s
             if now_s - self._saved_at_s >= SAVE_INTERVAL_S:
                 self._save()
 
@@ -206,7 +211,7 @@ class LiveMapping(Mapping[str, Any]):
             return
         self._saved_at_s, self._has_unsaved = time.monotonic(), False
         self._saved_source = self._tracker.copy_source
-        age_s = self._saved_at_s - self._confirmed_at_s
+        age_s = self._age_s()
         try:
             _write_snapshot(
                 self._snapshot_path,
@@ -233,6 +238,7 @@ class LiveMapping(Mapping[str, Any]):
         self._tracker.token = snapshot.token
         self._tracker.copy_source = self._saved_source = snapshot.source
         self._confirmed_at_s = time.monotonic() - snapshot.age_s
+        self._confirmed_at_wall_s = time.time() - snapshot.age_s
         self._remove_expired()
 
 
