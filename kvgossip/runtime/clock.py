@@ -5,12 +5,17 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from math import inf
 
 from kvgossip.node.interface.effects import Now
 
+STEP_MS_MIN = 2_000
+"""A smaller step of the wall clock is taken for a routine adjustment, and not for a possible suspend."""
+_NOISE_MS = 50
+_MEASUREMENTS_MAX = 3
 # A Python that was built with old C headers, as some of conda-forge's are, lacks the name of this clock.
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7 if sys.platform == "linux" else None)
-"""Linux only. On other systems, a suspend is indistinguishable from a wall-clock jump."""
+"""Linux only. On other systems, a suspend shows only as a step of the wall clock."""
 _PHASE_S = os.getpid() * 0.618
 """A per-process offset, so that nodes on the same host do not wake at the same time.
 
@@ -23,17 +28,48 @@ A timer may fire slightly early, and must not be rescheduled for the same tick.
 """
 
 
-def read_now() -> Now:
-    """Return the monotonic time, the wall-clock time, and how long the host has been suspended in total.
+class SystemClock:
+    """Reads the clocks, and adds up the forward steps of the wall clock. Any thread may use it.
 
     ``CLOCK_BOOTTIME`` keeps running during a suspend and the monotonic clock does not, so their difference is
-    the suspended time.
+    the suspended time. Neither runs while a hypervisor pauses the machine. That shows only when the wall
+    clock is set afterward, as a change of its *offset* from ``CLOCK_BOOTTIME``.
     """
-    monotonic_ms = time.monotonic_ns() // 1_000_000
-    suspended_ms = 0
-    if _CLOCK_BOOTTIME is not None:
-        suspended_ms = time.clock_gettime_ns(_CLOCK_BOOTTIME) // 1_000_000 - monotonic_ms
-    return Now(monotonic_ms, time.time_ns() // 1_000_000, suspended_ms)
+
+    def __init__(self) -> None:
+        self._steps: tuple[float, int] = (inf, 0)
+        """The last offset and the total of the steps. They are replaced together, which needs no lock."""
+
+    def read(self) -> Now:
+        monotonic_ms = steady_ms = time.monotonic_ns() // 1_000_000
+        if _CLOCK_BOOTTIME is not None:
+            steady_ms = time.clock_gettime_ns(_CLOCK_BOOTTIME) // 1_000_000
+        wall_ms = time.time_ns() // 1_000_000
+        offset_ms, stepped_ms = self._steps
+        if abs(wall_ms - steady_ms - offset_ms) > _NOISE_MS:
+            stepped_ms = self._measure_step()
+        return Now(monotonic_ms, wall_ms, steady_ms - monotonic_ms, stepped_ms)
+
+    def _measure_step(self) -> int:
+        """Update the offset, and return the total. A delay between two readings must not pass for a step."""
+        previous_ms, stepped_ms = self._steps
+        for _ in range(_MEASUREMENTS_MAX):
+            steady_ms = _read_steady_ms()
+            offset_ms = time.time_ns() // 1_000_000 - steady_ms
+            if _read_steady_ms() - steady_ms <= _NOISE_MS:
+                if offset_ms - previous_ms >= STEP_MS_MIN:
+                    stepped_ms += int(offset_ms - previous_ms)
+                self._steps = offset_ms, stepped_ms
+                break
+        return stepped_ms
+
+
+def _read_steady_ms() -> int:
+    steady_ns = time.monotonic_ns() if _CLOCK_BOOTTIME is None else time.clock_gettime_ns(_CLOCK_BOOTTIME)
+    return steady_ns // 1_000_000
+
+
+read_now = SystemClock().read
 
 
 def aligned_delay_s(period_s: float) -> float:

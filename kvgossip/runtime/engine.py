@@ -348,7 +348,8 @@ class Engine:
         self._feed(self._replica.handle_stall, read_now())
 
     def _handle_pause(self, pause: Pause) -> None:
-        self._log.write(Event("node-paused", {"duration_ms": pause.duration_ms}))
+        step = {"clock_step_ms": pause.clock_step_ms} if pause.clock_step_ms else {}
+        self._log.write(Event("node-paused", {"duration_ms": pause.duration_ms, **step}))
         if self.is_started:
             self._feed(self._replica.begin_catch_up, HealthProblem.PAUSED, pause.ended)
 

@@ -4,6 +4,9 @@ A pause is a gap between two observations of the steady clock. The watchdog's he
 second, even on an idle node. A timer alone would not do, because the loop may run other callbacks first, and
 because timers do not count a suspend. Whatever must not act before a pause is noticed therefore observes the
 clock itself: the staging of writes, a peer's frame, a new client connection and the health verdict.
+
+A large forward step of the wall clock counts as a suspend, because a paused virtual machine shows no other
+sign.
 """
 
 from collections.abc import Callable
@@ -21,7 +24,9 @@ class Pause(NamedTuple):
     duration_ms: int
     """Includes the time since the previous observation."""
     was_suspended: bool
-    """True if the host slept, so that its kernel received nothing either."""
+    """True if the host may have slept, so that its kernel received nothing either."""
+    clock_step_ms: int
+    """The part of the duration that only the wall clock shows, which may just have been set."""
 
 
 class PauseDetector:
@@ -46,10 +51,12 @@ class PauseDetector:
         now, previous = read_now(), self._observed
         if previous is not None:
             self._observed = now
-            slept_ms = now.suspended_ms - previous.suspended_ms
+            slept_ms = now.asleep_ms - previous.asleep_ms
             gap_ms = now.monotonic_ms - previous.monotonic_ms + slept_ms
             if gap_ms >= PAUSE_MS:
                 self.count += 1
+                step_ms = now.stepped_ms - previous.stepped_ms
+                pause = Pause(now, gap_ms, was_suspended=slept_ms >= PAUSE_MS // 2, clock_step_ms=step_ms)
                 for listener in self._listeners:
-                    listener(Pause(now, gap_ms, was_suspended=slept_ms >= PAUSE_MS // 2))
+                    listener(pause)
         return now

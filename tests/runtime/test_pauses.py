@@ -105,7 +105,7 @@ def port(shared_port):
     return shared_port
 
 
-@pytest.mark.parametrize("clock", ["monotonic_ms", "suspended_ms"])
+@pytest.mark.parametrize("clock", ["monotonic_ms", "suspended_ms", "stepped_ms"])
 def test_pause_is_a_gap_in_the_steady_clock(monkeypatch, clock):
     monkeypatch.setattr(pause_detector, "PAUSE_MS", PAUSE_MS)
     now, pauses, detector = read_now(), [], PauseDetector()
@@ -115,8 +115,8 @@ def test_pause_is_a_gap_in_the_steady_clock(monkeypatch, clock):
     for gap_ms in (round(1_100 * IDLE_HEARTBEAT_S), PAUSE_MS - 1, PAUSE_MS, 0):
         now = now._replace(**{clock: getattr(now, clock) + gap_ms}, wall_ms=now.wall_ms + LONG_MS)
         detector.observe()
-    assert [(each.duration_ms, each.was_suspended) for each in pauses] == [
-        (PAUSE_MS, clock == "suspended_ms")
+    assert [(each.duration_ms, each.was_suspended, each.clock_step_ms) for each in pauses] == [
+        (PAUSE_MS, clock != "monotonic_ms", PAUSE_MS * (clock == "stepped_ms"))
     ]
 
 
@@ -199,9 +199,10 @@ class TestBothPorts:
         assert b"paused" not in read_to_end(send_and_half_close(sock, WRITES[name]))
         assert value(port) == b"stale"
 
-    def test_write_that_reaches_a_host_after_its_suspend_counts(self, port, name):
+    @pytest.mark.parametrize("clock", ["suspended_ms", "stepped_ms"])
+    def test_write_that_reaches_a_host_after_its_suspend_counts(self, port, name, clock):
         sock = dial(port, WRITES[name])
-        port.http.in_loop(lambda: (pause(port.node, "suspended_ms"), port.node.pauses.observe()))
+        port.http.in_loop(lambda: (pause(port.node, clock), port.node.pauses.observe()))
         port.http.in_loop(lambda: send_and_half_close(sock, WRITES[name]))
         assert b"the node was paused" in read_to_end(sock)
 

@@ -19,6 +19,17 @@ class Now(NamedTuple):
     wall_ms: int
     suspended_ms: int = 0
     """How long the host has been suspended since boot. The monotonic clock does not count this time."""
+    stepped_ms: int = 0
+    """The total of the wall clock's large forward steps. Each is a paused virtual machine, or a clock change.
+
+    In doubt, data counts as stale but not as expired, so ``asleep_ms`` includes them and ``steady_ms`` does
+    not.
+    """
+
+    @property
+    def asleep_ms(self) -> int:
+        """How long the host may have been suspended in total."""
+        return self.suspended_ms + self.stepped_ms
 
     @property
     def steady_ms(self) -> int:

@@ -10,9 +10,9 @@ A clock says nothing about lost or stale rows. Its proof therefore counts only t
 a sync for bootstrap, revert or GC. A clock that stays uncovered shows that gossip has missed a write, which
 justifies an exchange in the middle of a GC pass.
 
-Staleness includes the time that the host was suspended. After a pause, nothing that began before it counts.
-An exchange that a peer opens does not show when it began, because its frames may have waited in a socket. It
-counts again only after a round trip that this node has started.
+Staleness includes the time that the host may have been suspended (``Now.asleep_ms``). After a pause, nothing
+that began before it counts. An exchange that a peer opens does not show when it began, because its frames may
+have waited in a socket. It counts again only after a round trip that this node has started.
 """
 
 from collections.abc import Callable
@@ -40,7 +40,7 @@ GOSSIP_GRACE_MS = 1_000
 """How long gossip has to deliver the writes in a peer's clock before they count as missed."""
 PROBE_LIFETIME_MS = 10_000
 SUSPEND_MS_MIN = 100
-"""A smaller change of ``Now.suspended_ms`` may be measurement noise."""
+"""A smaller change of ``Now.asleep_ms`` may be measurement noise."""
 _NUMBER_BASE = 1 << 31
 """Probes are numbered from here up, which tells their responses from those for ``CatchUp``."""
 
@@ -75,7 +75,7 @@ class Freshness:
         self._outbox = outbox
         self._fresh_ms: int | None = None
         """The monotonic time of the latest proof, moved back by the suspends since then."""
-        self._suspended_ms = now.suspended_ms
+        self._asleep_ms = now.asleep_ms
         """The part of the host's suspended time that ``_fresh_ms`` accounts for."""
         self._resumed_ms = now.monotonic_ms - 1
         self._trusts_peers_since_ms: int | None = now.monotonic_ms
@@ -122,7 +122,7 @@ class Freshness:
         self._probes.clear()
         if self._fresh_ms is not None:
             self._fresh_ms -= self._slept_ms(now)
-        self._resumed_ms, self._suspended_ms = now.monotonic_ms, now.suspended_ms
+        self._resumed_ms, self._asleep_ms = now.monotonic_ms, now.asleep_ms
         self._trusts_peers_since_ms = None
 
     def record_synced(self, peer: Address, at_ms: int, *, is_initiator: bool) -> None:
@@ -157,7 +157,7 @@ class Freshness:
         now_ms = now.monotonic_ms
         if self._slept_ms(now):
             self.handle_pause(now)
-        self._suspended_ms = min(self._suspended_ms, now.suspended_ms)  # a reading can be too high
+        self._asleep_ms = min(self._asleep_ms, now.asleep_ms)  # a reading can be too high
         if self._probes:
             self._settle_probes()
             oldest_ms = now_ms - PROBE_LIFETIME_MS
@@ -170,7 +170,7 @@ class Freshness:
     # -- proofs
 
     def _slept_ms(self, now: Now) -> int:
-        slept_ms = now.suspended_ms - self._suspended_ms
+        slept_ms = now.asleep_ms - self._asleep_ms
         return slept_ms if slept_ms >= SUSPEND_MS_MIN else 0
 
     def _settle_probes(self) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
-from tests.faults.calls import Response, call, converged, get, has_key, put, status, wait_for_probes
+from tests.faults.calls import Client, Response, call, converged, get, has_key, put, status, wait_for_probes
 from tests.faults.conftest import MakeCluster, cannot_run, need
 from tests.waiting import DEADLINE_S, until
 
@@ -161,3 +161,46 @@ def test_clock_jump_is_corrected_immediately(make_cluster: MakeCluster, tmp_path
     until(lambda: is_corrected(skewed, by_s=-600), "the correction is reported")
     assert has_key(skewed, "session")
     assert has_key(skewed, "new")
+
+
+def test_forward_step_counts_as_a_suspend(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    """The guest sees no more than this of a virtual machine's pause, after which its peer is gone."""
+    offset = tmp_path / "offset"
+    cluster = make_cluster(2)
+    guest, peer = cluster.nodes
+    guest.command = [*wrong_clock(offset), *guest.command]
+    offset.write_text("+0")
+    cluster.start()
+    cluster.wait_ready(DEADLINE_S)
+    assert put(guest, "flag", "old").status == 201
+    until(lambda: read_fresh(guest) == 200, "it has synced")
+    offset.write_text("+1h")
+    until(lambda: read_fresh(guest) == 200, "a step costs only a catch-up")
+    until(lambda: call(guest, "GET", "/readyz").status == 200, "it is ready again")
+    peer.kill()
+    offset.write_text("-1h")
+    assert read_fresh(guest) == 200
+    offset.write_text("+8h")
+    assert read_fresh(guest) == 503
+
+
+def test_single_node_stays_usable_after_a_step(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    offset = tmp_path / "offset"
+    cluster = make_cluster(1)
+    (node,) = cluster.nodes
+    node.command = [*wrong_clock(offset), *node.command]
+    offset.write_text("+0")
+    cluster.start()
+    cluster.wait_ready(DEADLINE_S)
+    client = Client(node)
+    assert client.put("flag", "old").status == 201
+    for step in ("+1h", "-1h"):
+        offset.write_text(step)
+        assert client.put("flag", step).status in (201, 204)
+        assert get(node, "flag").body == step.encode()
+        assert read_fresh(node) == call(node, "GET", "/readyz").status == 200
+    client.close()
+
+
+def read_fresh(node: NodeProcess) -> int:
+    return call(node, "GET", "/v1/kv/flag?max-staleness=300&max-wait=0").status

@@ -19,11 +19,12 @@ TUNING = with_tuning(frontier_interval_ms=6_000, expired_kept_ms=1_000, clock_dr
 
 
 class Sleeper(ManualReplica):
-    suspended_ms = 0
+    suspended_ms = stepped_ms = 0
 
     @property
     def now(self) -> Now:
-        return Now(self.ms, self.wall_ms + self.ms + self.suspended_ms, self.suspended_ms)
+        wall_ms = self.wall_ms + self.ms + self.suspended_ms + self.stepped_ms
+        return Now(self.ms, wall_ms, self.suspended_ms, self.stepped_ms)
 
 
 def cluster(size: int) -> list[Sleeper]:
@@ -174,9 +175,10 @@ def test_a_response_of_release_0_6_0_counts_although_it_has_no_number() -> None:
 # -- pauses
 
 
-def test_time_asleep_counts_until_the_next_exchange() -> None:
+@pytest.mark.parametrize("clock", ["suspended_ms", "stepped_ms"])
+def test_time_asleep_counts_until_the_next_exchange(clock: str) -> None:
     n1, _ = nodes = cluster(2)
-    n1.suspended_ms += HOUR_MS
+    setattr(n1, clock, HOUR_MS)
     assert staleness_ms(n1) >= HOUR_MS
     n1.replica.handle_timer(n1.now)
     assert HOUR_MS <= staleness_ms(n1) < 2 * HOUR_MS
