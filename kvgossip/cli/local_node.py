@@ -8,9 +8,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from kvgossip.address import format_address, split_address
 from kvgossip.cli.flags.arguments import DEFAULT_URL
 
-_LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}
+_LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 class LocalNode(NamedTuple):
@@ -25,10 +26,10 @@ def find_local_node(settings: Mapping[str, object], *, has_ca_file: bool) -> Loc
     """
     certificate = settings.get("tls_cert")
     assert certificate is None or isinstance(certificate, Path)
-    host, _, port = str(settings.get("listen", "")).strip().rpartition(":")
+    host, port = split_address(str(settings.get("listen", "")).strip()) or ("", 0)
     address = DEFAULT_URL.removeprefix("http://")
-    if port.isdigit() and int(port):
-        address = f"{_LOOPBACK_FOR_WILDCARD.get(host) or _address_of(host)}:{port}"
+    if port:
+        address = format_address(_LOOPBACK_FOR_WILDCARD.get(host) or _address_of(host), port)
     scheme = "https" if certificate or has_ca_file else "http"
     return LocalNode(f"{scheme}://{address}", certificate)
 
@@ -38,9 +39,6 @@ def _address_of(host: str) -> str:
     from kvgossip.runtime.addresses.address_discovery import resolve_interface_or_subnet
 
     try:
-        address = resolve_interface_or_subnet(host.strip("[]"))
+        return resolve_interface_or_subnet(host) or host
     except (OSError, ValueError):
         return host
-    if address is None:
-        return host
-    return f"[{address}]" if ":" in address else address

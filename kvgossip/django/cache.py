@@ -27,6 +27,7 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
+from kvgossip.address import HOST_PATTERN
 from kvgossip.client.arguments import seconds
 from kvgossip.client.client import Client
 from kvgossip.client.entry import Entry
@@ -58,7 +59,7 @@ COUNTER_MAX = (1 << 59) - 1
 """These three constants mirror the limits that a node enforces."""
 
 _PICKLED = "application/x-python-pickle"
-_HOST_AND_PORT = re.compile(r"[\w.-]+:\d{4,5}([,;].*)?")
+_HOST_AND_PORT = re.compile(rf"{HOST_PATTERN}:\d{{4,5}}([,;].*)?")
 _INTEGER = re.compile(rb"-?[0-9]{1,18}")
 _log = logging.getLogger("kvgossip.django")
 _logged_outages: set[str | None] = set()

@@ -2,7 +2,7 @@
 
 GET  members           this node's view of all members, except those removed with ``forget``
 GET  check             the Merkle roots of all members, and whether they are equal
-POST forget/{node}     remove a member that is down or has left, by name or replica ID
+POST forget/{node}     remove a member that is down or has left, by name, replica ID or peer address
 POST join/{node}       merge this node's cluster with another node's cluster
 POST declare-complete  accept this node's incomplete copy as complete
 POST leave             leave the cluster gracefully, as on SIGTERM
@@ -117,16 +117,16 @@ async def check(node: Node, request: Request) -> BufferedResponse:
 
 
 async def forget(node: Node, request: Request, name: str) -> BufferedResponse:
-    """Remove all members with this name or replica ID that are down or have left.
+    """Remove all members with this name, replica ID or peer address that are down or have left.
 
     Members can share a name: after a node's data directory is wiped, its old replica remains a member.
     """
     check_ready(node)
+    statuses = node.replica.members(node.now())
     matches = [
-        status
-        for status in node.replica.members(node.now())
-        if name in (status.member.name, format_id(status.member.replica))
+        status for status in statuses if name in (status.member.name, format_id(status.member.replica))
     ]
+    matches = matches or [status for status in statuses if name == status.member.peer]
     if not matches:
         raise ProblemError(
             Problem.UNKNOWN_MEMBER,

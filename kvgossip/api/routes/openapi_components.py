@@ -98,7 +98,7 @@ PARAMETERS: Mapping[str, Json] = {
     ),
     "node": _path_parameter(
         "node",
-        "The name or replica ID of a node or, for a join, its peer address as host:port",
+        "A node's peer address as host:port or, except for a join, its name or replica ID",
         {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
     ),
     "account": _path_parameter("account", "The name of the account", {"type": "string", "minLength": 1}),

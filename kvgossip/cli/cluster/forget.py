@@ -26,7 +26,10 @@ def add_command(commands: Commands) -> None:
     )
     target_group = parser.add_mutually_exclusive_group(required=True)
     target_group.add_argument(
-        "node", metavar="NODE", nargs="?", help="its name or replica ID, as shown by `kvgossip members`"
+        "node",
+        metavar="NODE",
+        nargs="?",
+        help="its name, replica ID or peer address, as shown by `kvgossip members`",
     )
     target_group.add_argument(
         "--all-down",

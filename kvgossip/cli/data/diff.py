@@ -33,9 +33,9 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.address import is_host_and_port
     from kvgossip.cli.data.diff_engine import compare
     from kvgossip.cli.flags.nodes import Nodes
-    from kvgossip.client.nodes.node_url import is_host_and_port
 
     def parse_source(text: str | None) -> Nodes | str:
         if text is None:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvgossip.address import format_address
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.client.nodes.credentials import ClientCredentials, SettingNames, find_token
 
@@ -28,4 +29,4 @@ class Cluster:
 
     def addresses(self) -> set[str]:
         urls = [node.node_order.first for node in self.nodes()]
-        return {f"{url.host}:{url.port}{url.path}" for url in urls}
+        return {format_address(url.host, url.port) + url.path for url in urls}

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
+from kvgossip.address import without_zone
 from kvgossip.client.http.connection_errors import connection_error
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
@@ -95,7 +96,11 @@ class AsyncConnection:
             loop, reader = asyncio.get_running_loop(), _CountingReader(READ_BYTES)
             async with asyncio.timeout(timeout_s):
                 transport, protocol = await loop.create_connection(
-                    lambda: asyncio.StreamReaderProtocol(reader), self.url.host, self.url.port, ssl=context
+                    lambda: asyncio.StreamReaderProtocol(reader),
+                    self.url.host,
+                    self.url.port,
+                    ssl=context,
+                    server_hostname=None if context is None else without_zone(self.url.host),
                 )
             self._reader, self._writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
         except (OSError, UnicodeError) as error:

@@ -6,6 +6,7 @@ its header parser and use its response cache.
 
 from collections.abc import Mapping
 
+from kvgossip.address import format_host, without_zone
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -55,8 +56,7 @@ class RequestEncoder:
 
 def _host_header(url: NodeUrl) -> str:
     host = url.host if url.host.isascii() else url.host.encode("idna").decode()
-    if ":" in host:
-        host = f"[{host.partition('%')[0]}]"  # the zone of an IPv6 address has no meaning to the server
+    host = format_host(without_zone(host))
     return host if url.port == (443 if url.is_encrypted else 80) else f"{host}:{url.port}"
 
 

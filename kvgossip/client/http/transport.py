@@ -23,6 +23,8 @@ from ssl import SSLContext, SSLEOFError, SSLWantReadError, SSLWantWriteError
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
+from kvgossip.address import without_zone
+
 T = TypeVar("T")
 RECEIVE_BYTES = 64 << 10
 """Larger than a TLS record, so that each read takes a whole record.
@@ -160,7 +162,7 @@ def connect(host: str, port: int, context: SSLContext | None, timeout_s: float) 
         with suppress(OSError):  # not every platform has the option
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
-            sock = context.wrap_socket(sock, server_hostname=host)
+            sock = context.wrap_socket(sock, server_hostname=without_zone(host))
         return Transport(sock, timeout_s)
     except BaseException:
         sock.close()

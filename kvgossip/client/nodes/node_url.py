@@ -9,6 +9,7 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
+from kvgossip.address import HOST_AND_PORT, decode_zone, is_host_and_port
 from kvgossip.client.errors import SettingError
 
 _SECRET = re.compile(r"(?<=://)(?:(?!,\s*\w+://).)*@")
@@ -17,9 +18,8 @@ _SECRET_WITHOUT_SCHEME = re.compile(r"(?<![^\s,='\"/])[\w.%+~-]+:(?!//)\S+@")
 """Matches ``user:password@`` in a URL whose scheme was omitted."""
 _INVITATION_KEY = re.compile(r"(?<=\b[0-9a-fA-F]{8})[0-9a-fA-F]{32}(?=@)")
 """Matches the secret in a code from ``kvgossip invite``: the last 32 of 40 hex digits before the @."""
-_URL_SEPARATOR = re.compile(r",(?=\s*(?:\w+://|[\w.-]+:\d+\s*(?:,|$)))|,\s*$")
+_URL_SEPARATOR = re.compile(rf",(?=\s*(?:\w+://|{HOST_AND_PORT}\s*(?:,|$)))|,\s*$")
 """Matches a comma at the end, or before a URL or ``host:port``. Any other may be part of a password."""
-_HOST_AND_PORT = re.compile(r"[\w.-]+:\d+")
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _SAFE_PATH_CHARACTERS = "/%:!$&'()*+,;=~"
 
@@ -43,11 +43,6 @@ def parse_urls(text: str, scheme: str = "http", *, setting: str = "url") -> list
     """
     parts = [part.strip() for part in _URL_SEPARATOR.split(text)]
     return [_parse(part, scheme, setting) for part in parts if part] or [_parse(text, scheme, setting)]
-
-
-def is_host_and_port(text: str) -> bool:
-    """True for ``n1.example:7700``, as ``kvgossip members`` shows the address of a node."""
-    return _HOST_AND_PORT.fullmatch(text) is not None
 
 
 def redact_secrets(text: str) -> str:
@@ -76,7 +71,12 @@ def _parse(url: str, scheme: str, setting: str) -> NodeUrl:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
     path = quote(parts.path.rstrip("/"), safe=_SAFE_PATH_CHARACTERS)
     return NodeUrl(
-        parts.scheme == "https", host, port or _DEFAULT_PORTS[parts.scheme], path, credentials, redacted
+        parts.scheme == "https",
+        decode_zone(host),
+        port or _DEFAULT_PORTS[parts.scheme],
+        path,
+        credentials,
+        redacted,
     )
 
 

@@ -8,9 +8,10 @@ as a network interface or a subnet: ``eth0:7701``, ``10.0.0.0/8:7701``, ``[fd00:
 import re
 from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
-from socket import socket
+from socket import NI_NUMERICHOST, NI_NUMERICSERV, getnameinfo, socket
 from typing import NamedTuple
 
+from kvgossip.address import format_address, split_address
 from kvgossip.errors import LocalError
 from kvgossip.model.ids import Address
 from kvgossip.model.member import ADDRESS_CHARS_MAX
@@ -42,16 +43,15 @@ class Endpoint(NamedTuple):
         """Parse ``host:port``. Raises ``EndpointError``."""
         text = text.strip()
         _check_single_address(text)
-        host, colon, digits = text.rpartition(":")
-        if not colon or not digits.isascii() or not digits.isdigit():
+        parts = split_address(text)
+        if parts is None:
             raise EndpointError(f"{text!r} is not an address: write host:port, such as 127.0.0.1:7701")
-        if int(digits) > PORT_MAX:
+        host, port = parts
+        if port > PORT_MAX:
             raise EndpointError(f"{text!r}: the port is above {PORT_MAX}")
-        if host.startswith("[") and host.endswith("]"):
-            host = host[1:-1]
-        elif _is_ipv6(host) or _is_ipv6(text):
-            raise EndpointError(f"{text!r}: write an IPv6 address in brackets, such as [::1]:7701")
-        elif ":" in host:
+        if ":" in host and not text.startswith(f"[{host}]"):
+            if _is_ipv6(host) or _is_ipv6(text):
+                raise EndpointError(f"{text!r}: write an IPv6 address in brackets, such as [::1]:7701")
             raise EndpointError(f"{text!r} has several colons: write host:port, such as 127.0.0.1:7701")
         if len(text) > ADDRESS_CHARS_MAX:
             raise EndpointError(
@@ -63,7 +63,7 @@ class Endpoint(NamedTuple):
         )
         if invalid_char is not None and not is_subnet:
             raise EndpointError(f"{text!r}: a host name cannot contain the character {invalid_char!r}")
-        return Endpoint(host, int(digits))
+        return Endpoint(host, port)
 
     @staticmethod
     def parse_remote(text: str) -> "Endpoint":
@@ -96,8 +96,10 @@ class Endpoint(NamedTuple):
 
     @staticmethod
     def from_socket(sock: socket) -> "Endpoint":
-        host, port = sock.getsockname()[:2]
-        return Endpoint(host, port)
+        sockaddr = sock.getsockname()
+        has_zone = len(sockaddr) > 3 and sockaddr[3]
+        host = getnameinfo(sockaddr, NI_NUMERICHOST | NI_NUMERICSERV)[0] if has_zone else sockaddr[0]
+        return Endpoint(host, sockaddr[1])
 
     @property
     def is_wildcard(self) -> bool:
@@ -128,7 +130,7 @@ class Endpoint(NamedTuple):
         return Address(str(self))
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return format_address(self.host, self.port)
 
 
 def is_loopback_address(address: str) -> bool:

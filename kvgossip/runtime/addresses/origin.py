@@ -10,11 +10,14 @@ import re
 from ipaddress import ip_address
 from typing import NamedTuple
 
+from kvgossip.address import format_host
 from kvgossip.errors import LocalError
 from kvgossip.runtime.addresses.endpoint import PORT_MAX, Endpoint
 
-_HOST = re.compile(r"(?:\[([0-9A-Fa-f:.]{2,45})\]|([0-9A-Za-z._-]{1,254}))(?::([0-9]{0,5}))?")
-"""The groups are a bracketed IPv6 address, or else a name or IPv4 address, and then the port."""
+_HOST = re.compile(
+    r"(?:\[([0-9A-Fa-f:.]{2,45})(?:%[\w.-]{1,32})?\]|([0-9A-Za-z._-]{1,254}))(?::([0-9]{0,5}))?"
+)
+"""The groups are an IPv6 address without its zone, or else a name or IPv4 address, and then the port."""
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]{0,63})://([^/?#]*)(.*)", re.DOTALL)
 """The groups are the scheme, ``host[:port]``, and any path, query or fragment."""
 _DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -93,6 +96,6 @@ class Origin(NamedTuple):
         return self.scheme in _DEFAULT_PORTS and (self.name, self.port) == (host.name, port)
 
     def __str__(self) -> str:
-        name = f"[{self.name}]" if ":" in self.name else self.name
+        name = format_host(self.name)
         is_default_port = self.port == _DEFAULT_PORTS.get(self.scheme)
         return f"{self.scheme}://{name}" if is_default_port else f"{self.scheme}://{name}:{self.port}"

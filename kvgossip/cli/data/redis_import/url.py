@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
+from kvgossip.address import decode_zone, format_address
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 DEFAULT_PORT = 6379
@@ -36,9 +37,8 @@ class RedisUrl:
 
     def __str__(self) -> str:
         """The URL without its credentials."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
         path = "" if self.database is None else f"/{self.database}"
-        return f"{'rediss' if self.uses_tls else 'redis'}://{host}:{self.port}{path}"
+        return f"{'rediss' if self.uses_tls else 'redis'}://{format_address(self.host, self.port)}{path}"
 
 
 def is_redis_url(text: str) -> bool:
@@ -64,7 +64,7 @@ def parse_redis_url(text: str, environment: Mapping[str, str]) -> RedisUrl:
         user, password = b"", user
     database = int(parts.path[1:]) if parts.path[1:] else None
     files = _parse_tls_files(parts.query, uses_tls=uses_tls)
-    return RedisUrl(host, port or DEFAULT_PORT, database, uses_tls, files, user, password)
+    return RedisUrl(decode_zone(host), port or DEFAULT_PORT, database, uses_tls, files, user, password)
 
 
 def _parse_tls_files(query: str, *, uses_tls: bool) -> dict[str, str]:
