@@ -20,7 +20,7 @@ class ClientPorts:
     """
 
     def __init__(self, http: str | None) -> None:
-        self._front_ends: dict[socket.socket, _StartListener] = {}
+        self._front_ends: dict[socket.socket, tuple[str, _StartListener]] = {}
         self.http_bound: Endpoint | None = None
         self.redis_bound: Endpoint | None = None
         self._listeners: list[ClientListener] = []
@@ -37,8 +37,11 @@ class ClientPorts:
             self.redis_bound = self._bind(address, start_redis)
 
     async def serve(self, node: Node) -> None:
-        for sock, start in self._front_ends.items():
-            self._listeners.append(await start(node, sock))
+        for sock, (address, start) in self._front_ends.items():
+            bound = Endpoint.from_socket(sock)
+            listener = await start(node, sock)
+            self._listeners.append(listener)
+            node.follow_client_port(address, bound, listener.move)
 
     async def close(self) -> None:
         """Let the requests in flight finish, and close all connections."""
@@ -49,5 +52,5 @@ class ClientPorts:
 
     def _bind(self, address: str, start: _StartListener) -> Endpoint:
         sock = bind(Endpoint.parse(address))
-        self._front_ends[sock] = start
+        self._front_ends[sock] = address, start
         return Endpoint.from_socket(sock)

@@ -228,12 +228,17 @@ class RedisConnections:
 async def start_redis(node: Node, listening: socket.socket) -> ClientListener:
     """Serve ``node`` on a socket that listens already. The socket is closed with the listener."""
     _enable_keepalive(listening)
-    return await listen(
-        listening,
-        RedisConnections(node, Endpoint.from_socket(listening)),
-        node.client_tls,
-        tls_required_response=_TLS_REQUIRED_REPLY,
+    connections = RedisConnections(node, Endpoint.from_socket(listening))
+    listener = await listen(
+        listening, connections, node.client_tls, tls_required_response=_TLS_REQUIRED_REPLY
     )
+
+    def handle_moved(sock: socket.socket) -> None:
+        _enable_keepalive(sock)
+        connections.server.failover.move_listener(Endpoint.from_socket(sock))
+
+    listener.on_moved = handle_moved
+    return listener
 
 
 def _enable_keepalive(listening: socket.socket) -> None:

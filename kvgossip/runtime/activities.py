@@ -28,6 +28,7 @@ class Activity(StrEnum):
     ACCEPTING = "accepting-connections"
     ACCOUNTS = "replicating-accounts"
     ACCOUNTS_FILE = "reloading-accounts"
+    ADDRESSES = "following-addresses"
     CLIENT_CERTIFICATE = "reloading-client-certificate"
     COMPACTION = "compacting"
     DATA_FILES = "checking-data-files"

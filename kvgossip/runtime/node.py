@@ -25,6 +25,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.accounts import NodeAccounts
 from kvgossip.runtime.activities import Activities, Activity
+from kvgossip.runtime.addresses.address_monitor import AddressMonitor
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import SeedResolver, SeedStatus
@@ -37,6 +38,7 @@ from kvgossip.runtime.disk.file_monitor import monitor_files
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
 from kvgossip.runtime.ledger_sync import LedgerSync
+from kvgossip.runtime.listeners.port_mover import MoveListener, PortMover
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.pause_detector import PauseDetector
@@ -155,6 +157,8 @@ class Node(ClientWrites):
         self._watchdog = Watchdog(self._log.write, self.measures.loop_lag, on_heartbeat=self._on_heartbeat)
         self.resource_meter = ResourceMeter(settings.data_dir, lambda: self._watchdog.stall_count)
         self._resolver = DnsResolver()
+        self.address_monitor = AddressMonitor(self._resolver)
+        self._port_mover = PortMover(self.address_monitor, self.activities)
         self._seeds = SeedResolver(settings.seeds, self._resolver, self._log.write)
         self._seeds.requires_all_seeds = bool(settings.wait_for_seeds)
         self._join_tracker = JoinTracker(self._seeds, self.member_feed)
@@ -209,6 +213,17 @@ class Node(ClientWrites):
     def offer_redis(self, offer: RedisOffer) -> None:
         """Announce the Redis port and its role, unless they are unchanged."""
         self._require_engine().offer_redis(offer)
+
+    def follow_client_port(self, configured: str, bound: Endpoint, move: MoveListener) -> None:
+        """Move a client port whenever the address that ``configured`` has selected is gone from the host."""
+
+        async def move_and_advertise(sock: socket.socket) -> None:
+            endpoint = Endpoint.from_socket(sock)
+            await move(sock)
+            if bound == self._api_bound:
+                self._network.advertiser.handle_api_port_moved(endpoint)
+
+        self._port_mover.follow(configured, bound, move_and_advertise)
 
     def refer(self, to: Address, host: str, service: bytes, *, is_named: bool) -> None:
         """Tell a member about a Sentinel client (``SentinelReferral``)."""
@@ -361,6 +376,7 @@ class Node(ClientWrites):
         self._watchdog.start()
         self.activities.start(Activity.LAG, self._sample_replication_lag)
         await self._network.transport.start(sock)
+        self._port_mover.follow(self.settings.peer_place, self.peer_bound, self._move_peer_port)
         seed_interval_s = self.settings.tuning.seed_interval_ms / 1_000
         publish = partial(
             publish_seeds,
@@ -418,6 +434,11 @@ class Node(ClientWrites):
             cleanup.pop_all()
         return sock, advertised
 
+    async def _move_peer_port(self, sock: socket.socket) -> None:
+        self.peer_bound = Endpoint.from_socket(sock)
+        await self._network.transport.move_listener(sock)
+        self._network.advertiser.handle_peer_port_moved(self.peer_bound)
+
     def _log_security_warnings(self) -> None:
         warn_without_secret(self.settings, self.peer_bound, self._log)
         if self.guard is None:
@@ -461,6 +482,7 @@ class Node(ClientWrites):
             member_feed=self.member_feed,
             join_tracker=self._join_tracker,
             resolver=self._resolver,
+            address_monitor=self.address_monitor,
             rng=self._rng,
             faults=self.faults,
             pubsub_drops=self.measures.pubsub_drops,
@@ -474,6 +496,7 @@ class Node(ClientWrites):
     def _start_maintenance(self, engine: Engine) -> None:
         start = self.activities.start
         start(Activity.RESOURCES, partial(self._report_resource_usage, engine))
+        start(Activity.ADDRESSES, self.address_monitor.run)
         start(Activity.COMPACTION, self.compactor.run)
         start(Activity.ACCOUNTS, self.accounts.run)
         start(Activity.ACCOUNTS, self.ledger_sync.run)

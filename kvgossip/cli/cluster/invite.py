@@ -267,7 +267,7 @@ def _verify_with_node(inviter: Inviter, issued: "IssuedInvitation") -> None:
 
 def _addresses(explicit: tuple[str, ...], inviter: Inviter) -> tuple[str, ...]:
     """Return the node's advertised address, with IP addresses as a fallback for name resolution."""
-    from kvgossip.runtime.addresses.address_discovery import interface_addresses
+    from kvgossip.runtime.addresses.address_discovery import interface_addresses, sort_by_preference
     from kvgossip.runtime.addresses.endpoint import Endpoint
 
     if explicit:
@@ -276,11 +276,11 @@ def _addresses(explicit: tuple[str, ...], inviter: Inviter) -> tuple[str, ...]:
     addresses = [advertised.address]
     if listening.is_wildcard and listening.port == advertised.port:
         outbound = _outbound_addresses()
-        local_addresses = [
+        local_addresses = sort_by_preference(
             address
             for _, address in interface_addresses()
             if not (address.is_loopback or address.is_link_local)
-        ]
+        )
         local_addresses.sort(key=lambda address: (str(address) not in outbound, address.version))
         addresses += [Endpoint(str(address), advertised.port).address for address in local_addresses]
     return tuple(dict.fromkeys(addresses))[: EXTRA_ADDRESSES_MAX + 1]
@@ -293,12 +293,12 @@ def _outbound_addresses() -> set[str]:
     """
     from contextlib import suppress
 
-    from kvgossip.runtime.addresses.address_discovery import source_address_for
+    from kvgossip.runtime.addresses.address_discovery import prefer_stable, source_address_for
 
     addresses = set()
     for destination in ("192.0.2.1", "2001:db8::1"):  # reserved for documentation, RFC 5737 and 3849
         with suppress(OSError):
-            addresses.add(source_address_for(destination, 9))
+            addresses.add(prefer_stable(source_address_for(destination, 9)))
     return addresses
 
 

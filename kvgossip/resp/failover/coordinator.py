@@ -96,6 +96,11 @@ class FailoverCoordinator:
         self._choose()
         self._has_changed.set()
 
+    def move_listener(self, listener: Endpoint) -> None:
+        """Announce the new address of the Redis port."""
+        self._offer = self._offer._replace(listener=listener.address)
+        self._has_changed.set()
+
     def check_input(self, client: Client, data: bytes) -> None:
         """Close a Sentinel client's connection if it belongs elsewhere, so that it can repeat ``data``."""
         if client.sentinel.is_undecided:

@@ -5,5 +5,6 @@ should reach it. Peers identify it by that address, so a node that listens on a 
 
 In reading order: ``endpoint`` parses addresses, and ``origin`` web origins. ``seeds`` keeps the seed names
 resolved, using ``resolver``. ``address_from_seeds`` infers the address to advertise at startup, and
-``address_discovery`` verifies it with each new peer.
+``address_discovery`` verifies it with each new peer. ``address_monitor`` notices when it has gone from the
+host.
 """

@@ -13,11 +13,14 @@ locally would prove nothing, because a host knows its own name even if nobody el
 import ctypes
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
+from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from pathlib import Path
 from typing import TypeAlias
 
+from kvgossip.address import without_zone
 from kvgossip.runtime.addresses.endpoint import Endpoint
 
 CONFIRMATIONS_MAX = 3
@@ -69,14 +72,19 @@ class AddressDiscovery:
         else:
             self._switch_to(local_ip, f"{peer} cannot reach this node by the name {self.host}")
 
+    def restart(self, host: str) -> None:
+        """Verify ``host`` from now on. Earlier confirmations lapse, because this host's addresses changed."""
+        self.host = host
+        self._confirmed_by.clear()
+
     def finish(self) -> bool:
         """Stop discovery because a peer has reported a working address. Return False if already stopped."""
         was_finished, self._is_finished = self._is_finished, True
         return not was_finished
 
     def _switch_to(self, local_ip: str, reason: str) -> None:
-        self.host = local_ip
-        self._on_change(local_ip, reason)
+        self.host = prefer_stable(local_ip)
+        self._on_change(self.host, reason)
 
     def _resolves_to_this_host(self, resolved: list[str], local_ip: str) -> bool:
         if _is_loopback(local_ip):  # the peer is on this host
@@ -92,7 +100,9 @@ def source_address_for(host: str, port: int) -> str:
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
-        sock.connect((host, port))
+        sock.connect(
+            socket.getaddrinfo(host, port, family, flags=socket.AI_NUMERICHOST)[0][4]
+        )  # with its zone
         return str(sock.getsockname()[0])
 
 
@@ -119,6 +129,26 @@ _IPV4_OFFSET, _IPV6_OFFSET = 4, 8
 
 NO_ADDRESSES_HINT = "none that this process may list (a systemd unit must allow AF_NETLINK)"
 """Takes the place of an empty list of addresses in an error message."""
+
+
+_IPV6_ADDRESSES = Path("/proc/self/net/if_inet6")
+_IPV6_PREFIX_BYTES = 8
+
+
+class Stability(IntEnum):
+    """How well an address suits a listener, best first (RFC 4862, section 2, and RFC 8981)."""
+
+    STABLE = 0
+    TEMPORARY = 1
+    """Made for outbound connections, and replaced about daily."""
+    DEPRECATED = 2
+    """About to expire."""
+    TENTATIVE = 3
+    """Not usable, because duplicate address detection is still running or has failed."""
+
+
+_STABILITY_FLAGS = ((0x48, Stability.TENTATIVE), (0x20, Stability.DEPRECATED), (0x01, Stability.TEMPORARY))
+"""``IFA_F_TENTATIVE | IFA_F_DADFAILED``, ``IFA_F_DEPRECATED`` and ``IFA_F_TEMPORARY`` (linux/if_addr.h)."""
 
 
 class _IfAddrs(ctypes.Structure):
@@ -163,25 +193,66 @@ def _iter_addresses(entry: "ctypes._Pointer[_IfAddrs]") -> Iterator[tuple[str, I
         entry = ifaddr.next
 
 
-def resolve_interface_or_subnet(host: str) -> str | None:
-    """Return the local address of an interface (``eth0``) or within a subnet (``10.0.0.0/8``).
+def read_stabilities() -> dict[IpAddress, Stability]:
+    """Return this host's IPv6 addresses that are not stable. Only Linux reports them."""
+    stabilities: dict[IpAddress, Stability] = {}
+    with suppress(OSError):
+        for line in _IPV6_ADDRESSES.read_bytes().splitlines():
+            digits, _, _, _, flags, *_ = line.split()
+            for mask, stability in _STABILITY_FLAGS:
+                if int(flags, 16) & mask:
+                    stabilities.setdefault(IPv6Address(int(digits, 16)), stability)
+    return stabilities
 
-    IPv4 is preferred. Returns None if ``host`` is a host name or an IP address. If no address matches, raises
-    an ``OSError`` that lists the available ones.
+
+def sort_by_preference(addresses: Iterable[IpAddress]) -> list[IpAddress]:
+    """Sort local addresses: IPv4 first, and then by stability."""
+    stabilities = read_stabilities()
+    return sorted(
+        addresses, key=lambda address: (address.version, stabilities.get(address, Stability.STABLE))
+    )
+
+
+def prefer_stable(local_ip: str) -> str:
+    """Return the most stable local address in the network of ``local_ip``.
+
+    The kernel prefers a temporary address as the source of a connection, but peers need one that lasts.
     """
-    is_subnet = "/" in host
-    if not is_subnet and not _is_interface(host):
-        return None
-    all_addresses = interface_addresses()
-    if is_subnet:
+    given = ip_address(local_ip)
+    if given.version == 4:
+        return local_ip
+    prefix = given.packed[:_IPV6_PREFIX_BYTES]
+    neighbors = [address for _, address in interface_addresses() if address.packed.startswith(prefix)]
+    return str(sort_by_preference([given, *neighbors])[0])
+
+
+def addresses_in(host: str) -> list[IpAddress] | None:
+    """Return the local addresses of an interface (``eth0``) or within a subnet (``10.0.0.0/8``), best first.
+
+    Returns None if ``host`` is a host name or an IP address.
+    """
+    if "/" in host:
         subnet = ip_network(host, strict=False)
-        matches = [address for _, address in all_addresses if address in subnet]
-    else:
-        matches = [address for name, address in all_addresses if name == host and not address.is_link_local]
+        return sort_by_preference(address for _, address in interface_addresses() if address in subnet)
+    if not _is_interface(host):
+        return None
+    return sort_by_preference(
+        address for name, address in interface_addresses() if name == host and not address.is_link_local
+    )
+
+
+def resolve_interface_or_subnet(host: str) -> str | None:
+    """Return the best of ``addresses_in(host)``, or None if ``host`` is a host name or an IP address.
+
+    If no address matches, raises an ``OSError`` that lists the available ones.
+    """
+    matches = addresses_in(host)
+    if matches is None:
+        return None
     if not matches:
-        listing = ", ".join(f"{address} ({name})" for name, address in all_addresses) or NO_ADDRESSES_HINT
-        raise OSError(f"this host has no address in {host}; it has {listing}")
-    return str(min(matches, key=lambda address: address.version))
+        listing = ", ".join(f"{address} ({name})" for name, address in interface_addresses())
+        raise OSError(f"this host has no address in {host}; it has {listing or NO_ADDRESSES_HINT}")
+    return str(matches[0])
 
 
 def normalize_ip(host: str) -> str:
@@ -195,7 +266,7 @@ def normalize_ip(host: str) -> str:
 
 
 def is_local_address(host: str) -> bool:
-    address = ip_address(normalize_ip(host))
+    address = ip_address(normalize_ip(without_zone(host)))
     return address.is_loopback or any(address == local for _, local in interface_addresses())
 
 

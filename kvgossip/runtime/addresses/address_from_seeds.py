@@ -12,7 +12,13 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from kvgossip.runtime.addresses.address_discovery import IpAddress, interface_addresses, source_address_for
+from kvgossip.runtime.addresses.address_discovery import (
+    IpAddress,
+    interface_addresses,
+    prefer_stable,
+    sort_by_preference,
+    source_address_for,
+)
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
 
@@ -78,7 +84,7 @@ def _candidates(
         if not remote_ips:
             yield HostCandidate(endpoint.host, f"the seed {endpoint} is this node")
     for endpoint, local_ips, _ in local_seeds:  # names that resolve to several hosts
-        for address in sorted(local_ips, key=lambda address: address.version):  # IPv4 first
+        for address in sort_by_preference(local_ips):
             if not address.is_loopback:
                 yield HostCandidate(
                     str(address), f"the seed {endpoint} resolves to this address, among others"
@@ -92,4 +98,6 @@ def _candidates(
             except OSError:
                 continue  # no route to that network
             if not ip_address(source_ip).is_link_local:
-                yield HostCandidate(source_ip, f"this is its address on the route to the seed {endpoint}")
+                yield HostCandidate(
+                    prefer_stable(source_ip), f"this is its address on the route to the seed {endpoint}"
+                )

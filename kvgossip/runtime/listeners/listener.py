@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Protocol
 
@@ -53,7 +54,11 @@ class ClientListener:
         listen_socket: socket.socket,
         acceptor: asyncio.Server | TlsAcceptor,
         connections: ConnectionManager,
+        accept_on: Callable[[socket.socket], Awaitable[asyncio.Server | TlsAcceptor]],
     ) -> None:
+        self.on_moved: Callable[[socket.socket], None] | None = None
+        self._accept_on = accept_on
+        self._is_closed = False
         self._listen_socket = listen_socket
         self._acceptor = acceptor
         self._connections = connections
@@ -62,11 +67,26 @@ class ClientListener:
     def connection_count(self) -> int:
         return self._connections.count
 
+    async def move(self, listen_socket: socket.socket) -> None:
+        """Accept connections on ``listen_socket`` instead, unless closed. Open connections stay."""
+        if self._is_closed:
+            listen_socket.close()
+            return
+        if self.on_moved is not None:
+            self.on_moved(listen_socket)
+        acceptor = await self._accept_on(listen_socket)
+        if self._is_closed:
+            acceptor.close()
+            return
+        self._acceptor.close()
+        self._listen_socket, self._acceptor = listen_socket, acceptor
+
     async def close(self) -> None:
         """Accept no more connections, let requests in flight finish, then close all connections.
 
         Ends within ``SHUTDOWN_TIMEOUT_S``, whatever the clients do.
         """
+        self._is_closed = True
         self._connections.begin_shutdown()
         accepted = await drain_accept_queue(self._listen_socket)
         self._acceptor.close()
@@ -95,21 +115,21 @@ async def listen(
     tls_required_response: bytes,
 ) -> ClientListener:
     """Serve a listening socket. Plaintext clients get ``tls_required_response`` if TLS is required."""
-    if tls is None:
-        server = await asyncio.get_running_loop().create_server(
-            connections, sock=listen_socket, backlog=BACKLOG
+
+    async def accept_on(sock: socket.socket) -> asyncio.Server | TlsAcceptor:
+        if tls is None:
+            return await asyncio.get_running_loop().create_server(connections, sock=sock, backlog=BACKLOG)
+        return TlsAcceptor(
+            sock,
+            connections,
+            context=lambda: tls.server_context,
+            plaintext_rejection=tls_required_response if tls.is_required else None,
+            pending_max=CONNECTIONS_MAX,
+            handshake_timeout_s=HEAD_TIMEOUT_S,
+            shutdown_timeout_s=LINGER_S + 2 * UNREAD_TIMEOUT_S,
         )
-        return ClientListener(listen_socket, server, connections)
-    acceptor = TlsAcceptor(
-        listen_socket,
-        connections,
-        context=lambda: tls.server_context,
-        plaintext_rejection=tls_required_response if tls.is_required else None,
-        pending_max=CONNECTIONS_MAX,
-        handshake_timeout_s=HEAD_TIMEOUT_S,
-        shutdown_timeout_s=LINGER_S + 2 * UNREAD_TIMEOUT_S,
-    )
-    return ClientListener(listen_socket, acceptor, connections)
+
+    return ClientListener(listen_socket, await accept_on(listen_socket), connections, accept_on)
 
 
 def watches_max() -> int:

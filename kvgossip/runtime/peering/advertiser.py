@@ -1,11 +1,15 @@
 """Chooses the addresses that a node advertises, and corrects them if peers cannot reach them.
 
 Configured addresses always win. Otherwise the initial choice comes from the seeds, and each new connection
-triggers a check with that peer.
+triggers a check with that peer. An address that has gone from the host is replaced (``address_monitor.py``),
+unless it is configured as an IP address or a name. An interface or a subnet stands for its current address.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
 from typing import NamedTuple
 
 from kvgossip.model.ids import Address
@@ -13,10 +17,13 @@ from kvgossip.node.interface.effects import Event
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.address_discovery import (
     AddressDiscovery,
+    IpAddress,
     is_local_address,
+    prefer_stable,
     source_address_for,
 )
 from kvgossip.runtime.addresses.address_from_seeds import HostCandidate, infer_host_from_seeds
+from kvgossip.runtime.addresses.address_monitor import AddressMonitor, FollowedAddress
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.addresses.seeds import SeedResolver
@@ -28,6 +35,10 @@ from kvgossip.runtime.transport.rejection_messages import loopback_remedy
 from kvgossip.runtime.transport.transport import Transport
 
 WARNED_PEERS_MAX = 4_096
+SETTLING_CHECKS = 10
+"""For this many checks after a move, an address conflict is taken for a swap that the other node has yet to
+notice."""
+_MOVED = "the addresses of this host have changed"
 _BY_HOST_NAME = "that is its host name"
 
 
@@ -65,13 +76,26 @@ async def choose_advertised_addresses(
 
 class Advertiser:
     def __init__(
-        self, settings: Settings, seeds: SeedResolver, replica: Replica, engine: Engine, log: Log
+        self,
+        settings: Settings,
+        seeds: SeedResolver,
+        replica: Replica,
+        engine: Engine,
+        log: Log,
+        monitor: AddressMonitor,
     ) -> None:
         self._settings = settings
         self._seeds = seeds
         self._replica = replica
         self._engine = engine
         self._log = log
+        self._monitor = monitor
+        self._followed: FollowedAddress | None = None
+        """The local address for which the inferred host stands, if that is known."""
+        self._inferred_host = ""
+        """The host to advertise while ``_followed`` is at its first address."""
+        self._change_count = monitor.change_count
+        self._settled_at_check = 0
         self._discovery: AddressDiscovery | None = None
         self._reached_at: Endpoint | None = None
         """A seed address at which a member has reached this node. It is advertised after a conflict."""
@@ -87,6 +111,18 @@ class Advertiser:
             host = Endpoint.parse(advertised.peer).host
             self._discovery = AddressDiscovery(host, transport.remote_lookup.query, self._change_host)
             self._log.write(Event("advertised", {"peer": advertised.peer, "reason": advertised.reason}))
+            self._follow_inferred(host)
+            self._monitor.add_follower(self._check_inferred)
+        self._follow_configured(self._settings.advertise_peer, advertised.peer, self._move_peer)
+        self._follow_configured(self._settings.advertise_api, advertised.api, self._move_api)
+
+    def handle_peer_port_moved(self, bound: Endpoint) -> None:
+        if self._settings.advertise_peer is None:
+            self._move_peer(bound.host)
+
+    def handle_api_port_moved(self, bound: Endpoint) -> None:
+        if self._settings.advertise_api is None:
+            self._move_api(bound.host)
 
     def handle_connected(self, to: Address) -> None:
         link_ips = self._transport.link_ip_addresses(to)
@@ -119,8 +155,11 @@ class Advertiser:
 
         This indicates that both are behind NAT, where private addresses often collide.
         """
-        self._has_address_conflict = True
-        self._resolve_address_conflict()
+        followed = self._followed
+        is_moving = followed is not None and not is_local_address(str(followed.current))
+        if not is_moving and self._monitor.check_count >= self._settled_at_check:
+            self._has_address_conflict = True
+            self._resolve_address_conflict()
 
     def _resolve_address_conflict(self) -> None:
         """Advertise the seed address through which members have reached this node.
@@ -133,6 +172,7 @@ class Advertiser:
                 self._reached_at,
                 "another node has the same address, and peers reach this node at the new one",
             )
+            self._follow_inferred(self._reached_at.host)
 
     async def stop(self) -> None:
         tasks = list(self._verifications)
@@ -167,16 +207,102 @@ class Advertiser:
             self._verifications.add(task)
             task.add_done_callback(self._verifications.discard)
 
+    # -- addresses that have gone from the host
+
+    def _follow_configured(
+        self, configured: str | None, advertised: Address, move: Callable[[str], None]
+    ) -> None:
+        if configured is None:
+            return
+        selector, host = Endpoint.parse(configured).host, Endpoint.parse(advertised).host
+        followed = FollowedAddress.from_setting(selector, host, self._monitor)
+        if followed is None:
+            return
+
+        async def check() -> None:
+            if (address := await followed.find_replacement()) is not None:
+                move(str(address))
+                followed.current = address
+
+        self._monitor.add_follower(check)
+
+    def _follow_inferred(self, host: str, address: IpAddress | None = None) -> None:
+        """Follow ``host``: an IP address, or a name that resolves to ``address`` if that is given."""
+        if Endpoint(host, 0).is_numeric:
+            address = ip_address(host)
+        self._inferred_host, self._followed = host, None
+        if address is not None:
+            self._followed = FollowedAddress(address, self._monitor, partial(self._find_candidates, address))
+
+    async def _check_inferred(self) -> None:
+        assert self._discovery is not None
+        if self._followed is None and self._change_count != self._monitor.change_count:
+            self._change_count = self._monitor.change_count
+            await self._check_name(self._discovery)
+        followed = self._followed
+        if followed is not None and (address := await followed.find_replacement()) is not None:
+            host = self._inferred_host if address == followed.first else str(address)
+            followed.current = address
+            self._discovery.restart(host)
+            self._move_peer(host)
+
+    async def _check_name(self, discovery: AddressDiscovery) -> None:
+        """Check the advertised name after the host's addresses have changed, because DNS may not follow."""
+        name, monitor = self._inferred_host, self._monitor
+        addresses = await monitor.resolve(name)
+        if self._inferred_host != name:  # it was replaced during the lookup
+            return
+        gone = next(filter(monitor.is_gone, addresses), None)
+        if gone is not None and not any(map(monitor.is_present, addresses)):
+            self._follow_inferred(name, gone)
+        else:  # peers may resolve it differently
+            discovery.restart(name)
+            for peer in self._transport.connected_peers():
+                self.handle_connected(peer)
+
+    async def _find_candidates(self, lost: IpAddress) -> list[IpAddress]:
+        """Return the addresses on the routes to members and seeds, and those of the same interface."""
+        members = [status.member.peer for status in self._replica.members(read_now())[1:]]
+        sources: dict[str, None] = {}
+        for address in (*members, *self._seeds.addresses()):
+            with suppress(EndpointError, OSError):  # it is malformed, or there is no route to it
+                endpoint = Endpoint.parse(address)
+                if endpoint.is_numeric:
+                    sources[source_address_for(*endpoint)] = None
+        routed = [ip_address(prefer_stable(source)) for source in sources]
+        is_ipv4_only = Endpoint.parse(self._settings.peer_place).host == "0.0.0.0"
+        candidates = (*routed, *self._monitor.addresses_beside(lost))
+        return [address for address in candidates if address.version == 4 or not is_ipv4_only]
+
+    def _move_peer(self, host: str) -> None:
+        self._reached_at, self._has_address_conflict = None, False
+        self._settled_at_check = self._monitor.check_count + SETTLING_CHECKS
+        self._change_address(Endpoint.parse(self._address)._replace(host=host), _MOVED)
+
+    def _move_api(self, host: str) -> None:
+        self._announce(self._address, self._api_at(host), _MOVED)
+
+    # -- announcing a change
+
     def _change_host(self, host: str, reason: str) -> None:
+        self._follow_inferred(host)
         self._change_address(Endpoint.parse(self._address)._replace(host=host), reason)
 
     def _change_address(self, to: Endpoint, reason: str) -> None:
-        """Advertise ``to`` as the peer address. The API host follows it unless it is configured."""
-        # The first member is always this node.
-        api = self._replica.members(read_now())[0].member.api
-        if self._settings.guesses_api_host:
-            api = str(Endpoint.parse(api)._replace(host=to.host))
-        self._address = to.address
-        self._engine.change_address(to.address, api)
-        self._transport.change_address(to.address)
-        self._log.write(Event("advertised", {"peer": to.address, "api": api, "reason": reason}))
+        """Advertise ``to`` as the peer address. The API host follows it if both are inferred."""
+        api_follows = self._settings.guesses_api_host and self._settings.guesses_peer_host
+        self._announce(to.address, self._api_at(to.host) if api_follows else self._api, reason)
+
+    def _announce(self, peer: Address, api: str, reason: str) -> None:
+        former, self._address = self._address, peer
+        self._engine.change_address(peer, api)
+        if peer != former:
+            self._transport.change_address(peer)
+        self._log.write(Event("advertised", {"peer": peer, "api": api, "reason": reason}))
+
+    @property
+    def _api(self) -> str:
+        return self._replica.members(read_now())[0].member.api  # the first member is always this node
+
+    def _api_at(self, host: str) -> str:
+        return str(Endpoint.parse(self._api)._replace(host=host))

@@ -15,6 +15,7 @@ from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.replica import Replica
+from kvgossip.runtime.addresses.address_monitor import AddressMonitor
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.clock import read_now
@@ -53,6 +54,7 @@ class PeerNetwork:
         member_feed: MemberFeed,
         join_tracker: JoinTracker,
         resolver: DnsResolver,
+        address_monitor: AddressMonitor,
         rng: Random,
         faults: Faults | None,
         pubsub_drops: Counter[str],
@@ -60,7 +62,7 @@ class PeerNetwork:
     ) -> None:
         self._settings = settings
         self._engine = engine
-        self.advertiser = Advertiser(settings, join_tracker.seeds, replica, engine, log)
+        self.advertiser = Advertiser(settings, join_tracker.seeds, replica, engine, log, address_monitor)
         self.unreachable_log = UnreachableLog(log.write, join_tracker, lambda: replica.members(read_now()))
         remote_zones = RemoteZonePeers(
             settings.zone, (status.member for status in replica.members(read_now()))

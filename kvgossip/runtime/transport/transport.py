@@ -109,6 +109,9 @@ class Transport:
                 peer.waiting_since_s = now_s
             self._dial_scheduler.dial_if_due(peer, now_s)
 
+    async def move_listener(self, sock: socket.socket) -> None:
+        await self._listener.start(sock)
+
     def change_address(self, address: Address) -> None:
         self._connector.change_address(address)
 

@@ -88,7 +88,7 @@ def bind(endpoint: Endpoint) -> socket.socket:
     infos = socket.getaddrinfo(host, endpoint.port, type=socket.SOCK_STREAM)
     for family, *_, sockaddr in infos:
         try:
-            return socket.create_server((str(sockaddr[0]), endpoint.port), family=family, backlog=BACKLOG)
+            return socket.create_server(sockaddr, family=family, backlog=BACKLOG)
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
@@ -255,6 +255,12 @@ class PeerListener:
         return self._failed_count + tls_failures
 
     async def start(self, sock: socket.socket) -> None:
+        """Accept connections on ``sock``, in place of any previous socket. Open connections stay."""
+        if self._acceptor is not None:
+            self._acceptor.close()
+        if isinstance(self._acceptor, TlsAcceptor):
+            await self._acceptor.drain(0)
+            self._failed_count = self.failed_count
         tls = self._tls
         if tls is None:
             loop = asyncio.get_running_loop()
