@@ -122,6 +122,8 @@ def suspend(cluster: Cluster) -> Steps:
     """The subject is cut off while it sleeps. Stopping it instead would show on its monotonic clock."""
     switch = cluster.directory / "slept"
     cluster.subject.constants["time.clock_gettime_ns"] = SleptClock(switch, SLEPT_S)
+    # Its wall clock does not show the time asleep, and must not count as having jumped back.
+    cluster.subject.tuning = {**cluster.subject.tuning, "clock_drift_ms_max": 2_000 * SLEPT_S}
     _limit_repair(cluster)
     yield
     cluster.network.partition([1])
