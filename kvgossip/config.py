@@ -594,22 +594,22 @@ class Tuning:
     # Memory
 
     block_cache_bytes: int = 0
-    """The size of RocksDB's block cache. 0 means an eighth of the memory limit of the node's container or
-    cgroup, between 8 and 128 MiB, or 128 MiB if there is no limit.
+    """The size of RocksDB's block cache. 0 means an eighth of the memory limit (the cgroup's, or the
+    machine's memory if that is less), between 8 and 128 MiB.
 
     Raise it so that fewer reads need disk access and decompression. The node then uses that much more memory.
     """
 
     read_cache_bytes: int = 0
     """The memory for the cached responses to reads of hot keys. 0 means a sixteenth of the memory limit,
-    between 4 and 64 MiB, or 64 MiB if there is no limit. A key takes about 1 kB plus its value.
+    between 4 and 64 MiB. A key takes about 1 kB plus its value.
 
     Raise it if more keys are read often than fit. A value of 1 turns the cache off.
     """
 
     stream_bytes_max: int = 0
     """The memory budget for unsent data across all watches and other streaming responses. 0 means an eighth
-    of the memory limit, between 8 and 256 MiB, or 256 MiB if there is no limit. Redis clients share a second
+    of the memory limit, between 8 and 256 MiB. Redis clients share a second
     budget of this size, up to 128 MiB, and pub/sub has a third.
 
     Lower it to save memory. Streams then wait for each other sooner, and clients that do not read are

@@ -1,12 +1,13 @@
 """The memory limit of this process, and the sizes of the caches and buffers that follow from it.
 
 A container runtime or systemd limits memory through a cgroup. The limits of its ancestors apply too, so the
-lowest one is effective. Without a cgroup, as on macOS, there is no limit.
+lowest one is effective, unless the machine has less physical memory than that. Swap does not count.
 
-Sources: cgroups(7) for ``/proc/self/cgroup``; proc(5) for ``/proc/self/mountinfo``.
+Sources: cgroups(7) for ``/proc/self/cgroup``; proc(5) for ``/proc/self/mountinfo`` and ``/proc/meminfo``.
 """
 
 import ctypes
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -47,7 +48,7 @@ class MemoryGroup(NamedTuple):
 
 
 def choose_sizes(tuning: Tuning, limit_bytes: int | None) -> MemorySizes:
-    """Derive each size that is set to 0 from ``limit_bytes``, which is None if there is no limit."""
+    """Derive each size that is set to 0 from ``limit_bytes``, which is None if it is unknown."""
     share = max((limit_bytes or _UNLIMITED_BYTES) // LIMIT_DIVISOR, SIZE_BYTES_MIN)
     return MemorySizes(
         tuning.block_cache_bytes or min(share, BLOCK_CACHE_BYTES_MAX),
@@ -81,8 +82,8 @@ def release_free_memory() -> None:
 
 
 def read_memory_limit(process: Path = _PROCESS) -> int | None:
-    """Return the memory limit in bytes of the process with this ``/proc`` directory, or None."""
-    limits = [_UNLIMITED_BYTES]
+    """Return the memory limit in bytes of the process with this ``/proc`` directory, or None if unknown."""
+    limits = [_UNLIMITED_BYTES, *_physical_sizes(process.parent / "meminfo")]
     for directory, limit_file in memory_groups(process):
         with suppress(OSError, ValueError):  # no memory controller here, or the word "max"
             limits.append(int((directory / limit_file).read_text()))
@@ -112,6 +113,19 @@ def memory_groups(process: Path = _PROCESS) -> Iterator[MemoryGroup]:
                 relative_path = PurePosixPath(path).relative_to(root)
                 for level in (relative_path, *relative_path.parents):
                     yield MemoryGroup(Path(mount_point, level), limit_file)
+
+
+def _physical_sizes(meminfo: Path) -> list[int]:
+    """Return the machine's memory according to each source that knows it.
+
+    macOS has no ``meminfo``. An LXC container may show its limit only there, and the host's in ``sysconf``.
+    """
+    sizes = []
+    with suppress(OSError, ValueError):
+        sizes.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+    with suppress(OSError, ValueError, IndexError):
+        sizes += [int(line.split()[1]) << 10 for line in _read_lines(meminfo) if line.startswith("MemTotal:")]
+    return [size for size in sizes if size > 0]
 
 
 def _read_lines(path: Path) -> list[str]:

@@ -1,6 +1,7 @@
 """The memory limit is found in both versions of cgroups, and the node's memory use follows it."""
 
 import asyncio
+import os
 import subprocess
 import sys
 import weakref
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from rocksdict import Cache
 
+from kvgossip import Node
 from kvgossip.config import Tuning
 from kvgossip.runtime import startup
 from kvgossip.runtime.disk.disk_writer import StoreWriter
@@ -21,6 +23,12 @@ from tests.waiting import DEADLINE_S
 MIB = 1 << 20
 V1, V2 = "cgroup cgroup rw,memory", "cgroup2 cgroup2 rw"
 V1_LIMIT, V1_NONE = "memory.limit_in_bytes", "9223372036854771712"
+
+
+def set_physical_pages(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    """Let ``sysconf`` report that many pages of 4 KiB. -1 means that the number is unknown."""
+    values, sysconf = {"SC_PHYS_PAGES": count, "SC_PAGE_SIZE": 4_096}, os.sysconf
+    monkeypatch.setattr(os, "sysconf", lambda name: values.get(name) or sysconf(name))
 
 
 @pytest.mark.parametrize(
@@ -37,8 +45,15 @@ V1_LIMIT, V1_NONE = "memory.limit_in_bytes", "9223372036854771712"
     ],
 )
 def test_lowest_limit_of_a_cgroup_and_its_ancestors_applies(
-    tmp_path: Path, group: str, root: str, system: str, files: dict[str, str], limit: int | None
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    group: str,
+    root: str,
+    system: str,
+    files: dict[str, str],
+    limit: int | None,
 ) -> None:
+    set_physical_pages(monkeypatch, -1)
     (tmp_path / "cgroup").write_text(f"{group}\n")
     (tmp_path / "mountinfo").write_text(f"30 20 0:26 {root} {tmp_path}/fs rw shared:4 - {system}\n")
     for name, text in files.items():
@@ -47,8 +62,46 @@ def test_lowest_limit_of_a_cgroup_and_its_ancestors_applies(
     assert read_memory_limit(tmp_path) == limit
 
 
-def test_a_system_without_cgroups_has_no_limit(tmp_path: Path) -> None:
-    assert read_memory_limit(tmp_path) is None
+@pytest.mark.parametrize(
+    ("cgroup_mib", "sysconf_mib", "meminfo_mib", "limit_mib"),
+    [
+        (None, 256, None, 256),
+        (512, 256, 256, 256),
+        (128, 256, 256, 128),
+        (None, 4_096, 256, 256),
+        (None, 256, 0, 256),
+    ],
+)
+def test_physical_memory_is_a_limit_too(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    cgroup_mib: int | None,
+    sysconf_mib: int,
+    meminfo_mib: int | None,
+    limit_mib: int,
+) -> None:
+    set_physical_pages(monkeypatch, sysconf_mib * MIB // 4_096)
+    process = tmp_path / "self"
+    process.mkdir()
+    if cgroup_mib is not None:
+        (process / "cgroup").write_text("0::/\n")
+        (process / "mountinfo").write_text(f"30 20 0:26 / {tmp_path} rw - {V2}\n")
+        (tmp_path / "memory.max").write_text(f"{cgroup_mib * MIB}")
+    if meminfo_mib is not None:
+        (tmp_path / "meminfo").write_text(f"MemTotal:  {meminfo_mib << 10} kB\nMemFree:  1 kB\n")
+    assert read_memory_limit(process) == limit_mib * MIB
+
+
+def test_an_embedded_node_fits_a_small_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    set_physical_pages(monkeypatch, 160 * MIB // 4_096)
+    monkeypatch.setattr(database, "Cache", lambda size: sizes.append(size) or Cache(size))
+
+    async def start() -> None:
+        async with Node(data_dir=tmp_path / "data", peer_listen="127.0.0.1:0"):
+            assert sizes == [20 * MIB]
+
+    asyncio.run(start())
 
 
 @pytest.mark.parametrize(
