@@ -25,7 +25,9 @@ def resolve_settings(
         )
     else:
         token = find_token(None, token)
-    credentials = ClientCredentials(ca_file=Path(ca_path).expanduser() if ca_path else None, token=token)
+    # The CA is read on first use, by when the application may have changed its working directory.
+    absolute_ca = Path(ca_path).expanduser().absolute() if ca_path else None
+    credentials = ClientCredentials(ca_file=absolute_ca, token=token)
     text = _getenv("KVGOSSIP_URL") or DEFAULT_URL if url is None else url
     urls = parse_urls(text if isinstance(text, str) else ",".join(text), credentials.default_scheme)
     return NodeOrder(urls), credentials

@@ -80,7 +80,8 @@ class Node(AsyncClient):
             data_dir: Where to store the data. By default it is kept only in memory.
             secret_file: A file with the cluster secret.
 
-        Raises ``SettingsError`` if a setting is invalid.
+        Relative paths refer to the working directory at the node's first start. Raises ``SettingsError`` if a
+        setting is invalid.
         """
         installation_error = version_mismatch_reason()
         if installation_error is not None:
@@ -126,7 +127,8 @@ class Node(AsyncClient):
         """
         if not self._has_explicit_name:  # the process may have forked since this object was made
             self._settings = replace(self._settings, node=_process_name())
-        settings = self._settings
+        # The application may change its working directory while the node runs.
+        settings = self._settings = self._settings.with_absolute_paths()
         async with AsyncExitStack() as cleanup:
             log = EmbeddedLog(node=settings.node, cluster=settings.cluster, scans_ports=self._scans_ports)
             cleanup.callback(log.close)

@@ -5,10 +5,10 @@ flags, the environment and the configuration file.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from socket import gethostname
-from typing import TypeVar
+from typing import Any, Self, TypeVar
 
 from kvgossip.config import FRAME_BYTES_MAX, REPAIR_BYTES_PER_S_MAX, REPAIR_BYTES_PER_S_MIN, Tuning
 from kvgossip.errors import EncodingError, LocalError
@@ -258,6 +258,18 @@ class Settings:
     def guesses_api_host(self) -> bool:
         """True if the advertised API host must be inferred, because only a wildcard is known."""
         return self.advertise_api is None and Endpoint.parse(self.listen).is_wildcard
+
+    def with_absolute_paths(self) -> Self:
+        """Return settings whose paths do not depend on the working directory.
+
+        Symbolic links are kept, because replacing one is a common way to update a certificate.
+        """
+        paths: dict[str, Any] = {
+            setting.name: Path(value).absolute()
+            for setting in fields(self)
+            if setting.type == Path | None and (value := getattr(self, setting.name)) is not None
+        }
+        return replace(self, **paths)
 
     def _check_tls(self) -> None:
         if self.tls not in (None, "allow", "require"):

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from json import loads
 from math import inf
+from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 from kvgossip.client.entry import Change, Entry
@@ -66,7 +67,8 @@ class LiveMapping(Mapping[str, Any]):
         """The monotonic time at which a node last confirmed that the mapping is up to date."""
         self._confirmed_at_wall_s = -inf
         """The same by the wall clock, which alone shows a suspend or a paused virtual machine."""
-        self._snapshot_path = None if cache_file is None else os.fspath(cache_file)
+        self._snapshot_path = None if cache_file is None else str(Path(cache_file).absolute())
+        """Absolute, because the application may change its working directory."""
         self._has_unsaved = False
         self._saved_source = self._tracker.copy_source
         self._saved_at_s = -inf

@@ -1,0 +1,73 @@
+"""Relative paths keep their meaning when the application changes its working directory."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from kvgossip import AsyncClient, Node
+from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.cli.main import main
+from kvgossip.runtime.settings import Settings
+
+
+@pytest.fixture
+def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """An empty directory below the working directory."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "elsewhere").mkdir()
+    return tmp_path / "elsewhere"
+
+
+def test_a_node_keeps_its_data_directory_and_a_follower_its_file(
+    elsewhere: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        node = Node(data_dir="data", peer_listen="127.0.0.1:0")
+        async with node:
+            following = node.follow("", cache_file="cache")
+            monkeypatch.chdir(elsewhere)
+            await node.set("a", "1")
+            async with following:
+                pass
+        async with node:
+            assert await node.get("a") == "1"
+
+    asyncio.run(run())
+    assert (elsewhere.parent / "cache").exists()
+    assert not list(elsewhere.iterdir())
+
+
+def test_paths_refer_to_the_working_directory_at_the_start(
+    elsewhere: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        node = Node(data_dir="data", peer_listen="127.0.0.1:0")
+        monkeypatch.chdir(elsewhere)
+        async with node:
+            assert (elsewhere / "data" / "CURRENT").exists()
+
+    asyncio.run(run())
+
+
+def test_every_path_becomes_absolute_without_following_links(elsewhere: Path) -> None:
+    names = ["data_dir", "secret_file", "accounts", "trace", "tls_ca"]
+    names += ["tls_cert", "tls_key", "peer_tls_cert", "peer_tls_key"]
+    Path("link").symlink_to(elsewhere)
+    settings = Settings(**{name: Path("link", name) for name in names}).with_absolute_paths()
+    assert [getattr(settings, name) for name in names] == [Path.cwd() / "link" / name for name in names]
+
+
+def test_a_client_finds_its_ca_at_its_first_request(elsewhere: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert main(["certs", "tls", "localhost"]) == 0
+    (listen,) = free_addresses(1)
+
+    async def run() -> None:
+        tls = {"tls_cert": Path("tls/localhost.pem"), "tls_key": Path("tls/localhost.key")}
+        async with Node(listen=listen, peer_listen="127.0.0.1:0", **tls):
+            client = AsyncClient(f"localhost:{listen.rpartition(':')[2]}", ca_file="tls/ca.pem")
+            monkeypatch.chdir(elsewhere)
+            async with client:
+                assert await client.get("a") is None
+
+    asyncio.run(run())
