@@ -208,6 +208,11 @@ class DirectoryMirror:
             raise CommandError(
                 f"another watch is using {self._directory}; choose another directory"
             ) from None
+        except OSError as error:
+            self.close()
+            raise CommandError(
+                f"{self._directory} cannot be locked: {error.strerror}; use a file system that offers locks"
+            ) from None
 
     def _read_manifest(self) -> dict[str, FileRecord]:
         try:

@@ -8,11 +8,16 @@ Two errors are fatal. After a failed sync, the kernel may have dropped the unwri
 successful sync proves nothing. After an EIO, the disk itself is suspect.
 """
 
+import errno
+import os
 from pathlib import Path
 
 from kvgossip.errors import CorruptRowError, DamagedError, ReadFailedError, StoreError, StoreFullError
 
 _SYNC_ERRORS = ("While fsync", "While fdatasync", "While sync_file_range", "While msync")
+_LOCK_HELD = (errno.EAGAIN, errno.EACCES)
+"""The errors with which fcntl(2) reports a conflicting lock."""
+_NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)
 
 
 def is_no_space(reason: str) -> bool:
@@ -40,11 +45,27 @@ def read_error(subject: str, reason: str) -> CorruptRowError:
 
 def open_error(path: Path, reason: str) -> StoreError:
     """Build an error that tells the operator why the database in ``path`` cannot be opened."""
-    if "lock hold by current process" in reason or "While lock file" in reason:
-        return StoreError(f"{path} is in use by another process: stop that process, or use another directory")
+    if "lock hold by current process" in reason:
+        return StoreError(
+            f"{path} is in use by another node in this process: stop it, or use another directory"
+        )
+    if "While lock file" in reason:
+        return _lock_error(path, reason.rpartition(": ")[2])
     if is_no_space(reason):
         return StoreFullError(f"no space left for the database in {path}: free some and start again")
     if is_corruption(reason):
         return DamagedError(str(path), reason)
     remedy = "; the user of this process must own it" if "Permission denied" in reason else ""
     return StoreError(f"the data directory {path} cannot be used: {reason}{remedy}")
+
+
+def _lock_error(path: Path, cause: str) -> StoreError:
+    """``cause`` is the C library's message for the error."""
+    if cause in map(os.strerror, _LOCK_HELD):
+        return StoreError(f"{path} is in use by another process: stop that process, or use another directory")
+    if cause in map(os.strerror, _NO_LOCKS):
+        return StoreError(
+            f"{path} cannot be locked, because its file system offers no locks ({cause}): use a local disk,"
+            " or on NFS, start the lock daemon"
+        )
+    return StoreError(f"{path} cannot be locked: {cause}")

@@ -1,6 +1,8 @@
 """``kvgossip watch --files`` mirrors keys with any name, and touches no other file."""
 
+import errno
 import json
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -116,3 +118,12 @@ def test_manifest_is_compacted_and_survives_a_torn_line(tmp_path, monkeypatch):
     reopened = DirectoryMirror(tmp_path, SOURCE)
     assert reopened.finish_resync()
     assert names(tmp_path) == []
+
+
+def test_a_file_system_without_locks_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def flock(descriptor: int, operation: int) -> None:
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr("kvgossip.cli.watch.file_sync.flock", flock)
+    with pytest.raises(CommandError, match="cannot be locked: No locks available"):
+        DirectoryMirror(tmp_path, "source")

@@ -23,6 +23,7 @@ from kvgossip.store.interface import Batch
 from kvgossip.store.rocks import disk_space, limits
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.database import Database
+from kvgossip.store.rocks.errors import open_error
 from kvgossip.store.rocks.store import RocksStore
 from tests.faults.conftest import cannot_run, need
 from tests.store.rows import SEED, change, key, put
@@ -232,9 +233,9 @@ def test_another_volume_in_place_of_the_database_is_not_written_to(
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 96 MiB, in memory."""
+    """A file system of 256 MiB, in memory."""
     need("mount", root=True)
-    mount = ["mount", "-t", "tmpfs", "-o", "size=96m", "tmpfs", str(tmp_path)]
+    mount = ["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", str(tmp_path)]
     if subprocess.run(mount, capture_output=True).returncode:
         cannot_run("this machine does not let root mount a tmpfs")
     yield tmp_path
@@ -353,3 +354,26 @@ def test_new_directory_on_a_full_disk_is_rejected(small_disk: Path) -> None:
     fill(small_disk)
     with pytest.raises(StoreFullError, match="no space"):
         RocksStore(small_disk / "data", SEED)
+
+
+@pytest.mark.parametrize(
+    ("number", "message"),
+    [
+        (errno.EAGAIN, "in use by another process"),
+        (errno.EACCES, "in use by another process"),
+        (errno.ENOLCK, "its file system offers no locks"),
+        (errno.EOPNOTSUPP, "its file system offers no locks"),
+        (errno.ENOSYS, "its file system offers no locks"),
+        (errno.EIO, "cannot be locked: Input/output error"),
+    ],
+)
+def test_a_failed_lock_names_its_cause(number: int, message: str) -> None:
+    reason = f"IO error: While lock file: /a: b/LOCK: {os.strerror(number)}"
+    assert message in str(open_error(Path("/a: b"), reason))
+
+
+def test_a_lock_of_this_process_is_not_blamed_on_another(tmp_path: Path) -> None:
+    store = RocksStore(tmp_path, SEED)
+    with pytest.raises(StoreError, match="in use by another node in this process"):
+        RocksStore(tmp_path, SEED)
+    store.close()
