@@ -11,7 +11,7 @@ from pathlib import Path
 from kvgossip.model.health import HealthProblem
 from kvgossip.node.health import Vitals
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
-from kvgossip.store.rocks.limits import free_bytes
+from kvgossip.store.rocks.limits import free_bytes, size_divisor
 
 STALL_REPORTED_S = 30.0
 """How long a stall is reported as a health problem.
@@ -35,6 +35,8 @@ class ResourceMeter:
         self.disk_error: str | None = None
         """Why the latest measurement failed, or None."""
         self._memory_bytes = 0
+        self._divisor: int | None = None
+        """Measured only once, as in the store, so that both agree on when the disk is full."""
         self._disk_measurement: asyncio.Future[None] | None = None
         self._data_dir = data_dir
         self._count_stalls = count_stalls
@@ -54,6 +56,7 @@ class ResourceMeter:
 
     def _measure_disk(self, data_dir: Path) -> None:
         try:
+            self._divisor = self._divisor or size_divisor(data_dir)
             self.disk_free_bytes, self.disk_error = free_bytes(data_dir), None
         except OSError as error:
             self.disk_free_bytes, self.disk_error = None, str(error)
@@ -70,7 +73,7 @@ class ResourceMeter:
         with suppress(OSError):  # only Linux reports it; without a free descriptor, the last value stands
             self._memory_bytes = resident_bytes()
         # Below this much free space, the node accepts deletes but no new values.
-        is_full = disk_free_bytes is not None and disk_free_bytes < VALUES_BYTES_MIN
+        is_full = disk_free_bytes is not None and disk_free_bytes < VALUES_BYTES_MIN // (self._divisor or 1)
         conditions = (
             (HealthProblem.DISK_FULL, is_full),
             (HealthProblem.DISK_FAILED, self.has_lost_file),

@@ -41,16 +41,6 @@ BASE_BYTES_MAX = 16 << 20
 STEPS_MAX = 32
 """The limit on consecutive steps, because concurrent writes may keep adding files."""
 _FILE_BYTES = "rocksdb.live-sst-files-size"
-_NORMAL_OPTIONS = {
-    "disable_auto_compactions": "false",
-    "max_compaction_bytes": f"{COMPACTION_BYTES_MAX}",
-    "write_buffer_size": f"{MEMTABLE_BYTES_MAX}",
-}
-_LOW_SPACE_OPTIONS = {
-    "disable_auto_compactions": "true",
-    "max_compaction_bytes": f"{COMPACTION_BYTES_MAX // 2}",
-    "write_buffer_size": f"{MEMTABLE_BYTES_MAX // 2}",
-}
 
 
 class SstFile(NamedTuple):
@@ -70,18 +60,21 @@ class CompactionStep(NamedTuple):
     """The temporary disk space that it needs, in bytes."""
 
 
-def is_low_on_space(data_bytes: int, free: int) -> bool:
+def is_low_on_space(data_bytes: int, free: int, divisor: int = 1) -> bool:
     """Return True if an automatic compaction might need more than the free space above the reserve."""
-    return free - RESERVE_BYTES < min(data_bytes, AUTO_COMPACTION_BYTES_MAX)
+    return free - RESERVE_BYTES // divisor < min(data_bytes, AUTO_COMPACTION_BYTES_MAX)
 
 
 class Compactor:
     """Controls the compactions of one open database. The GIL is released while they run."""
 
-    def __init__(self, path: Path, families: Mapping[Family, Rdict], *, is_low_space: bool) -> None:
+    def __init__(
+        self, path: Path, families: Mapping[Family, Rdict], *, is_low_space: bool, divisor: int = 1
+    ) -> None:
         """``is_low_space`` means that the database was opened with automatic compaction disabled."""
         self._path = path
         self._families = families
+        self._divisor = divisor
         self._is_low_space = is_low_space
         self._options = CompactOptions()
         self._options.set_exclusive_manual_compaction(False)  # automatic compactions keep running
@@ -122,11 +115,17 @@ class Compactor:
         data_bytes = self.file_bytes
         if self._is_low_space:
             data_bytes += data_bytes // 4  # hysteresis
-        is_low_space = is_low_on_space(data_bytes, free)
+        is_low_space = is_low_on_space(data_bytes, free, self._divisor)
         if is_low_space is not self._is_low_space:
+            divisor = self._divisor * (2 if is_low_space else 1)
+            options = {
+                "disable_auto_compactions": "true" if is_low_space else "false",
+                "max_compaction_bytes": f"{COMPACTION_BYTES_MAX // divisor}",
+                "write_buffer_size": f"{MEMTABLE_BYTES_MAX // divisor}",
+            }
             with suppress(Exception):  # the next write reports the RocksDB error
                 for family in self._families.values():
-                    family.set_options(_LOW_SPACE_OPTIONS if is_low_space else _NORMAL_OPTIONS)
+                    family.set_options(options)
                 self._is_low_space = is_low_space
 
     def compact_upper_levels(self) -> None:
@@ -138,7 +137,9 @@ class Compactor:
                 continue
             with self.lock:
                 self._run_steps(family, CompactionPlanner.next_from_level_0)
-                self._run_steps(family, lambda planner: planner.next_from_base(BASE_BYTES_MAX))
+                self._run_steps(
+                    family, lambda planner: planner.next_from_base(BASE_BYTES_MAX // self._divisor)
+                )
 
     def _push_to_bottom(self, family: Family, check: Callable[[], None]) -> list[int]:
         """Compact the intermediate levels in key order. Return the sizes of the steps that did not fit."""
@@ -178,7 +179,7 @@ class Compactor:
 
     def _try_step(self, family: Family, step: CompactionStep) -> bool:
         """Run ``step``, or return False if there is not enough free space."""
-        if step.size > free_bytes(self._path) - RESERVE_BYTES:
+        if step.size > free_bytes(self._path) - RESERVE_BYTES // self._divisor:
             return False
         self._families[family].compact_range(step.key, step.key, self._options)  # swallows errors
         return True

@@ -44,6 +44,7 @@ from kvgossip.store.interface import TreePosition
 from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactor, is_low_on_space
 from kvgossip.store.rocks.errors import is_corruption, is_no_space, open_error
 from kvgossip.store.rocks.files import (
+    CLOSED,
     CURRENT,
     LOG_LIST,
     LOST_LOG,
@@ -58,12 +59,13 @@ from kvgossip.store.rocks.files import (
     used_bytes,
     write_current,
 )
-from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes
+from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes, size_divisor
 from kvgossip.store.rocks.live_files import CurrentLostError, FileLostError, LiveFiles, LogLostError
 from kvgossip.store.rocks.schema import HASH_BYTES, Family
 from kvgossip.store.rocks.wal_checks import (
     find_lost_log,
     has_corrupt_headers,
+    record_clean_close,
     repair_headers,
     truncate_torn_record,
 )
@@ -94,8 +96,11 @@ class Database:
         is_read_only: bool,
         data_loss_reason: str | None,
         is_low_space: bool,
+        divisor: int,
     ) -> None:
         self.path = path
+        self.divisor = divisor
+        """The ``size_divisor`` with which RocksDB was opened."""
         self.is_read_only = is_read_only
         self.data_loss_reason = data_loss_reason
         self.is_closed = False
@@ -109,7 +114,7 @@ class Database:
         self._synced_sequence = self.sequence
         self._without_slowdown = WriteOptions()
         self._without_slowdown.no_slowdown = True
-        self.compactor = Compactor(path, self._families, is_low_space=is_low_space)
+        self.compactor = Compactor(path, self._families, is_low_space=is_low_space, divisor=divisor)
 
     def get(self, family: Family, key: bytes) -> bytes | None:
         value: bytes | None = self._families[family].get(key)
@@ -248,9 +253,10 @@ class Database:
         ``db/db_impl/db_impl.cc``), and also aborts a running compaction.
         """
         self.is_closed = True
+        has_all_files = not self.is_read_only and self._save_before_closing()
         # The compactor's lock is held while a manual compaction step runs.
         if not self.is_read_only and (
-            not self._save_before_closing() or self.compactor.lock.locked() or not self._syncs_quickly()
+            not has_all_files or self.compactor.lock.locked() or not self._syncs_quickly()
         ):
             with suppress(Exception):  # closed already
                 self._rdict.cancel_all_background(False)
@@ -262,6 +268,8 @@ class Database:
             self._rdict.close()
         if self.files is not None:
             self.files.close()
+            if has_all_files:
+                record_clean_close(self.path, self.files.manifest_name)
 
     def _save_before_closing(self) -> bool:
         """Flush the memtables if their WAL is lost. Return False if nothing more should be written."""
@@ -428,22 +436,31 @@ def _open_with(
     paranoid_checks: bool = True,
 ) -> Database:
     cache = Cache(cache_bytes)
+    divisor = size_divisor(path)
     # Hashes and digests are random: trying to compress them costs time and gains nothing.
     families = {
-        family.value: build_options(cache, recovery, is_compressed=family is not Family.HASHES)
+        family.value: build_options(cache, recovery, divisor, is_compressed=family is not Family.HASHES)
         for family in Family
     }
-    options = build_options(cache, recovery, is_compressed=True)
+    options = build_options(cache, recovery, divisor, is_compressed=True)
     options.set_paranoid_checks(paranoid_checks)
     families["default"] = options
-    is_low_space = is_low_on_space(used_bytes(path), free_bytes(path))
+    is_low_space = is_low_on_space(used_bytes(path), free_bytes(path), divisor)
     if is_low_space:  # until a write finds enough free space
         for family_options in families.values():
             family_options.set_disable_auto_compactions(True)
     access = AccessType.read_only(False) if is_read_only else AccessType.read_write()
     rdict = Rdict(str(path), options, families, access)
+    if not is_read_only:
+        with suppress(OSError):  # harmless: the record has expired
+            (path / CLOSED).unlink(missing_ok=True)
     return Database(
-        path, rdict, is_read_only=is_read_only, data_loss_reason=data_loss_reason, is_low_space=is_low_space
+        path,
+        rdict,
+        is_read_only=is_read_only,
+        data_loss_reason=data_loss_reason,
+        is_low_space=is_low_space,
+        divisor=divisor,
     )
 
 
@@ -548,7 +565,7 @@ NICE_INCREMENT = 5
 _THREAD_NAME_PREFIX = b"rocksdb:"
 
 
-def build_options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool) -> Options:
+def build_options(cache: Cache, recovery: DBRecoveryMode, divisor: int, *, is_compressed: bool) -> Options:
     """Return the options of one column family.
 
     Memory consists of the memtables (at most twice ``MEMTABLE_BYTES_MAX``) and one shared block cache, which
@@ -572,21 +589,21 @@ def build_options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool
     options.create_missing_column_families(True)
     options.set_atomic_flush(True)
     options.set_wal_recovery_mode(recovery)
-    options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX)
-    options.set_write_buffer_size(MEMTABLE_BYTES_MAX)
-    options.set_max_total_wal_size(LOG_BYTES_MAX)
+    options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX // divisor)
+    options.set_write_buffer_size(MEMTABLE_BYTES_MAX // divisor)
+    options.set_max_total_wal_size(LOG_BYTES_MAX // divisor)
     options.set_memtable_whole_key_filtering(True)  # most lookups miss the memtable
     options.set_memtable_prefix_bloom_ratio(0.05)
     options.set_block_based_table_factory(table)
     options.set_compression_type(DBCompressionType.lz4() if is_compressed else DBCompressionType.none())
-    options.set_target_file_size_base(8 << 20)
-    options.set_max_bytes_for_level_base(16 << 20)
-    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
+    options.set_target_file_size_base((8 << 20) // divisor)
+    options.set_max_bytes_for_level_base((16 << 20) // divisor)
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX // divisor)
     options.add_compact_on_deletion_collector_factory(DELETES_WINDOW, DELETES_WINDOW // 2, 0.5)
     options.set_max_background_jobs(2)
     options.set_max_open_files(512)
     options.set_keep_log_file_num(2)  # RocksDB's own log messages, not the write-ahead log
-    options.set_max_log_file_size(1 << 20)
+    options.set_max_log_file_size((1 << 20) // divisor)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     return options

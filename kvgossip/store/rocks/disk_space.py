@@ -36,8 +36,10 @@ POLL_S = 0.005
 
 
 class DiskSpace:
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, divisor: int) -> None:
+        """``divisor`` lowers the watermarks (``size_divisor``)."""
         self._path = path
+        self._divisor = divisor
         self._full_reason: str | None = None
         self._recheck_at_s = 0.0
 
@@ -55,7 +57,7 @@ class DiskSpace:
 
     def bytes_above_reserve(self) -> int:
         """Return the free space minus the reserve, which may be negative. Raises ``CommitRefusedError``."""
-        return self._free_bytes() - RESERVE_BYTES
+        return self._free_bytes() - RESERVE_BYTES // self._divisor
 
     def check(self, batch_bytes: int, database: Database) -> int:
         """Check that a batch fits, and return the free space. Waits briefly for a running compaction.
@@ -63,7 +65,7 @@ class DiskSpace:
         Raises ``StoreFullError`` if it does not fit, and ``CommitRefusedError`` if the free space is unknown.
         """
         # A batch is written twice: to the WAL, and again when its memtable is flushed.
-        free, needed = self._free_bytes(), RESERVE_BYTES + 2 * batch_bytes
+        free, needed = self._free_bytes(), RESERVE_BYTES // self._divisor + 2 * batch_bytes
         until_s = time.monotonic() + COMPACTION_WAIT_S_MAX
         while free < needed and database.is_compacting() and time.monotonic() < until_s:
             time.sleep(POLL_S)
@@ -76,8 +78,9 @@ class DiskSpace:
         return free
 
     def _update(self, free: int) -> None:
-        if free < VALUES_BYTES_MIN:
-            self._mark_full(free, VALUES_BYTES_MIN, pause_s=RECHECK_S)
+        needed = VALUES_BYTES_MIN // self._divisor
+        if free < needed:
+            self._mark_full(free, needed, pause_s=RECHECK_S)
         else:
             self._full_reason = None
 

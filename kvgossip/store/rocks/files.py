@@ -26,6 +26,11 @@ SYNCED = ".synced"
 """Records how much of the WAL has been synced (``wal_checks.py``). Release 0.2.0 ignores this file name."""
 LOG_LIST = ".logs"
 """Lists the WAL files that were needed at the last rotation (``wal_checks.py``). Older releases ignore it."""
+CLOSED = "CLOSED.txt"
+"""Records a clean close (``wal_checks.py``).
+
+It is neither hidden nor empty, so that backup tools copy it. Older releases ignore it because of its suffix.
+"""
 CURRENT = "CURRENT"
 ROCKSDICT_CONFIG = "rocksdict-config.json"
 SECRET = "secret"
@@ -40,6 +45,7 @@ _LOG = re.compile(r"\d+\.log")
 _DATABASE_FILE = re.compile(
     r"LOCK|LOG(\.old\.\d+)?|IDENTITY|CURRENT|MANIFEST-\d+|OPTIONS-\d+(\.dbtmp)?|\d+\.(log|sst|dbtmp)"
     rf"|{re.escape(ROCKSDICT_CONFIG)}|{LOST_LOG}|{RESTORING}|{re.escape(SYNCED)}|{re.escape(LOG_LIST)}"
+    rf"|{re.escape(CLOSED)}"
 )
 _STRAY = (
     *("lost+found", "aquota.*", "quota.*", "#snapshot", "~snapshot", "@eaDir", ".*"),

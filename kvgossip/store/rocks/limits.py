@@ -8,6 +8,9 @@ may still write on its own:
     memtable flushes               MEMTABLE_BYTES_MAX being filled + the same being flushed
 
 Compactions never use the reserve (``compaction.py``), so only other programs can exhaust it.
+
+On a small file system, such as a container's ``/dev/shm``, that reserve would leave no room for data. These
+limits, the watermarks and the sizes of SST files are therefore all divided by ``size_divisor``.
 """
 
 import os
@@ -17,9 +20,26 @@ LOG_BYTES_MAX = 32 << 20
 MEMTABLE_BYTES_MAX = 16 << 20
 """The combined size of all families' memtables, above which they are flushed."""
 RESERVE_BYTES = LOG_BYTES_MAX + 2 * MEMTABLE_BYTES_MAX
+SMALL_DISK_BYTES = 256 << 20
+"""A file system with less capacity than this is small."""
+DISK_BYTES_MIN = 8 << 20
+"""The limits shrink no further than for this capacity."""
+UNLIMITED_BYTES = 1 << 40
+"""Stands for the size of a file system that reports none, such as ramfs or a tmpfs with ``size=0``."""
 
 
 def free_bytes(path: Path) -> int:
     """How many bytes this process can still write to the file system of ``path``."""
     status = os.statvfs(path)
-    return status.f_bavail * status.f_frsize
+    return status.f_bavail * status.f_frsize if status.f_blocks else UNLIMITED_BYTES
+
+
+def capacity_bytes(path: Path) -> int:
+    """The size of the file system of ``path``."""
+    status = os.statvfs(path)
+    return status.f_blocks * status.f_frsize or UNLIMITED_BYTES
+
+
+def size_divisor(path: Path) -> int:
+    """Return 1, or on a small file system the number that shrinks the reserve to a quarter of it or less."""
+    return -(-SMALL_DISK_BYTES // max(capacity_bytes(path), DISK_BYTES_MIN))

@@ -41,6 +41,7 @@ from kvgossip.store.rocks.files import (
     mark_complete,
     sync_directory,
 )
+from kvgossip.store.rocks.ownership import keeping_owner
 from kvgossip.store.rocks.schema import (
     FORMAT_KEY,
     GC_INDEX_END,
@@ -108,6 +109,11 @@ def repair_directory(path: Path) -> RepairResult:
     """
     if not has_database(path):
         raise StoreError(f"{path} holds no database")
+    with keeping_owner(path):
+        return _repair(path)
+
+
+def _repair(path: Path) -> RepairResult:
     try:
         try:
             return _copy_directory(path, _open_for_repair(path))
@@ -285,6 +291,11 @@ def restore_directory(path: Path, rows: Iterable[Sequence[BackupRow]], records: 
     A marker file flags the directory until everything is written, so that no node starts from a partial
     restore. Raises ``StoreError``, or any error from ``rows``, and then leaves ``path`` as it was.
     """
+    with keeping_owner(path):
+        _restore(path, rows, records)
+
+
+def _restore(path: Path, rows: Iterable[Sequence[BackupRow]], records: Mapping[str, bytes]) -> None:
     is_new_directory = not path.exists()
     check_directory(path)  # creates it if necessary
     if database_files(path):

@@ -60,8 +60,9 @@ from kvgossip.store.rocks.database import (
 from kvgossip.store.rocks.disk_space import DiskSpace
 from kvgossip.store.rocks.errors import is_fatal, is_no_space
 from kvgossip.store.rocks.files import RESTORING, used_bytes
-from kvgossip.store.rocks.limits import MEMTABLE_BYTES_MAX, free_bytes
+from kvgossip.store.rocks.limits import DISK_BYTES_MIN, MEMTABLE_BYTES_MAX, capacity_bytes, free_bytes
 from kvgossip.store.rocks.live_files import FileLostError
+from kvgossip.store.rocks.ownership import find_owner, hand_over
 from kvgossip.store.rocks.reads import PinnedView, ReadView, RocksSnapshot, SnapshotIterators
 from kvgossip.store.rocks.schema import (
     FORMAT_KEY,
@@ -143,13 +144,17 @@ class RocksStore:
         self._reported_checks_left = 0
         self._synced_s = 0.0
         self._cache_bytes = cache_bytes
-        self._database = open_database(path, cache_bytes)
+        self._owner = find_owner(path)
+        try:
+            self._database = open_database(path, cache_bytes)
+        finally:
+            hand_over(path, self._owner)
         self._must_reopen = self._database.is_read_only
         self._keeps_data_loss_marker = keeps_data_loss_marker
         self.data_loss_reason = self._database.data_loss_reason
         """Why WAL records were dropped at startup, or None."""
         self._fatal_reason: str | None = None
-        self._space = DiskSpace(path)
+        self._space = DiskSpace(path, self._database.divisor)
         self._pinned: PinnedView | None = None
         self._in_flight: Batch | None = None
         self._snapshots: list[RocksSnapshot] = []
@@ -363,7 +368,7 @@ class RocksStore:
         database = self._database
         try:
             with suppress(OSError):  # a missing directory, which ``restore_files`` reports
-                if free_bytes(database.path) < 2 * MEMTABLE_BYTES_MAX:
+                if free_bytes(database.path) < 2 * MEMTABLE_BYTES_MAX // database.divisor:
                     raise StoreFullError("the disk is full")
             database.restore_files()
         except FileLostError as error:
@@ -443,6 +448,7 @@ class RocksStore:
             self._fatal_reason = self._fatal_reason or "the store is closed"
             self._database.is_closed = True
         self._database.close()  # outside the lock, so that readers do not wait for the disk
+        hand_over(self._database.path, self._owner)
 
     # -- checks
 
@@ -585,6 +591,8 @@ class RocksStore:
         with self._lock:
             replaced, self._database = self._database, database
             self._close_snapshots("the database had to be reopened")
+        if database.divisor != replaced.divisor:  # the file system was resized
+            self._space = DiskSpace(database.path, database.divisor)
         replaced.close()
 
     def _commit(self, encode: Callable[[], WriteBatch]) -> None:
@@ -656,10 +664,28 @@ class RocksStore:
         has_gap = (self.data_loss_reason or "").endswith(GAP_NOTE)
         if tree is not None and (self.is_read_only or not has_gap):
             self._tree = tree
-        elif self.is_read_only:
-            raise StoreFullError(f"no space in {path} to recompute its digests: free some and start again")
+        elif format_ is None:
+            self._initialize()
         else:
+            with suppress(StoreFullError):  # its message is for a node that keeps running
+                if not self.is_read_only:
+                    self._rebuild_indexes()
+                    return
+            raise StoreFullError(f"no space in {path} to recompute its digests: free some and start again")
+
+    def _initialize(self) -> None:
+        """Write a new database's format and empty tree. On a full disk, the first batch does that."""
+        path = self._database.path
+        with suppress(OSError):  # the write reports it
+            if (capacity := capacity_bytes(path)) < DISK_BYTES_MIN:
+                raise StoreError(
+                    f"the file system of {path} has a size of {capacity:,} bytes, but a node needs"
+                    f" {DISK_BYTES_MIN:,}: use a larger one"
+                )
+        try:
             self._rebuild_indexes()
+        except StoreFullError:
+            self._format = None
 
     def _rebuild_indexes(self) -> None:
         """Rebuild the hashes, digests, GC index and Merkle tree from the rows.

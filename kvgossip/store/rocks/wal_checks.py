@@ -18,6 +18,11 @@ the last, so a database without any has lost one. So has a database that lacks a
 ``SYNCED`` or ``LOG_LIST``, unless the MANIFEST says that this file has been flushed. Neither overstates a
 length, so they cause no false report if they are stale or absent.
 
+**A clean close** moves every batch into SST files and leaves an empty WAL, which backup tools often skip. The
+file ``CLOSED`` records that no WAL is needed. It names the MANIFEST, because RocksDB starts a new one
+whenever it opens for writing. The record thus expires before the next write, even if an older release makes
+that.
+
 **Record headers.** The WAL and the MANIFEST are sequences of blocks, which store each record as one or more
 *fragments*. A fragment is a header (4-byte checksum, 2-byte length and 1-byte type, little-endian) and a
 payload. A block's remainder is zero-filled if it is too short for a header. Checksums reveal most corruption.
@@ -43,11 +48,12 @@ reproduced.
 import os
 import re
 import struct
+import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from kvgossip.store.rocks.files import LOG_LIST, SYNCED, current_manifest, log_files
+from kvgossip.store.rocks.files import CLOSED, LOG_LIST, SYNCED, current_manifest, log_files
 
 BLOCK_BYTES = 32 << 10
 _HEADER = struct.Struct("<IHB")
@@ -138,9 +144,35 @@ def find_lost_log(path: Path) -> str | None:
             return f"the write-ahead log {number:06}.log is missing{note}"
         return f"{number:06}.log has {sizes[number]:,} bytes, but {synced[number]:,} had been synced{note}"
     # An interrupted first start may have left no WAL, but then it has left no OPTIONS file either.
-    if not sizes and any(path.glob("OPTIONS-*")):
+    if not sizes and any(path.glob("OPTIONS-*")) and not _was_closed_cleanly(path):
         return "the write-ahead log (*.log) is missing"
     return None
+
+
+def record_clean_close(path: Path, manifest_name: str) -> None:
+    """Write ``CLOSED`` if the database, which was just closed with this MANIFEST, needs no WAL.
+
+    I/O errors are ignored, because the record matters only if the WAL goes missing too.
+    """
+    with suppress(OSError):
+        logs = log_files(path)
+        if logs and not any(log.stat().st_size for log in logs) and find_lost_log(path) is None:
+            (path / CLOSED).write_text(_close_record(manifest_name, (path / manifest_name).read_bytes()))
+
+
+def _was_closed_cleanly(path: Path) -> bool:
+    """Return True if nothing has opened the database for writing since ``CLOSED`` was written."""
+    try:
+        record, manifest = (path / CLOSED).read_text(), current_manifest(path)
+        # A compaction that ends during the close may still have appended to the MANIFEST.
+        return record == _close_record(manifest.name, manifest.read_bytes()[: int(record.split()[1])])
+    except (OSError, ValueError, IndexError):
+        return False
+
+
+def _close_record(manifest_name: str, manifest: bytes) -> str:
+    """The checksum tells databases apart, such as one and its repaired copy, whose file names may match."""
+    return f"{manifest_name} {len(manifest)} {zlib.crc32(manifest):08x}\n"
 
 
 def _read_markers(file: Path) -> dict[int, int]:

@@ -18,7 +18,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.node.commit_handler import RESTAGE_MS
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
-from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
+from kvgossip.store.rocks.limits import RESERVE_BYTES, SMALL_DISK_BYTES, free_bytes
 from tests.cli.processes import command
 from tests.faults.calls import (
     ACKNOWLEDGED,
@@ -36,7 +36,7 @@ from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.faults
 
-DISK_BYTES = VALUES_BYTES_MIN + (48 << 20)
+DISK_BYTES = SMALL_DISK_BYTES
 VALUE_BYTES = 250_000
 ANYWHERE = ("--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
 

@@ -124,7 +124,7 @@ def test_compaction_resumes_after_other_programs_release_the_reserve(
     tmp_path: Path,
 ) -> None:
     rng, count = Random(1), 0
-    with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (120 << 20)) as disk:
+    with small_disk(tmp_path / "disk", VALUES_BYTES_MIN + (128 << 20)) as disk:
         store = RocksStore(disk / "data", SEED)
         compactor = BackgroundCompactor(store, disk)
         with compactor.running():

@@ -5,6 +5,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import count
 from math import inf
 from pathlib import Path
@@ -12,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
-from kvgossip.store.rocks import live_files
+from kvgossip.store.rocks import database, live_files
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.database import Database
-from kvgossip.store.rocks.files import LOG_LIST, SYNCED, log_files
+from kvgossip.store.rocks.files import CLOSED, LOG_LIST, SYNCED, log_files
 from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import REPORTED_CHECKS, RocksStore
 from tests.store.images import take_image
@@ -215,6 +216,63 @@ def test_start_reports_a_missing_wal_without_the_markers(store: RocksStore, live
     image = crash(live)
     for file in (image / SYNCED, image / LOG_LIST, log_of(image)):
         file.unlink()
+    assert restart(image) == ("", "the write-ahead log (*.log) is missing")
+
+
+def close_cleanly(store: RocksStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(database, "QUICK_SYNC_S", inf)
+    store.close()
+
+
+def remove(directory: Path, *patterns: str) -> None:
+    for pattern in patterns:
+        for file in directory.glob(pattern):
+            file.unlink()
+
+
+@pytest.mark.parametrize("skipped", ["*.log", "*.log LOCK LOG* .*", "*.log IDENTITY *.json", "CLOSED* .*"])
+def test_files_that_a_backup_skips_after_a_clean_close_are_no_loss(
+    store: RocksStore, live: Path, skipped: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    close_cleanly(store, monkeypatch)
+    for _ in range(2):  # the second time after a run without writes
+        remove(live, *skipped.split())
+        assert restart(live) == ("a", None)
+
+
+@pytest.mark.parametrize("skipped", ["", "*.log"])
+@pytest.mark.parametrize("is_older_release", [False, True])
+def test_a_clean_close_does_not_cover_the_next_run(
+    store: RocksStore, live: Path, skipped: str, is_older_release: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    close_cleanly(store, monkeypatch)
+    record = (live / CLOSED).read_bytes()
+    remove(live, *skipped.split())
+    with closing(RocksStore(live, SEED)) as reopened:
+        put(reopened, b=ROW)
+        image = crash(live)
+    if is_older_release:  # it leaves the record in place
+        (image / CLOSED).write_bytes(record)
+    remove(image, "*.log", ".*")
+    assert restart(image) == ("a", "the write-ahead log (*.log) is missing")
+
+
+def test_a_close_that_leaves_batches_in_the_wal_is_not_clean(
+    store: RocksStore, live: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(database, "QUICK_SYNC_S", -inf)
+    store.close()
+    remove(live, "*.log", ".*")
+    assert restart(live) == ("", "the write-ahead log (*.log) is missing")
+
+
+@pytest.mark.parametrize("record", [b"", b"\xff", b"MANIFEST-000005 x", b"MANIFEST-000005 9 00000000\n"])
+def test_a_damaged_record_of_a_clean_close_is_not_trusted(
+    store: RocksStore, live: Path, record: bytes
+) -> None:
+    image = crash(live)
+    (image / CLOSED).write_bytes(record)
+    remove(image, "*.log", ".*")
     assert restart(image) == ("", "the write-ahead log (*.log) is missing")
 
 
