@@ -141,7 +141,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.freshness, next_deadline_ms=node.freshness.next_deadline_ms, react=node.freshness.advance
         ),
         ComponentHooks(node.last_backup, stage=node.last_backup.stage),
-        ComponentHooks(seed_discovery, react=lambda _: seed_discovery.settle_if_done()),
+        ComponentHooks(seed_discovery, react=node.peers.cluster_check.advance),
         ComponentHooks(
             node.convergence_checks,
             next_deadline_ms=node.convergence_checks.next_deadline_ms,

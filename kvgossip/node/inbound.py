@@ -119,7 +119,7 @@ class InboundDispatcher:
             # The sender may have restarted, and its deferred messages would then be from the old process.
             self._deferred.drop_from(sender)
             self._components.repair_limits.handle_hello(sender, message)
-            self._peer_events.receive_hello(sender, message, now_ms)
+            self._peer_events.receive_hello(sender, message, now)
             self._components.lag.on_hello(sender, message)
             if self._peers.address_book.is_handshake_complete(sender):
                 self._mark_reachable(sender, now_ms)

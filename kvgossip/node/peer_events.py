@@ -52,14 +52,15 @@ class PeerEventHandler:
         self._logged_rejections, self._next_rejection_log_ms = 0, 0
         """How many rejected members have been logged, and the earliest time for the next log event."""
 
-    def receive_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
+    def receive_hello(self, sender: Address, hello: Hello, now: Now) -> None:
         """Handle a peer's handshake message.
 
         It can reveal that the peer has restarted, that this node runs on a cloned data directory
         (``clone_reason``), or that the peer was a clone and has changed its ID (``previous_replica``).
         """
+        now_ms = now.monotonic_ms
         previous_replica = self._peers.address_book.former_replica_id(sender, hello.sender)
-        is_new_process, clone_reason = self._peers.handshake.receive_hello(sender, hello, now_ms)
+        is_new_process, clone_reason = self._peers.handshake.receive_hello(sender, hello, now)
         if clone_reason is not None and self._become_new_member(clone_reason, now_ms):
             self._peers.handshake.send_hello(sender)
         if is_new_process:

@@ -16,7 +16,7 @@ The first commit persists the node's new generation. Until it is durable (``Admi
 ignores its peers.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random
 
@@ -46,6 +46,7 @@ from kvgossip.node.interface.results import (
 )
 from kvgossip.node.interface.status import ConvergenceReport
 from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.node.membership.seed_list import SeedNames
 from kvgossip.node.outbound import OutboundSender
 from kvgossip.node.replica_queries import ReplicaQueries
 from kvgossip.node.replication.write_acks import AckGoal
@@ -409,7 +410,7 @@ class Replica(ReplicaQueries):
 
         Call this before ``handle_connected`` for the same connection.
         """
-        self._peers.cluster_check.seed_discovery.record_advertised(dialed, advertised)
+        self._peers.cluster_check.seed_discovery.seeds.record_advertised(dialed, advertised)
         self._peers.membership.handle_advertised(dialed, advertised)
 
     def handle_connected(self, to: Address, now: Now) -> None:
@@ -437,16 +438,14 @@ class Replica(ReplicaQueries):
         """
         self._bootstrap.handle_rejected(now.monotonic_ms)
 
-    def handle_seeds(
-        self, seeds: Sequence[Address], now: Now, names: Mapping[Address, Address] | None = None
-    ) -> None:
+    def handle_seeds(self, seeds: Sequence[Address], now: Now, names: SeedNames | None = None) -> None:
         """Replace the seeds after their names have been resolved again.
 
-        ``names`` maps addresses to the configured seeds that they came from. It also has the addresses that
-        are left out of ``seeds`` because they lead to this node.
+        ``names`` has the addresses of each configured seed, including those that are left out of ``seeds``
+        because they lead to this node.
         """
-        self._peers.set_seeds(seeds, names or {}, now.wall_ms)
-        self._components.writer_id_check.set_seeds(seeds)
+        self._peers.set_seeds(seeds, names or {})
+        self._components.writer_id_check.set_seeds(self._peers.cluster_check.seed_discovery.seeds.silent())
 
     def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:
         """Report the seeds with an open or pending connection.

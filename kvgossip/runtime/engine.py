@@ -331,7 +331,7 @@ class Engine:
     def handle_send_failed(self, to: Address) -> None:
         self._feed(self._replica.handle_send_failed, to, read_now())
 
-    def handle_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Address]) -> None:
+    def handle_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Sequence[Address]]) -> None:
         self._feed(self._replica.handle_seeds, seeds, read_now(), names)
 
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:

@@ -326,8 +326,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "whoever-has-a-remembered-address-belongs-to-the-cluster",
         "node/membership/cluster_check.py",
-        "self._may_merge(sender, hello, local_start, is_settled=local.is_settled)",
-        "True",
+        "        if reason is None:\n",
+        "        if False:\n",
         "ClustersStayApart",
         experiment="reused_address",
     ),

@@ -103,7 +103,8 @@ class Hello:
     is_unconditional: bool = False
     """``proposes_merge`` applies even if the receiver has since joined another cluster.
 
-    The sender sets this if the receiver is a known member, or if an operator requested the join.
+    The sender sets this if the receiver is a known member, if an operator requested the join, or if the two
+    are young clusters behind one seed.
     """
 
     # The sender's name, release and limits.
@@ -125,6 +126,8 @@ class Hello:
 
     requires_accounts: bool = False
     """The sender's cluster replicates its accounts, so none of its nodes may serve anonymous clients."""
+    is_established: bool = False
+    """By the sender's own clock, its cluster is no longer young (``node/membership/merge_rule.py``)."""
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------

@@ -287,6 +287,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         entry_count=appended(_u64, 0),
         incomplete_version=appended(_u64, 0),
         requires_accounts=appended(flag, False),
+        is_established=appended(flag, False),
     ),
     _message(2, messages.Ping, sequence=_u64, target=_replica, wall_ms=_wall_ms),
     _message(3, messages.Ack, sequence=_u64, table=_u64, wall_ms=_wall_ms),

@@ -172,6 +172,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         u64,
         discovery=st.sampled_from(m.DiscoveryState),
         is_unconditional=st.booleans(),
+        is_established=st.booleans(),
         entry_count=u64,
         incomplete_version=u64,
         name=names,

@@ -389,7 +389,7 @@ class Bootstrap:
         return self.phase is BootstrapPhase.DISCOVERING and not self._peers.had_rows_before_peers
 
     def _has_remote_seeds(self) -> bool:
-        return self._peers.has_remote_address(self._discovery.seeds)
+        return bool(self._discovery.seeds.silent())
 
     # -- starting a copy
 

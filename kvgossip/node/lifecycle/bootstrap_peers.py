@@ -109,11 +109,9 @@ class BootstrapPeers:
 
     def has_seeds(self) -> bool:
         """Return True if a seed or the target of a ``join`` may lead to another node."""
-        return self.has_remote_address(self._cluster_check.contact_addresses)
-
-    def has_remote_address(self, addresses: Sequence[Address]) -> bool:
-        own_address = self._table.local_member.peer
-        return any(address != own_address for address in addresses)
+        cluster_check, own_address = self._cluster_check, self._table.local_member.peer
+        has_join_target = any(address != own_address for address in cluster_check.join_targets)
+        return has_join_target or bool(cluster_check.seed_discovery.seeds.silent())
 
     def replica_at(self, address: Address) -> ReplicaId | None:
         """Return the replica ID in the last Hello from ``address``. A peer with a new disk has a new ID."""
@@ -355,8 +353,7 @@ class SeedWait:
         return self._wait_for_seeds_ms
 
     def _has_remote_seeds(self) -> bool:
-        own_address = self._members.local_member.peer
-        return bool(self._discovery.seeds_other_than({own_address}))
+        return bool(self._discovery.seeds.silent())
 
     def _has_serving_peer_without_data(self) -> bool:
         """Return True if a peer has finished its own wait and is empty, so that there is nothing to copy."""
@@ -365,15 +362,13 @@ class SeedWait:
 
     def _is_connecting(self) -> bool:
         """Return True if this node has no rows of its own, and a seed is still being connected to."""
-        return not self._peers.had_rows_before_peers and bool(self._unresponsive_among(self.connecting_seeds))
+        return not self._peers.had_rows_before_peers and bool(self._unresponsive_connecting())
 
     def _unresponsive_seeds(self) -> list[Address]:
-        return self._unresponsive_among(self._discovery.seeds)
+        return self._discovery.seeds.silent(self._peers.hellos)
 
-    def _unresponsive_among(self, seeds: Sequence[Address]) -> list[Address]:
-        """Return the seeds from which no Hello has arrived, except those that lead to this node itself."""
-        own_address = self._members.local_member.peer
-        return self._discovery.other_than(seeds, {own_address, *self._peers.hellos})
+    def _unresponsive_connecting(self) -> list[Address]:
+        return self._discovery.seeds.silent_among(self.connecting_seeds, self._peers.hellos)
 
     # -- log messages
 
@@ -388,10 +383,10 @@ class SeedWait:
         self._effects.log("waiting-for-seeds", reason=reason)
 
     def _describe_cause(self) -> str:
-        unresponsive = self._unresponsive_seeds() or self._unresponsive_among(self.connecting_seeds)
+        unresponsive = self._unresponsive_seeds() or self._unresponsive_connecting()
         if not unresponsive:
             return "all seeds point to this node"
-        return f"no response from {', '.join(unresponsive[:3])}"
+        return f"no response from {', '.join(self._discovery.seeds.describe(unresponsive)[:3])}"
 
     def _describe_timeout(self) -> str:
         timeout_ms = self._timeout_ms()

@@ -234,8 +234,7 @@ class CopyProgress:
 
     def _has_silent_seed(self) -> bool:
         """Return True if some seed has not responded, and is not a member."""
-        known = {self._table.local_member.peer, *self._peers.hellos, *self._peers.member_addresses()}
-        return bool(self._discovery.seeds_other_than(known))
+        return bool(self._discovery.seeds.silent({*self._peers.hellos, *self._peers.member_addresses()}))
 
     def _may_have_all_data(self, peer: TrackedMember, live_addresses: set[Address]) -> bool:
         if peer.is_forgotten or not reports_complete(peer):

@@ -394,12 +394,9 @@ class HandoverEstimate:
 
     def seeds(self) -> list[Address]:
         """Return the seeds, except this node and those known to be in another cluster."""
-        cluster_check, own_address = self._peers.cluster_check, self._table.local_member.peer
-        return [
-            seed
-            for seed in cluster_check.seed_discovery.seeds
-            if seed != own_address and not cluster_check.foreign_nodes.is_at(seed)
-        ]
+        cluster_check = self._peers.cluster_check
+        seeds = cluster_check.seed_discovery.seeds.silent()
+        return [seed for seed in seeds if not cluster_check.foreign_nodes.is_at(seed)]
 
 
 def _rotating_subset(members: list[Member], round_count: int) -> list[Member]:

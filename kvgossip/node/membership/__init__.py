@@ -18,8 +18,8 @@ reuse an address of the other. So each Hello also says whether its sender has fo
     SETTLED   Yes: it belongs to a cluster with data, and seeds can no longer lead it into another.
 
 In reading order: ``peer_registry`` creates the components and keeps the member table on disk, ``handshake``
-exchanges the Hellos, and ``seed_discovery`` decides when the node settles. ``cluster_check`` admits a peer,
-rejects it or decides to adopt its identity, and ``local_cluster`` carries out an adoption. ``ttl_format`` and
-``member_views`` derive answers from the member table. ``node/peer_events.py`` passes membership changes on to
-the other components.
+exchanges the Hellos, ``seed_list`` tracks where the seeds lead, and ``seed_discovery`` decides when the node
+settles. ``cluster_check`` admits a peer, rejects it by the ``merge_rule`` or decides to adopt its identity,
+and ``local_cluster`` carries out an adoption. ``ttl_format`` and ``member_views`` derive answers from the
+member table. ``node/peer_events.py`` passes membership changes on to the other components.
 """

@@ -3,7 +3,7 @@
 If a peer's Hello carries another cluster ID, the first matching rule applies:
 
 1. If this node took its identity from that peer and knows no members yet, it follows the peer.
-2. If neither node has a reason to merge, the peer is rejected (``_may_merge``).
+2. If neither node has a reason to merge, the peer is rejected (``merge_rule.py``).
 3. If the peer is a non-member with data, and this cluster is older and much larger, its identity is kept.
 4. A node with data beats an empty one, a settled node beats an unsettled one, and in a tie the older ID wins
    (``Contender``).
@@ -21,12 +21,14 @@ from kvgossip.config import FEATURES
 from kvgossip.model.cluster_identity import ClusterIdentity
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import DATA_INCOMPLETE
-from kvgossip.node.interface.effects import EffectQueue
+from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.membership.local_cluster import Contender, Introducer, LocalCluster, is_older
+from kvgossip.node.membership.merge_rule import Encounter, MergeReason, find_merge_reason, is_young
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
+from kvgossip.node.membership.seed_list import SeedList
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
-from kvgossip.wire.messages import NO_START, DiscoveryState, Hello
+from kvgossip.wire.messages import NO_START, Hello
 
 REMEMBERED_MAX = 256
 """How many rejected nodes are tracked. The oldest is evicted."""
@@ -63,8 +65,15 @@ class ClusterCheck:
         self._table = table
         self._store = store
         self._effects = effects
-        self.foreign_nodes = ForeignNodes(effects, seed_discovery, cluster_name=local_cluster.name)
-        self._join_targets: list[Address] = []
+        self.foreign_nodes = ForeignNodes(effects, seed_discovery.seeds, cluster_name=local_cluster.name)
+        self._wall_ms = 0
+        self.join_targets: dict[Address, StartNumber | None] = {}
+        """The targets of ``kvgossip join``, each with the run of the node there once the merge has happened.
+
+        The request then covers only that run, and not another cluster that reuses the address later.
+        """
+        self._young_process: StartNumber | None = None
+        """The run of the peer that was last admitted because both clusters are young and share a seed."""
         self._merging_process: StartNumber | None = None
         """The run of the peer with which a merge may continue, although this node settled during it."""
         self._last_merged_id = b""
@@ -73,12 +82,18 @@ class ClusterCheck:
     @property
     def contact_addresses(self) -> Sequence[Address]:
         """The seeds and the targets of ``kvgossip join``."""
-        return (*self.seed_discovery.seeds, *self._join_targets)
+        return (*self.seed_discovery.seeds.addresses, *self.join_targets)
 
     def add_join_target(self, address: Address) -> None:
         """Record an operator's request to merge with the cluster of the node at ``address``."""
-        if address not in self._join_targets:
-            self._join_targets.append(address)
+        self.join_targets[address] = None
+
+    def advance(self, now: Now) -> None:
+        """Note the time, and settle this node if that is due. Call this after every input."""
+        self._wall_ms = now.wall_ms
+        if not self.seed_discovery.is_settled:
+            created_ms = self.local_cluster.identity.created_ms
+            self.seed_discovery.settle_if_done(cluster_created_ms=created_ms, wall_ms=now.wall_ms)
 
     def check_invariants(self) -> None:
         self.local_cluster.check_invariants()
@@ -98,7 +113,12 @@ class ClusterCheck:
         """
         identity, member = self.local_cluster.identity, self._table.local_member
         peer_process = hello.receiver_start  # identifies the last known run of the peer's process
-        is_unconditional = self._is_unconditional(to, admitted_replica, peer_process)
+        is_unconditional = (
+            admitted_replica in self._table.peers
+            or bool(self._joins_with(to, peer_process))
+            or peer_process == self._merging_process
+            or (peer_process == self._young_process and self._is_young)
+        )
         has_partial_copy = DATA_INCOMPLETE in member.troubles
         return replace(
             hello,
@@ -108,6 +128,7 @@ class ClusterCheck:
             has_data=self._should_announce_data(),
             discovery=self.seed_discovery.state,
             is_unconditional=is_unconditional,
+            is_established=not self._is_young,
             name=member.name,
             features=FEATURES,
             # A partial copy says nothing about the size of the cluster, so report 0 for unknown.
@@ -126,7 +147,7 @@ class ClusterCheck:
     # -- incoming Hellos
 
     def admit(
-        self, sender: Address, hello: Hello, local_start: StartNumber, now_ms: int, *, is_quarantined: bool
+        self, sender: Address, hello: Hello, local_start: StartNumber, now: Now, *, is_quarantined: bool
     ) -> bool:
         """Handle a Hello. Return True if ``sender`` is admitted.
 
@@ -136,14 +157,18 @@ class ClusterCheck:
         A *quarantined* node has accounts from a backup that nobody has confirmed. It joins no other cluster,
         whose nodes would notice no merge, and would accept those accounts at once.
         """
-        self.seed_discovery.record_sender(sender)
+        self.advance(now)  # this may be the first input after a long pause
+        self.seed_discovery.seeds.record_sender(sender)
         verdict = self._decide(sender, hello, local_start)
         is_barred = is_quarantined and verdict is Verdict.ADOPT and self._is_outsider(hello)
         if verdict is Verdict.REJECT or is_barred:
-            self.foreign_nodes.record(sender, hello.cluster, now_ms, is_barred=is_barred)
+            self.foreign_nodes.record(sender, hello.cluster, now.monotonic_ms, is_barred=is_barred)
             return False
 
         self.foreign_nodes.remove(sender)
+        if hello.cluster == self.local_cluster.identity.id:
+            process = hello.sender.start_number
+            self.join_targets.update(dict.fromkeys(self._joins_with(sender, process), process))
         if verdict is Verdict.ADOPT:
             identity = ClusterIdentity(hello.cluster, hello.digest_seed)
             introducer = Introducer(sender, hello.sender.replica)
@@ -177,8 +202,11 @@ class ClusterCheck:
             return Verdict.ADOPT if remote.beats(local) else Verdict.KEEP
         if self._is_only_link_to_cluster(hello.sender.replica):
             return Verdict.ADOPT  # rule 1
-        if not self._may_merge(sender, hello, local_start, is_settled=local.is_settled):
+        reason = find_merge_reason(self._describe_encounter(sender, hello, local_start, local, remote))
+        if reason is None:
             return Verdict.REJECT  # rule 2
+        if reason is MergeReason.SHARED_SEED:
+            self._young_process = hello.sender.start_number
         return self._resolve_merge(sender, hello, local=local, remote=remote)
 
     def _resolve_merge(
@@ -193,6 +221,9 @@ class ClusterCheck:
         if is_separate_cluster and self._is_older_and_much_larger(local, remote, hello.entry_count):
             self._settle_to_keep_identity(hello.sender.start_number)
             return Verdict.KEEP
+        if is_separate_cluster and self._table.peers and self.seed_discovery.has_ever_had_data:
+            # A settled member with an older ID may take this node back before the peer knows it as a member.
+            self._merging_process = hello.sender.start_number
         return Verdict.ADOPT
 
     def _is_only_link_to_cluster(self, replica: ReplicaId) -> bool:
@@ -230,66 +261,41 @@ class ClusterCheck:
                 " which is now being merged",
             )
 
-    # -- reasons to merge (rule 2)
+    # -- the facts for rule 2
 
-    def _may_merge(self, sender: Address, hello: Hello, local_start: StartNumber, is_settled: bool) -> bool:
-        """Return True if either node has a valid reason to merge. ``is_settled`` describes this node.
-
-        * The peer is one of its seeds. This never merges two settled nodes.
-        * An *unconditional* reason, such as an operator's ``kvgossip join``, merges even those.
-
-        Often only one side knows the reason. If a new node A has B as its seed, B has never heard of A. So A
-        proposes the merge in its Hello, and says whether its reason is unconditional.
-        """
-        return (
-            self._is_unconditional(sender, hello.sender.replica, hello.sender.start_number)
-            or self._is_eligible_seed(sender, hello, is_settled=is_settled)
-            or _is_valid_proposal(hello, local_start, is_settled=is_settled)
+    def _describe_encounter(
+        self, sender: Address, hello: Hello, local_start: StartNumber, local: Contender, remote: Contender
+    ) -> Encounter:
+        discovery, process = self.seed_discovery, hello.sender.start_number
+        # The peer's clock and this node's must agree that it is young. Release 0.7.0 does not give its view.
+        is_peer_young = not hello.is_established and is_young(remote.identity, self._wall_ms)
+        members = (known.member for known in self._table.known())
+        return Encounter(
+            hello=hello,
+            is_settled=local.is_settled,
+            is_restored=discovery.is_restored,
+            is_founder=discovery.is_founder,
+            are_both_young=self._is_young and is_peer_young,
+            is_member=hello.sender.replica in self._table.peers or process == self._merging_process,
+            is_join_target=bool(self._joins_with(sender, process)),
+            is_seed=discovery.seeds.leads_to(sender),
+            is_shared_seed=discovery.seeds.is_shared_with(sender),
+            replaces_member=any(member.peer == sender and member.name == hello.name for member in members),
+            has_proposal=hello.proposes_merge and hello.receiver_start in (NO_START, local_start),
         )
 
-    def _is_unconditional(self, address: Address, replica: ReplicaId | None, process: StartNumber) -> bool:
-        """Return True if this node and the given peer must merge even if both have settled."""
-        is_member = replica in self._table.peers  # the two shared a cluster before their IDs diverged
-        is_join_target = self.seed_discovery.is_among(address, self._join_targets)
-        if is_member or is_join_target or process == self._merging_process:
-            return True
-        created_ms = self.local_cluster.as_contender().identity.created_ms
-        return self.seed_discovery.is_behind_shared_seed(address, cluster_created_ms=created_ms)
+    @property
+    def _is_young(self) -> bool:
+        identity = self.local_cluster.next_identity
+        return is_young(identity, self._wall_ms) and not self.seed_discovery.is_restored
 
-    def _is_eligible_seed(self, sender: Address, hello: Hello, *, is_settled: bool) -> bool:
-        """Return True if ``sender`` is a seed with which this node may merge.
-
-        An unsettled node merges with any seed, and a restored one with none. For other settled nodes:
-
-            the seed is                   merge
-            without data, or LOOKING      yes
-            ALONE, with data              only if a member has its address and name
-            SETTLED (always with data)    no
-        """
-        if not self.seed_discovery.is_seed(sender):
-            return False
-        if self.seed_discovery.is_restored:
-            return False  # an operator who tests a backup must not join the live cluster by accident
-        if not is_settled:
-            return True
-        # This node has found its cluster, so it accepts only a seed that is not a cluster in its own right.
-        if not hello.has_data or hello.discovery is DiscoveryState.LOOKING:
-            return True
-        # A member whose disk was replaced may have accepted writes before its old cluster found it.
-        return hello.discovery is DiscoveryState.ALONE and self._has_member(sender, hello.name)
-
-    def _has_member(self, address: Address, name: str) -> bool:
-        members = (known.member for known in self._table.known())
-        return any(member.peer == address and member.name == name for member in members)
-
-
-def _is_valid_proposal(hello: Hello, local_start: StartNumber, *, is_settled: bool) -> bool:
-    is_for_earlier_run = hello.receiver_start not in (NO_START, local_start)
-    if not hello.proposes_merge or is_for_earlier_run:
-        return False
-    # The proposal may date from before this node settled in a different cluster.
-    are_both_settled = is_settled and hello.discovery is DiscoveryState.SETTLED
-    return hello.is_unconditional or not are_both_settled
+    def _joins_with(self, address: Address, process: StartNumber) -> list[Address]:
+        """Return the join targets that stand for this run of the node at ``address``."""
+        return [
+            target
+            for target, joined in self.join_targets.items()
+            if joined in (None, process) and self.seed_discovery.seeds.is_among(address, (target,))
+        ]
 
 
 # -- rejected nodes
@@ -307,9 +313,9 @@ class _ForeignNode:
 class ForeignNodes:
     """The nodes most recently rejected for belonging to another cluster, by advertised address."""
 
-    def __init__(self, effects: EffectQueue, seed_discovery: SeedDiscovery, *, cluster_name: str) -> None:
+    def __init__(self, effects: EffectQueue, seeds: SeedList, *, cluster_name: str) -> None:
         self._effects = effects
-        self._seed_discovery = seed_discovery
+        self._seeds = seeds
         self._cluster_name = cluster_name
         self._nodes: dict[Address, _ForeignNode] = {}
 
@@ -319,7 +325,7 @@ class ForeignNodes:
 
     def is_at(self, address: Address) -> bool:
         """Return True if dialing ``address`` leads to a node whose last Hello was rejected."""
-        return any(self._seed_discovery.is_among(advertised, (address,)) for advertised in self._nodes)
+        return any(self._seeds.is_among(advertised, (address,)) for advertised in self._nodes)
 
     def record(self, sender: Address, cluster: bytes, now_ms: int, *, is_barred: bool = False) -> None:
         self._effects.count("strangers_met")
@@ -348,7 +354,7 @@ class ForeignNodes:
         assert len(self._nodes) <= REMEMBERED_MAX
 
     def _log(self, sender: Address) -> None:
-        is_seed = self._seed_discovery.is_seed(sender)
+        is_seed = self._seeds.leads_to(sender)
         explanation = (
             "seeds only add new nodes to a cluster" if is_seed else "no merge of the two was requested"
         )

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import kvgossip
 from kvgossip.model.ids import Address
 from kvgossip.model.member import AccountMode, Member, SuspensionCause
+from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -152,7 +153,7 @@ class Handshake:
         # Pretend that the peer's half of the handshake is missing, so that the peer repeats it.
         self._outbox.send(to, replace(hello, has_receiver_report=False))
 
-    def receive_hello(self, sender: Address, hello: messages.Hello, now_ms: int) -> HelloOutcome:
+    def receive_hello(self, sender: Address, hello: messages.Hello, now: Now) -> HelloOutcome:
         """Admit or reject the sender, and send its buffered messages once the handshake is complete."""
         local = self._local_member.replica_info()
         if hello.sender.replica == local.replica:
@@ -160,7 +161,7 @@ class Handshake:
         member = self._local_member
         is_quarantined = hello.requires_accounts and member.has_unconfirmed_backup
         is_admitted = self._cluster_check.admit(
-            sender, hello, local.start_number, now_ms, is_quarantined=is_quarantined
+            sender, hello, local.start_number, now, is_quarantined=is_quarantined
         )
         if hello.requires_accounts and sender not in self._cluster_check.foreign_nodes.addresses:
             member.set_account_mode(max(member.account_mode, AccountMode.SUSPENDED), member.suspension_cause)

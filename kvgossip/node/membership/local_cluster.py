@@ -105,9 +105,14 @@ class LocalCluster:
         is_empty = not self._discovery.is_settled and not self._discovery.has_ever_had_data
         return is_empty and self._planned_cluster_has_data
 
+    @property
+    def next_identity(self) -> ClusterIdentity:
+        """The identity that this node has once any planned adoption is done."""
+        return self.identity if self._planned is None else self._planned.identity
+
     def as_contender(self) -> "Contender":
         """Describe this node for the choice between two identities. A planned adoption counts as done."""
-        identity = self.identity if self._planned is None else self._planned.identity
+        identity = self.next_identity
         if self._discovery.is_settled or self._planned_cluster_has_data:
             return Contender(identity, DiscoveryState.SETTLED, has_data=True)
         return Contender(identity, self._discovery.state, has_data=self._discovery.has_ever_had_data)

@@ -6,7 +6,7 @@ the change and stages it for the next commit, so that a restarted node still kno
 A frame counts as a sign of life only for the replica that sent a Hello from its address.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from random import Random
 from shlex import quote
@@ -24,6 +24,7 @@ from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.membership.handshake import Handshake, LocalMember
 from kvgossip.node.membership.local_cluster import LocalCluster
 from kvgossip.node.membership.seed_discovery import SeedDiscovery
+from kvgossip.node.membership.seed_list import SeedNames
 from kvgossip.node.membership.ttl_format import TtlFormat
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.full_disk_filter import fits_full_disk
@@ -81,9 +82,9 @@ class PeerRegistry:
 
     # -- finding and joining a cluster
 
-    def set_seeds(self, seeds: Sequence[Address], names: Mapping[Address, Address], wall_ms: int) -> None:
+    def set_seeds(self, seeds: Sequence[Address], names: SeedNames) -> None:
         """Replace the seeds after their names have been resolved again."""
-        self.cluster_check.seed_discovery.set_seeds(seeds, names, wall_ms)
+        self.cluster_check.seed_discovery.seeds.replace(seeds, names)
         self.membership.set_seeds(self.cluster_check.contact_addresses)
 
     def join(self, address: Address) -> None:

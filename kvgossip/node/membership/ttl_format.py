@@ -66,7 +66,7 @@ class TtlFormat:
     def handle_members(self) -> None:
         """Stop waiting for the seeds once all of them are members."""
         # An empty list proves nothing, because the seeds' names may not have been resolved yet.
-        if self._awaits_seeds and self._seed_discovery.seeds and self._has_reached_seeds():
+        if self._awaits_seeds and self._seed_discovery.seeds.addresses and self._has_reached_seeds():
             self._awaits_seeds = False
             self.stage()
 
@@ -87,8 +87,7 @@ class TtlFormat:
         if not self._table.peers:
             return False
         addresses = {peer.member.peer for peer in self._table.peers.values()}
-        addresses.add(self._table.local_member.peer)
-        return not self._seed_discovery.seeds_other_than(addresses)
+        return not self._seed_discovery.seeds.silent(addresses)
 
     def _log_outdated_members(self) -> None:
         """Log each member that cannot read TTL histories, once each time that it comes up."""

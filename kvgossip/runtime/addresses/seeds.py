@@ -19,6 +19,7 @@ from enum import StrEnum
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
+from kvgossip.node.membership.seed_list import missing_addresses
 from kvgossip.runtime.addresses.address_discovery import is_local_address
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver, LookupFailedError
@@ -62,13 +63,10 @@ class SeedResolver:
             addresses = [endpoint.address for endpoint in self._endpoints]
         return tuple(dict.fromkeys(addresses))
 
-    def names(self) -> dict[Address, Address]:
-        """Map each resolved address to the configured seed that it came from."""
-        return {
-            address: endpoint.address
-            for endpoint in self._endpoints
-            for address in self._addresses_of(endpoint)
-        }
+    def names(self) -> dict[Address, Sequence[Address]]:
+        """Return the addresses of each seed that has been resolved."""
+        resolved = {endpoint.address: self._addresses_of(endpoint) for endpoint in self._endpoints}
+        return {name: addresses for name, addresses in resolved.items() if addresses}
 
     def pending_names(self) -> list[Address]:
         """Return the names that have no address because their first lookup has not ended yet.
@@ -204,7 +202,8 @@ def seed_statuses(
         if by_name.state is SeedState.ITSELF:
             return by_name
         own = [address for address in addresses if result_of(address).state is SeedState.ITSELF]
-        if own and all(address in own or _is_own_host(address, own, result_of) for address in addresses):
+        others = [address for address in addresses if address not in own and _has_node(result_of(address))]
+        if own and not others and all(map(_is_on_this_host, missing_addresses(addresses, own))):
             return DialResult(SeedState.ITSELF)  # whatever became of dialing the name, if it was ever dialed
         if not addresses and by_name.state is SeedState.UNTRIED:
             return DialResult(SeedState.UNRESOLVED, lookup_error) if lookup_error else by_name
@@ -216,14 +215,11 @@ def seed_statuses(
     ]
 
 
-def _is_own_host(
-    address: Address, own: Sequence[Address], result_of: Callable[[Address], DialResult]
-) -> bool:
-    """Return True if ``address`` is this host in an IP version in which this node does not listen.
+def _has_node(result: DialResult) -> bool:
+    return result.was_reached or result.state is SeedState.REFUSED
 
-    For example, ``localhost`` also resolves to ``::1``, where a node on 127.0.0.1 finds nobody.
-    """
-    result, host = result_of(address), Endpoint.parse(address).host
-    has_other_node = result.was_reached or result.state is SeedState.REFUSED
-    is_other_version = all((":" in host) != (":" in Endpoint.parse(other).host) for other in own)
-    return not has_other_node and is_other_version and is_local_address(host)
+
+def _is_on_this_host(address: Address) -> bool:
+    """Return True for an address of another interface. On loopback, another node may be about to start."""
+    endpoint = Endpoint.parse(address)
+    return not endpoint.is_loopback and is_local_address(endpoint.host)

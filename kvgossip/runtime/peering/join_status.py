@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.node.membership.seed_list import missing_addresses
 from kvgossip.runtime.addresses.seeds import DialResult, SeedResolver, SeedState, SeedStatus, seed_statuses
 from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.transport.transport import Transport
@@ -53,6 +54,15 @@ class JoinTracker:
             return address
         lookups = self.seeds.lookups()
         return next((name for name, addresses, _ in lookups if address in (name, *addresses)), None)
+
+    def is_redundant(self, address: Address) -> bool:
+        """Return True if ``address`` belongs to a seed whose nodes have all been found at other addresses."""
+        for _, addresses, _ in self.seeds.lookups():
+            if address in addresses:
+                found = [a for a in addresses if self.was_reached(a) or self._transport.is_self(a)]
+                is_one_host = len(found) == 1 and self.has_links
+                return is_one_host or address not in missing_addresses(addresses, found)
+        return False
 
     def was_reached(self, address: Address) -> bool:
         """Return True if a node has been reached at ``address`` since startup, even if it is down now."""

@@ -13,6 +13,7 @@ the delay ends, the failure is classified again. The warning is dropped if the p
     any other member                                            after GRACE_S
     no member and no seed                                       never
     a seed that has been reached before                         never
+    a seed that responds at another of its addresses            never
     a seed that is dialed exactly as it is configured           immediately
     a seed's DNS record, while other peers are connected        after DNS_CACHE_S
     a seed's DNS record, while no peer is connected             after GRACE_S
@@ -117,6 +118,8 @@ class UnreachableLog:
             return _Verdict(absent_reason=reason)
         if seed == address:  # the address did not come from DNS
             return _Verdict(warn_at=_Stage.JUST_FAILED)
+        if self._join_tracker.is_redundant(address):
+            return _Verdict(absent_reason=f"the seed {seed} responds at another of its addresses")
         if stage is _Stage.GRACE_OVER and self._join_tracker.has_links:
             reason = f"no member has this address: DNS may still cache it for the seed {seed}"
             return _Verdict(absent_reason=reason, warn_at=_Stage.DNS_CACHE_EXPIRED)

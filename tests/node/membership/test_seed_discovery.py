@@ -4,7 +4,8 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.membership.seed_discovery import FORMATION_MS, META_DISCOVERY, DiscoveryRecord
+from kvgossip.node.membership.merge_rule import FORMATION_MS
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.write_path.writer_id import META_WRITER
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots, run
 from tests.node.membership.test_cluster_check import cluster_ids
@@ -227,13 +228,14 @@ def test_pairs_behind_a_round_robin_name_merge_only_while_forming(
     ]
     for node, partner in zip(nodes, partners.values(), strict=True):
         seed = Address(f"{partner}:1")
-        node.replica.handle_seeds([seed], node.now, {seed: Address("all:1")})
+        node.replica.handle_seeds([seed], node.now, {Address("all:1"): [seed]})
     run(nodes, 3_000)
     nodes[0].write(kv("a"), b"1")
     nodes[2].write(kv("b"), b"2")
     run(nodes, 3_000)
-    later = nodes[0].now._replace(wall_ms=nodes[0].now.wall_ms + age_ms)
-    nodes[0].replica.handle_seeds([nodes[3].address], later, {nodes[3].address: Address(name)})
+    for node in nodes:
+        node.wall_ms += age_ms
+    nodes[0].replica.handle_seeds([nodes[3].address], nodes[0].now, {Address(name): [nodes[3].address]})
     run(nodes, 20_000)
     assert len({node.replica.status().cluster_id for node in nodes}) == (1 if merges else 2)
     assert nodes[1].bodies(kv("b")) == ([b"2"] if merges else [])

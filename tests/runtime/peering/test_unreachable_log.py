@@ -40,12 +40,16 @@ class FakeJoinTracker:
     seed: str | None = None
     is_reached: bool = False
     has_links: bool = True
+    is_reached_elsewhere: bool = False
 
     def seed_at(self, address: Address) -> str | None:
         return self.seed
 
     def was_reached(self, address: Address) -> bool:
         return self.is_reached
+
+    def is_redundant(self, address: Address) -> bool:
+        return self.is_reached_elsewhere
 
 
 def logged(tracker: FakeJoinTracker, *, later: FakeJoinTracker | Event | None = None) -> list[str]:
@@ -73,6 +77,7 @@ def logged(tracker: FakeJoinTracker, *, later: FakeJoinTracker | Event | None = 
         (FakeJoinTracker([replace(member_in_state("down"), replaced_by=ReplicaId(3))]), [INFO]),
         (FakeJoinTracker(), [INFO]),
         (FakeJoinTracker(seed="peers:7701", is_reached=True), [INFO]),
+        (FakeJoinTracker(seed="peers:7701", is_reached_elsewhere=True), [INFO]),
         (FakeJoinTracker(seed="peers:7701"), [INFO, WARNING]),
         (FakeJoinTracker(seed="peers:7701", has_links=False), [WARNING]),
         (FakeJoinTracker(seed=ADDRESS), [WARNING]),

@@ -1,0 +1,199 @@
+"""Enumerates the merge rule over both sides' ages, data, seeds and releases, with whole replicas.
+
+The first node of cluster A is given a link to the first node of cluster B. Swapping the two sides covers the
+other direction. The last release runs in this process too, from a second copy of the package.
+"""
+
+import importlib
+import sys
+from dataclasses import dataclass
+from itertools import product
+from types import ModuleType
+
+import pytest
+
+from tests.releases.nodes import Code
+from tests.releases.release import CURRENT, LAST
+
+WEEK_MS = 7 * 86_400_000
+LINKS = ("seed", "shared seed", "join")
+KINDS = {
+    "empty": "one node without data",
+    "alone": "one node with data",
+    "no seed reached": "two nodes, and the only seed of the first has never responded",
+    "dead seed": "two nodes that are each other's seeds, and a third seed that never existed",
+    "dual stack": "two nodes whose names also resolve to IPv6 addresses that do not work",
+    "settled": "two nodes that are each other's seeds",
+    "restored": "one node that was restored from a backup",
+}
+
+
+@dataclass(frozen=True)
+class Side:
+    kind: str
+    is_young: bool
+
+    def is_looking(self, *, is_last_release: bool) -> bool:
+        if self.kind == "dual stack":
+            return is_last_release
+        return self.kind == "no seed reached" or (
+            self.kind == "dead seed" and (self.is_young or is_last_release)
+        )
+
+    def is_settled(self, *, is_last_release: bool) -> bool:
+        return self.kind not in ("empty", "alone") and not self.is_looking(is_last_release=is_last_release)
+
+
+SIDES = [Side(kind, is_young) for kind in KINDS for is_young in (True, False)]
+
+
+def should_merge(a: Side, link: str, b: Side, *, is_b_last_release: bool) -> bool:
+    """The table in protocol.md."""
+    if link == "join":
+        return True
+    if a.kind == "restored":
+        return False
+    if not a.is_settled(is_last_release=False) or b.kind == "empty":
+        return True
+    are_both_young = a.is_young and b.is_young and (b.kind != "restored" or is_b_last_release)
+    return are_both_young and (link == "shared seed" or b.is_looking(is_last_release=is_b_last_release))
+
+
+class Version:
+    """``manual_replica``, imported against one version of the package."""
+
+    def __init__(self, code: Code) -> None:
+        self._names_by_address = not (code.directory / "kvgossip/node/membership/seed_list.py").exists()
+        self.harness = self._import(code)
+
+    def node(self, name: str, **options):
+        return self.harness.ManualReplica(name, seeds=["unresolved"], **options)
+
+    def set_seeds(self, node, names: dict[str, list[str]]) -> None:
+        by_address = {address: name for name, addresses in names.items() for address in addresses}
+        seeds = [address for address in by_address if address != node.address]
+        node.replica.handle_seeds(seeds, node.now, by_address if self._names_by_address else names)
+        node.seeds = names
+        for seed in seeds:
+            node.replica.handle_connected(seed, node.now)
+        node.pump()
+
+    @staticmethod
+    def _import(code: Code) -> ModuleType:
+        def is_affected(name: str) -> bool:
+            return name.partition(".")[0] == "kvgossip" or name == "tests.node.manual_replica"
+
+        saved = {name: sys.modules.pop(name) for name in list(sys.modules) if is_affected(name)}
+        sys.path.insert(0, str(code.directory))
+        try:
+            assert importlib.import_module("kvgossip").__file__.startswith(str(code.directory))
+            return importlib.import_module("tests.node.manual_replica")
+        finally:
+            del sys.path[0]
+            for name in [name for name in sys.modules if is_affected(name)]:
+                del sys.modules[name]
+            sys.modules.update(saved)
+            vars(sys.modules["tests.node"]).pop("manual_replica", None)
+
+
+def build(version: Version, side: Side, prefix: str) -> list:
+    """Start a cluster, write a key that is named after it, and then let it age."""
+    harness = version.harness
+    names = [f"{prefix}1"] if side.kind in ("empty", "alone", "restored") else [f"{prefix}1", f"{prefix}2"]
+    created_ms = harness.WALL_MS - (0 if side.is_young else WEEK_MS)
+    nodes = [version.node(name, start=1, wall_ms=created_ms + index) for index, name in enumerate(names)]
+    seeds = {node.address: [node.address] for node in nodes}
+    if side.kind == "dual stack":
+        seeds = {
+            node.address: [node.address, f"[fd00::{name}]:1"] for name, node in zip(names, nodes, strict=True)
+        }
+    if side.kind == "dead seed":
+        seeds["dead:1"] = ["dead:1"]
+    if side.kind != "empty":
+        nodes[0].write(harness.kv(prefix), b"1")
+    for node in nodes:
+        is_waiting = side.kind == "no seed reached" and node is nodes[0]
+        version.set_seeds(node, {"dead:1": ["dead:1"]} if is_waiting else seeds)
+    harness.run(nodes, 1_200)
+    assert len({node.replica.status().cluster_id for node in nodes}) == len(harness.roots(nodes)) == 1
+    if side.is_young and side.kind != "restored":
+        return nodes
+    restarted = []
+    for name, node in zip(names, nodes, strict=True):
+        store = node.store.reopen()
+        if side.kind == "restored":
+            store._meta = {
+                key: data for key, data in store._meta.items() if key not in ("replica", "generation")
+            }
+            store._meta["search"] = b"parted"
+        restarted.append(version.node(name, store=store, start=2, wall_ms=harness.WALL_MS))
+    for old, new in zip(nodes, restarted, strict=True):
+        version.set_seeds(new, old.seeds)
+    harness.run(restarted, 100)
+    return restarted
+
+
+def merges(version_a: Version, a: Side, link: str, version_b: Version, b: Side) -> bool:
+    nodes_a, nodes_b = build(version_a, a, "a"), build(version_b, b, "b")
+    first, target = nodes_a[0], nodes_b[0].address
+    if link == "join":
+        first.replica.join(target, first.now)
+    else:
+        if link == "shared seed":
+            version_a.set_seeds(first, {**first.seeds, "all:1": [first.address]})
+        version_a.set_seeds(first, {**first.seeds, "all:1": [target]})
+    first.pump()
+    nodes = [*nodes_a, *nodes_b]
+    version_a.harness.run(nodes, 200)
+    identities = {node.replica.status().cluster_id for node in nodes}
+    if len(identities) == 1:
+        return True
+    version_a.harness.run(nodes, 5_000)
+    for own, other, prefix in ((nodes_a, nodes_b, "b"), (nodes_b, nodes_a, "a")):
+        assert len({node.replica.status().cluster_id for node in own}) == 1, "a cluster has split"
+        if own[0].replica.status().cluster_id == other[0].replica.status().cluster_id:
+            return True
+        assert not any(node.bodies(version_a.harness.kv(prefix)) for node in own)
+        advice = [event.fields["reason"] for event in own[0].events if event.name == "cluster-differs"]
+        assert f"kvgossip join {other[0].address}" in advice[0]
+    return False
+
+
+def describe(cases: list[tuple[Side, Side]]) -> str:
+    return f"{len(cases)} cases:\n" + "\n".join(f"{a} -> {b}" for a, b in cases)
+
+
+@pytest.fixture(scope="module")
+def current() -> Version:
+    return Version(CURRENT)
+
+
+@pytest.fixture(scope="module")
+def last(shared) -> Version:
+    return Version(LAST.build(shared))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("link", LINKS)
+@pytest.mark.parametrize("is_b_last_release", [False, True])
+def test_clusters_merge_exactly_as_the_table_says(current, last, link, is_b_last_release) -> None:
+    wrong = [
+        (a, b)
+        for a, b in product(SIDES, SIDES)
+        if merges(current, a, link, last if is_b_last_release else current, b)
+        != should_merge(a, link, b, is_b_last_release=is_b_last_release)
+    ]
+    assert not wrong, describe(wrong)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("link", LINKS)
+def test_last_release_merges_whenever_the_table_says_so(current, last, link) -> None:
+    """It also merges in cases that the table forbids, and the other side cannot prevent that.
+
+    Its node that waits for a seed is left out, because a settled member can take it back from that seed.
+    """
+    sides = [a for a in SIDES if link == "join" or a.kind not in ("no seed reached", "dead seed")]
+    cases = [(a, b) for a, b in product(sides, SIDES) if should_merge(a, link, b, is_b_last_release=False)]
+    wrong = [(a, b) for a, b in cases if not merges(last, a, link, current, b)]
+    assert not wrong, describe(wrong)
