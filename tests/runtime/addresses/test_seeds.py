@@ -305,7 +305,7 @@ def test_was_reached_survives_a_later_failure() -> None:
         ({"[::1]:7701": SeedState.REFUSED}, SeedState.REFUSED),
         ({"127.0.0.2:7701": SeedState.UNREACHABLE}, SeedState.UNREACHABLE),
         ({"[2001:db8::2]:7701": SeedState.UNREACHABLE}, SeedState.ITSELF),
-        ({"192.0.2.2:7701": SeedState.UNREACHABLE}, SeedState.UNREACHABLE),
+        ({"198.51.100.2:7701": SeedState.UNREACHABLE}, SeedState.UNREACHABLE),
     ],
 )
 def test_a_name_is_this_node_unless_it_may_also_lead_to_another(
