@@ -8,7 +8,10 @@ The collector queues ranges of the GC index and calls ``step``. Each kind of row
     an expired counter, set or map   loses its data         horizon.expired_ms
 
 When a scan of the index meets the expiry row of a set or map, it starts a second scan, which deletes the
-elements.
+elements. Every node derives the same tombstones from that row, so they need no dot of their own. The
+exception is an element that a node wrote while it was out of the cluster. Its peers have removed the expiry
+row by the time they receive it, so the node deletes it as a client would. The new dot keeps GC from removing
+the tombstone before all members have it.
 
 The index itself is rebuilt by a full scan of the store in two cases: the data directory comes from release
 0.1.0, which had no such index, or the node has lost rows. In the second case the node has also reset its node
@@ -26,6 +29,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, sweep_entry
 from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.mutations import write_element
 from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.gc.deadline import (
@@ -40,7 +44,9 @@ from kvgossip.model.ids import Key, element_bounds
 from kvgossip.node.gc.counter_resets import CounterResets
 from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import EffectQueue, Now
+from kvgossip.node.write_path.datatypes.key_state import KeyState
 from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.write_path.staging_area import PrefetchedRows
 from kvgossip.store.interface import RowSummary, Store
 
 STEP_ROWS = 64
@@ -79,6 +85,8 @@ class _ElementScan:
     start: Key
     """The row key at which the next step resumes."""
     end: Key
+    is_cleared_elsewhere: bool
+    """True if the peers may have removed the expiry row."""
 
 
 class GcScanner:
@@ -102,6 +110,8 @@ class GcScanner:
         self._backfill = backfill
         self._index_scans: list[_IndexScan] = []
         self._element_scans: deque[_ElementScan] = deque()
+        self._pass_horizon = horizon_state.effective
+        """The horizon when the collection scans began. A later one may cover a returning node's writes."""
 
     @property
     def has_scans(self) -> bool:
@@ -126,6 +136,8 @@ class GcScanner:
     def queue_gc_pass(self) -> None:
         """Queue the expired counters and collections, and the tombstones, within the horizon in effect."""
         horizon = self._horizon_state.effective
+        if not self.has_collection_scans:
+            self._pass_horizon = horizon
         if horizon.expired_ms:
             last = shared_expiry_deadline(horizon.expired_ms)
             self._index_scans.append(_IndexScan(SHARED_EXPIRY_BIT, last, finds_collections=True))
@@ -174,7 +186,8 @@ class GcScanner:
         if isinstance(entry, CollectionExpiry):  # remove its elements first
             cutoff = entry.expiry.gc_cutoff(self._horizon_state.effective.expired_ms)
             start, end = element_bounds(key)
-            self._element_scans.append(_ElementScan(key, cutoff, start, end))
+            is_cleared_elsewhere = self._pass_horizon.can_collect(entry)
+            self._element_scans.append(_ElementScan(key, cutoff, start, end, is_cleared_elsewhere))
             return
         swept = self._sweep_row(entry, sweep_cutoff_ms)
         if swept is not entry:
@@ -198,7 +211,10 @@ class GcScanner:
             entry = decode_entry(key, data)
             assert isinstance(entry, MvRegister | CounterEntry)
             swept = entry.delete_before(scan.cutoff)
-            if self._horizon_state.can_collect(swept):
+            is_emptied = swept is not entry and swept.is_tombstone
+            if is_emptied and scan.is_cleared_elsewhere and not self._pass_horizon.can_collect(swept):
+                self._delete_element(key, prefetched, now)
+            elif self._horizon_state.can_collect(swept):
                 self._remove_row(key, swept, summary, now)
             elif swept is not entry:
                 self._rewrite_row(key, swept, summary)
@@ -208,6 +224,12 @@ class GcScanner:
         else:
             self._element_scans.popleft()
             self._collect_expiry_row(scan.collection, now)
+
+    def _delete_element(self, key: Key, prefetched: PrefetchedRows, now: Now) -> None:
+        """Stage a local write that deletes an element, all of whose writes have expired."""
+        state = KeyState(self._group_commit, key, now, prefetched)
+        event = state.next_write_event()
+        state.stage(write_element(state.entry, None, event), event)
 
     def _collect_expiry_row(self, collection: Key, now: Now) -> None:
         """Remove the expiry row of an emptied collection, if the horizon says that all nodes have emptied it.

@@ -12,7 +12,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.gc.outdated_expiry import revoke_outdated_expiry
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.gc import counter_resets
+from kvgossip.node.gc import counter_resets, scanner
 from kvgossip.node.write_path.operations import DropCollection, Increment, Touch, Write
 from kvgossip.sim.datatypes import late_updates, stale_rejoin
 from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
@@ -130,9 +130,35 @@ def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bo
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [0, 3 * len(late_updates.CASES)])
+@pytest.mark.parametrize("seed", [0, len(late_updates.CASES)])
 def test_data_on_a_forgotten_node_still_expires_by_its_ttl(seed: int) -> None:
     late_updates.expiry_while_member_removed(seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [3, 8])
+def test_slow_scan_of_a_forgotten_node_deletes_only_its_expired_fields(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Gossip delivers the fields to nodes without the TTL, and the next horizon comes during the scan."""
+    monkeypatch.setattr(scanner, "STEP_ROWS", 1)
+    cluster = ThreeNodeCluster(seed)
+    node, _, absent = cluster.nodes
+    cluster.change(node, Write(X, Value(b"1")))
+    cluster.change(node, Touch(MAP, cluster.wall_ms(node) + 60_000))
+    cluster.isolate_and_forget(absent)
+    fields = [Key(X + b"%d" % number) for number in range(40)]
+    for number, field in enumerate(fields):
+        cluster.change(absent, Increment(field, 1) if number % 2 else Write(field, Value(b"1")))
+    cluster.change(node, Write(KEY, None))
+    cluster.advance(late_updates.COLLECTED_MS)
+    cluster.change(absent, Write(fields[0], Value(b"after the expiry")))
+    cluster.change(node, Increment(fields[1], 5))
+    cluster.isolated = frozenset()
+    cluster.advance(DOWN_MS)
+    cluster.heal()
+    expected = [b"after the expiry", b"5", *[None] * 38]
+    assert [values_on_all_nodes(cluster, field) for field in fields] == [[value] * 3 for value in expected]
 
 
 @pytest.mark.long
