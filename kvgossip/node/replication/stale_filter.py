@@ -139,8 +139,13 @@ class StaleFilter:
         if isinstance(remote, CollectionExpiry):
             # The TTL row of a set or map holds no values. All that can be stale is a TTL that was canceled.
             return self._without_canceled_ttls(job, index, key, summary, remote), None
-        if summary is None and self._horizon_state.can_collect(remote):
-            return None, None  # a tombstone that is due for GC, and deletes nothing here or on the sender
+        if self._horizon_state.can_collect(remote):
+            if summary is None:
+                return None, None  # a tombstone that is due for GC, and deletes nothing here or on the sender
+            if _would_delete_newer_write(
+                self._read_local(key, summary), remote, self._horizon_state.effective
+            ):
+                return None, None
 
         # 1. Deleted writes. The policies other than ``ACCEPT`` differ in how the peer is corrected.
         policy = _choose_policy(job.origin, remote, self._horizon_state.effective.id)
@@ -285,6 +290,20 @@ class StaleFilter:
     def _read_local(self, key: Key, summary: RowSummary | None) -> Entry | None:
         data = None if summary is None else self._group_commit.find(key)
         return None if data is None else decode_entry(key, data)
+
+
+def _would_delete_newer_write(local: Entry | None, tombstone: Entry, gc_horizon: GcHorizon) -> bool:
+    """Return True if a collectable ``tombstone`` would win by its timestamp over a write after the horizon.
+
+    A new node with a slow clock can date a write before a tombstone that some peer has yet to collect. The
+    horizon covers all that the delete had seen, so to skip the tombstone resurrects nothing.
+    """
+    if isinstance(local, CounterEntry) and isinstance(tombstone, CounterEntry):
+        return False  # it may have to reset increments
+    written, deleted = counter_or_empty(local).register, counter_or_empty(tombstone).register
+    if not isinstance(written, LwwRegister) or not isinstance(deleted, LwwRegister):
+        return False
+    return not gc_horizon.seen.covers(written.dot) and written.merge(deleted) is not written
 
 
 # -- the TTL of a set or map

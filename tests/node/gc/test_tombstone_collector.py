@@ -352,7 +352,6 @@ def test_write_on_a_new_node_with_a_slow_clock_beats_a_leftover_tombstone() -> N
     n4 = fast_gc_node("n4", "n1", start=4, wall_ms=WALL_MS - 20_000)
     run([n1, n4], 1_500)
     n4.write(kv("a"), b"2")
-    run([n1, n4], 10)
     restarted = fast_gc_node("n3", "n1", start=33, store=before, wall_ms=WALL_MS + n1.ms)
     nodes = [n1, n2, restarted, n4]
     run(nodes, 6_000)
