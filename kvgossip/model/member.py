@@ -9,6 +9,11 @@ The merge of a ``MemberClaim`` is a maximum by (generation, incarnation, state),
 Motivala 2002). Unlike in the paper, *down* does not outrank later incarnations, so a node that was wrongly
 declared down can return under the same ID.
 
+A member that has left is *stopped* if it keeps its data and expects to return. It still counts toward a
+quorum. The mark is part of the claim: an incarnation that is a positive multiple of
+``STOP_INCARNATION_STEP``. It therefore never arrives later than the state, and ends with the generation.
+Release 0.7.0, which would drop a new field and reject a new state, stores and relays it unchanged.
+
 Both values may be delivered by any path, any number of times, and in any order.
 """
 
@@ -50,6 +55,8 @@ EPHEMERAL_TAG = ("kvgossip.ephemeral", "true")
 VERSION_MAX = (1 << 48) - 1
 INCARNATION_MAX = (1 << 24) - 1
 """Allows one refutation per second for half a year without a restart. Higher values are invalid."""
+STOP_INCARNATION_STEP = 1 << 16
+"""Large, so that a member of release 0.7.0 does not reach it by refutations and seem stopped."""
 METRIC_VALUE_MAX = (1 << 63) - 1
 
 
@@ -109,6 +116,29 @@ class MemberClaim:
     def is_present(self) -> bool:
         """True if the member is alive or suspect, in which case peers still send to it."""
         return self.state <= MemberState.SUSPECT
+
+    @property
+    def is_stopped(self) -> bool:
+        """True if the member has left, but keeps its data and expects to return."""
+        is_marked = self.incarnation > 0 and self.incarnation % STOP_INCARNATION_STEP == 0
+        return self.state is MemberState.LEFT and is_marked
+
+    @property
+    def is_counted(self) -> bool:
+        """True if the member counts toward a quorum."""
+        return self.state < MemberState.LEFT or self.is_stopped
+
+    def departed(self, *, will_return: bool) -> "MemberClaim":
+        """Return the claim by which the member itself announces that it has left, or is stopped.
+
+        If no marked incarnation remains, which takes a forged claim, the member leaves without the mark.
+        """
+        left = self.with_state(MemberState.LEFT)
+        if left.is_stopped == will_return:
+            return left
+        step = STOP_INCARNATION_STEP if will_return else 1
+        incarnation = (self.incarnation // step + 1) * step
+        return replace(left, incarnation=incarnation) if incarnation <= INCARNATION_MAX else left
 
     def with_state(self, state: MemberState) -> "MemberClaim":
         return replace(self, state=state)

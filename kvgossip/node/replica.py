@@ -165,16 +165,18 @@ class Replica(ReplicaQueries):
             self._exchanges.scheduler.request_each(now.monotonic_ms)
             self._react(now)
 
-    def leave(self, now: Now, timeout_ms: int = LEAVE_TIMEOUT_MS) -> Ticket:
+    def leave(self, now: Now, timeout_ms: int = LEAVE_TIMEOUT_MS, *, will_return: bool = False) -> Ticket:
         """Hand all writes over to the remaining peers, then announce that this node is leaving.
 
         ``Done`` carries a ``LeaveResult`` within ``timeout_ms``. The caller must stop client writes first,
-        because the replica keeps accepting them.
+        because the replica keeps accepting them. With ``will_return``, the node is announced as stopped, and
+        still counts toward a quorum.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:  # no peer has heard of this start
             self._effects.add(Done(ticket, LeaveResult(0, self.count_unconfirmed())))
             return ticket
+        self._components.peers.membership.table.will_return = will_return
         self._components.graceful_leave.begin(ticket, now.monotonic_ms, timeout_ms)
         self._react(now)
         return ticket

@@ -332,7 +332,7 @@ class ReplicaQueries:
 
     @property
     def has_majority(self) -> bool:
-        """True if most members that have not left are alive or suspect.
+        """True if most members are alive or suspect. Stopped members count, but others that left do not.
 
         Otherwise this node may be the partitioned one, so it does not remove long-absent members
         automatically.

@@ -236,10 +236,10 @@ class Engine:
         self._replica.request_anti_entropy(read_now())
         self._schedule_pump()
 
-    def leave(self, timeout_ms: int, reply: Reply) -> None:
+    def leave(self, timeout_ms: int, reply: Reply, *, will_return: bool = False) -> None:
         """Hand unreplicated writes to peers and announce the leave. ``reply`` receives a ``LeaveResult``."""
         self.call_between_commits(self._abort_suspended_transaction)
-        self._register_reply(self._replica.leave(read_now(), timeout_ms), reply)
+        self._register_reply(self._replica.leave(read_now(), timeout_ms, will_return=will_return), reply)
 
     def call_between_commits(self, callback: Callable[[], None]) -> None:
         """Run ``callback`` now, or as soon as the commit in flight finishes. It must not raise."""

@@ -31,7 +31,9 @@ ANNOUNCE_TIMEOUT_S = 0.5
 """How long shutdown waits for the leave announcement to be sent to peers."""
 
 
-async def leave_cluster(engine: Engine, replica: Replica, network: PeerNetwork) -> LeaveResult:
+async def leave_cluster(
+    engine: Engine, replica: Replica, network: PeerNetwork, *, will_return: bool
+) -> LeaveResult:
     """Leave within six seconds. The caller must have stopped accepting writes."""
     started_s = time.monotonic()
     await wait_until(lambda: engine.is_idle, PENDING_WRITES_TIMEOUT_S)
@@ -40,7 +42,7 @@ async def leave_cluster(engine: Engine, replica: Replica, network: PeerNetwork) 
     timeout_ms = max(LEAVE_TIMEOUT_MS - round(1_000 * (time.monotonic() - started_s)), GRACE_MS)
     left = None
     with suppress(TimeoutError, KvGossipError):
-        leave_request = await_reply(partial(engine.leave, timeout_ms))
+        leave_request = await_reply(partial(engine.leave, timeout_ms, will_return=will_return))
         # A canceled task may be stopping the node, and ``asyncio.timeout`` mishandles that before 3.11.3.
         left = await asyncio.wait_for(leave_request, timeout_ms / 1_000 + LEAVE_MARGIN_S)  # noqa: TID251
     if not isinstance(left, LeaveResult):

@@ -509,11 +509,13 @@ class Node(ClientWrites):
             activity = Activity.CLIENT_CERTIFICATE if tls is self.client_tls else Activity.PEER_CERTIFICATE
             start(activity, tls.reload_on_change)
 
-    async def drain(self) -> None:
+    async def drain(self, *, is_removal: bool = False) -> None:
         """Stop accepting writes, finish pending ones, hand off data and announce the leave.
 
         Returns within six seconds, and sets ``unreplicated_count``. A second call waits for the first.
         The node stays ready until its peers have its writes, unless none is there to take them.
+        A node with a data directory still counts toward ``copies`` afterward, unless the first call
+        ``is_removal``.
         """
         if self._drain_task is None:
             # The meter reports "stopping" as a health problem, which ``handle_vitals`` passes on at once.
@@ -525,17 +527,18 @@ class Node(ClientWrites):
             self.is_handing_off = self.is_ready and any(peer.state in ("alive", "suspect") for peer in peers)
             if not self.is_handing_off:
                 self._send_clients_on()
-            self._drain_task = asyncio.create_task(self._leave(engine))
+            will_return = self.settings.data_dir is not None and not is_removal
+            self._drain_task = asyncio.create_task(self._leave(engine, will_return=will_return))
         await asyncio.shield(self._drain_task)
 
-    async def _leave(self, engine: Engine) -> None:
+    async def _leave(self, engine: Engine, *, will_return: bool) -> None:
         if self.settings.data_dir is None and self.accounts.mode.is_replicated:
             # This replica can never return, so no revocation needs to wait for it.
             tags = dict((*self.replica.members(self.now())[0].member.tags, EPHEMERAL_TAG))
             with suppress(EncodingError):  # it has too many tags, and counts until it is forgotten
                 engine.set_tags(tuple(sorted(tags.items())))
         try:
-            left = await leave_cluster(engine, self.replica, self._network)
+            left = await leave_cluster(engine, self.replica, self._network, will_return=will_return)
         finally:
             if self.is_handing_off:
                 self._send_clients_on()

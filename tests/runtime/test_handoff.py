@@ -17,10 +17,10 @@ def may_leave(monkeypatch):
     """Hold the handover back until this event is set."""
     event, leave_cluster = asyncio.Event(), runtime_node.leave_cluster
 
-    async def leave_when_allowed(*arguments):
+    async def leave_when_allowed(*arguments, **options):
         if not event.is_set():
             await event.wait()
-        return await leave_cluster(*arguments)
+        return await leave_cluster(*arguments, **options)
 
     monkeypatch.setattr(runtime_node, "leave_cluster", leave_when_allowed)
     return event

@@ -205,7 +205,7 @@ async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:
     document: dict[str, Json] = {"leaving": node.settings.node}
     # An embedded node ignores the request, because its application controls its lifetime.
     if node.stops_when_asked:
-        await node.drain()
+        await node.drain(is_removal=True)
         document["unreplicated"] = node.unreplicated_count
         document["has_data_dir"] = node.settings.data_dir is not None
         document["is_last"] = all(

@@ -138,6 +138,8 @@ class MemberStatus:
     is_self: bool
     replaced_by: ReplicaId | None = None
     """If this member has come back under a new replica ID, the ID of that live successor."""
+    is_stopped: bool = False
+    """True if it has left but expects to return, and so still counts toward ``copies``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,11 +180,12 @@ class MemberAckStatus:
     zone: str
     state: str
     has_write: bool | None
+    is_stopped: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class WriteAckReport:
-    """The replication status of a write on all members that have not left, starting with this node."""
+    """The replication status of a write on all members that count toward it, starting with this node."""
 
     dot: Dot
     members: tuple[MemberAckStatus, ...]

@@ -51,6 +51,7 @@ def member_statuses(membership: Membership, now: Now) -> list[MemberStatus]:
         phi=0.0,
         round_trip_ms=0,
         is_self=True,
+        is_stopped=table.claim.is_stopped,
     )
     return [local, *others]
 
@@ -74,4 +75,5 @@ def _status(
         round_trip_ms=peer.round_trip_ms,
         is_self=False,
         replaced_by=replaced_by,
+        is_stopped=peer.claim.is_stopped,
     )

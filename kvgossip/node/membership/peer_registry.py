@@ -322,8 +322,8 @@ class AbsentMembers:
     def age_out(self, now: Now) -> list[Member]:
         """Forget or drop the members that are due, and return the dropped ones.
 
-        Forgetting requires that a majority of the members that have not left is present. Without a majority,
-        this node may be the one that is partitioned.
+        Forgetting requires that a majority of the members is present, and stopped members count. Without a
+        majority, this node may be the one that is partitioned.
         """
         if not self.gone_since_ms:
             return []

@@ -287,8 +287,8 @@ class WriteAckTracker:
     ) -> _AckQuery:
         """Decide which members count, which of them to ask first, and how long to wait."""
         local_member = self._table.local_member
-        # Members that are down count too, so that a partition does not shrink a majority.
-        members = [local_member, *(peer.member for peer in self._table.expected_members())]
+        # Members that are down or stopped count too, so that their absence does not shrink a majority.
+        members = [local_member, *(peer.member for peer in self._table.counted_members())]
         zone = None if goal is None else goal.zone
         eligible = frozenset(member.replica for member in members if zone is None or member.zone == zone)
         # The query covers the counters from this one through ``dot.counter``: by default, a single write.
@@ -370,8 +370,9 @@ class WriteAckTracker:
                 peer.member.zone,
                 state_of(peer),
                 responses.get(peer.member.replica),
+                peer.claim.is_stopped,
             )
-            for peer in self._table.expected_members()
+            for peer in self._table.counted_members()
         ]
         local = MemberAckStatus(
             local_member.replica, local_member.name, local_member.zone, "alive", has_local_copy

@@ -101,7 +101,7 @@ class MemberRows:
         self._evictable: dict[ReplicaId, TrackedMember] = {}
         """The absent members that are known only second-hand. A full table evicts these first."""
         self._departed: dict[ReplicaId, TrackedMember] = {}
-        """The members that have left or are forgotten."""
+        """The members that are forgotten, or have left and are not stopped."""
         self._live: dict[ReplicaId, TrackedMember] | None = None
         """The result of ``live``, which every timer needs. A change discards it, and never modifies it."""
         self._dropped: list[ReplicaId] = []
@@ -138,11 +138,15 @@ class MemberRows:
         """
         return [peer for peer in self.known() if peer.claim.state < MemberState.LEFT]
 
+    def counted_members(self) -> list[TrackedMember]:
+        """Return the peers that count toward a quorum: the expected members and the stopped ones."""
+        return [peer for peer in self.peers.values() if peer.claim.is_counted]
+
     @property
     def has_majority(self) -> bool:
-        """True if more than half of the expected members are present, counting this node."""
-        expected_count = 1 + len(self.peers) - len(self._departed)
-        return 2 * self.present_count > expected_count
+        """True if more than half of the counted members are present, including this node."""
+        member_count = 1 + len(self.peers) - len(self._departed)
+        return 2 * self.present_count > member_count
 
     def expected_fingerprint(self) -> int:
         """Return the fingerprint of the set of expected members, including this node.
@@ -180,7 +184,7 @@ class MemberRows:
             assert not (replica in self.same_zone and replica in self.other_zone)
             assert (replica in self.to_reconnect) == peer.needs_reconnect
             assert (replica in self._evictable) == peer.is_evictable
-            assert (replica in self._departed) == (peer.claim.state >= MemberState.LEFT)
+            assert (replica in self._departed) != peer.claim.is_counted
         for index in (
             self.to_reconnect,
             self._evictable,
@@ -272,7 +276,7 @@ class MemberRows:
             self._live = None
         _update_index(self.to_reconnect, peer, belongs=peer.needs_reconnect)
         _update_index(self._evictable, peer, belongs=peer.is_evictable)
-        _update_index(self._departed, peer, belongs=peer.claim.state >= MemberState.LEFT)
+        _update_index(self._departed, peer, belongs=not peer.claim.is_counted)
 
     def _mark_changed(self, peer: TrackedMember) -> None:
         self._change_count += 1

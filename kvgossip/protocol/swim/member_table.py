@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from kvgossip.config import Tuning
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
+from kvgossip.model.member import EPHEMERAL_TAG, Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.swim.member_rows import NO_REPLICA, MemberRows, TrackedMember
 from kvgossip.protocol.swim.phi_accrual import PhiHistory
 from kvgossip.protocol.swim.suspicion import Suspicion
@@ -49,6 +49,8 @@ class MemberTable(MemberRows):
         self.clone_detected = False
         self.refuted_count = 0
         self.rejected_count = 0
+        self.will_return = False
+        """If True, ``leave`` announces this node as stopped, unless it is ephemeral."""
         self._tuning = tuning
         self._disseminate = disseminate
         self._is_leaving = False
@@ -58,7 +60,7 @@ class MemberTable(MemberRows):
         """Return True if a new member with this claim would be added.
 
         A full table accepts only a present member. To make room, it evicts an absent member known only from
-        gossip (``_evictable``), or else one that has left or is forgotten (``_departed``). A faulty node that
+        gossip (``_evictable``), or else one that no longer counts (``_departed``). A faulty node that
         invents members therefore cannot evict any member that this node has contacted and expects to return.
         """
         if len(self.peers) < MEMBERS_MAX:
@@ -193,7 +195,7 @@ class MemberTable(MemberRows):
     def leave(self) -> Claim:
         """Mark this node as having left, and return the claim that announces it."""
         self._is_leaving = True
-        self._set_local_row(self.local_member, self.claim.with_state(MemberState.LEFT))
+        self._set_local_row(self.local_member, self._departed_claim(self.claim))
         message = Claim(self.local_member.replica, self.claim, suspected_by=NO_REPLICA)
         self._disseminate(message)
         return message
@@ -232,6 +234,9 @@ class MemberTable(MemberRows):
         wins_merge = member.merge(self.local_member) is member
         return wins_merge and member != self.local_member
 
+    def _departed_claim(self, claim: MemberClaim) -> MemberClaim:
+        return claim.departed(will_return=self.will_return and EPHEMERAL_TAG not in self.local_member.tags)
+
     def _refute(self, claimed: MemberClaim) -> None:
         try:
             refuted = claimed.refuted()
@@ -242,7 +247,7 @@ class MemberTable(MemberRows):
             return
         self.refuted_count += 1
         if self._is_leaving:
-            refuted = refuted.with_state(MemberState.LEFT)
+            refuted = self._departed_claim(refuted)
         self._set_local_row(self.local_member, refuted)
         self._disseminate(Claim(self.local_member.replica, refuted, suspected_by=NO_REPLICA))
 
@@ -321,6 +326,8 @@ class MemberTable(MemberRows):
                 self._report_change("alive", peer)
         elif claim.state is not old.state:
             self._report_change(claim.state.name.lower(), peer)
+        elif claim.is_stopped != old.is_stopped:
+            self._report_change("changed", peer)
 
     def _report_change(self, kind: str, peer: TrackedMember) -> None:
         self._changes.append(MemberChange(kind, peer.member, peer.claim))
