@@ -140,6 +140,13 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.freshness, next_deadline_ms=node.freshness.next_deadline_ms, react=node.freshness.advance
         ),
+        ComponentHooks(node.clock_polls),
+        ComponentHooks(
+            node.read_quorum,
+            next_deadline_ms=node.read_quorum.next_deadline_ms,
+            has_work=lambda: node.read_quorum.is_active,
+            react=_with_monotonic_ms(node.read_quorum.advance),
+        ),
         ComponentHooks(node.last_backup, stage=node.last_backup.stage),
         ComponentHooks(seed_discovery, react=node.peers.cluster_check.advance),
         ComponentHooks(

@@ -39,10 +39,12 @@ from kvgossip.node.membership.member_views import as_zone_member
 from kvgossip.node.membership.peer_registry import PeerRegistry, has_full_disk
 from kvgossip.node.peer_events import PeerEventHandler
 from kvgossip.node.replication.anti_entropy import ExchangeManager
+from kvgossip.node.replication.clock_polls import ClockPolls
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.replication.freshness import Freshness
 from kvgossip.node.replication.merger import Merger
+from kvgossip.node.replication.read_quorum import ReadQuorum
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
@@ -54,6 +56,7 @@ from kvgossip.node.write_path.committed_rows import RowReader
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.writer_id import DotIssuer
 from kvgossip.protocol.aggregation.epochs import Aggregation
+from kvgossip.protocol.anti_entropy.initiator import Exchange
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher
 from kvgossip.protocol.chunk_server import ChunkServer
 from kvgossip.protocol.cross_zone.sender import ZoneSender
@@ -102,8 +105,7 @@ class Components:
         """Return False while this node has seeds to contact but knows no other member."""
         if self._members.peers:
             return True
-        own_address = self._members.local_member.peer
-        return all(address == own_address for address in self.peers.cluster_check.contact_addresses)
+        return not self.peers.cluster_check.may_find_peers
 
     def staleness_ms(self, now: Now) -> int | None:
         """Return the time since this node last had all the data of at least one peer.
@@ -258,7 +260,7 @@ class Components:
             tombstone_collector=self.tombstone_collector,
             is_replaying_log=self.disseminator.is_replaying_log,
             is_delivering=self.disseminator.is_delivering,
-            has_missed_writes=lambda now_ms: bool(self.freshness.find_peers_ahead(now_ms)),
+            has_missed_writes=self._has_missed_writes,
             has_full_disk=lambda address: has_full_disk(self.peers, address),
             handle_synced=self._handle_synced,
             admission=self.admission,
@@ -272,13 +274,23 @@ class Components:
             outbox=self.outbox,
             now_ms=now.monotonic_ms,
         )
-        self.freshness: Freshness = Freshness(
+        self.clock_polls: ClockPolls = ClockPolls(
             self.peers,
             self.group_commit,
+            self.horizon_state,
+            exchanges=self.exchanges,
+            outbox=self.outbox,
+            first_number=self._identity.start_number,
+        )
+        self.read_quorum: ReadQuorum = ReadQuorum(
+            self._members, self.clock_polls, self.effects, has_found_cluster=self.has_found_cluster
+        )
+        self.freshness: Freshness = Freshness(
+            self.peers,
+            self.clock_polls,
             scheduler=self.exchanges.scheduler,
             is_collecting=lambda: self.tombstone_collector.is_collecting,
             is_limited=self.repair_limits.is_limited,
-            outbox=self.outbox,
             now=now,
         )
         self.bootstrap = Bootstrap(
@@ -393,14 +405,13 @@ class Components:
             self.group_commit,
             disseminator=self.disseminator,
             exchanges=self.exchanges,
-            outbox=self.outbox,
+            polls=self.clock_polls,
             effects=self.effects,
         )
         self.catch_up = CatchUp(
-            self.peers,
-            self.group_commit,
+            self._members,
+            self.clock_polls,
             scheduler=self.exchanges.scheduler,
-            outbox=self.outbox,
             effects=self.effects,
             wait_ms_max=self._tuning.catch_up_ms_max,
         )
@@ -418,9 +429,14 @@ class Components:
 
     # -- callbacks between components
 
-    def _handle_synced(self, peer: Address, at_ms: int, is_initiator: bool) -> None:
+    def _has_missed_writes(self, now_ms: int) -> bool:
+        return self.read_quorum.is_behind or bool(self.freshness.find_peers_ahead(now_ms))
+
+    def _handle_synced(self, peer: Address, at_ms: int, initiated: Exchange | None) -> None:
         """Record that this node has everything that ``peer`` had at ``at_ms``."""
-        self.freshness.record_synced(peer, at_ms, is_initiator=is_initiator)
+        if initiated is not None and initiated.has_received_all:
+            self.clock_polls.handle_received_all(peer, at_ms)
+        self.freshness.record_synced(peer, at_ms, is_initiator=initiated is not None)
         self.bootstrap.handle_synced(peer, at_ms)
         self.lag.record_synced(peer, at_ms)
         self.convergence_checks.record_synced(peer, at_ms)

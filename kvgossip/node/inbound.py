@@ -183,11 +183,9 @@ class InboundDispatcher:
                 self._components.write_acks.handle_response(sender, message)
             case messages.HandoverAsk():
                 is_catching_up = self._components.catch_up.cause is not None
-                self._components.graceful_leave.handle_request(sender, message, is_catching_up=is_catching_up)
+                self._components.clock_polls.handle_request(sender, message, is_catching_up=is_catching_up)
             case messages.HandoverTold():
-                self._components.graceful_leave.handle_response(sender, message)
-                self._components.catch_up.handle_response(sender, message, now_ms)
-                self._components.freshness.handle_response(sender, message)
+                self._components.clock_polls.handle_response(sender, message, now_ms)
             case messages.GatewayAsk() | messages.GatewayAnswer():
                 self._exchanges.zone_router.receive(sender, message, now_ms)
             case messages.RouteAsk() | messages.RouteAnswer():

@@ -44,7 +44,7 @@ from kvgossip.node.interface.results import (
     WriteOutcome,
     WriteOutcomes,
 )
-from kvgossip.node.interface.status import ConvergenceReport
+from kvgossip.node.interface.status import ConvergenceReport, ReadQuorumReport
 from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.node.membership.seed_list import SeedNames
 from kvgossip.node.outbound import OutboundSender
@@ -151,6 +151,19 @@ class Replica(ReplicaQueries):
             self._disseminator.skip_batching_delay(now.monotonic_ms)
         logged = self._disseminator.find_logged(dot)
         self._components.write_acks.begin(ticket, dot, goal, wait_ms, now.monotonic_ms, logged)
+        self._react(now)
+        return ticket
+
+    def catch_up_with(self, goal: AckGoal, now: Now, *, wait_ms: int) -> Ticket:
+        """Wait until this node has every write that the members in ``goal`` have stored by now.
+
+        ``Done`` carries a ``ReadQuorumReport`` within ``wait_ms``.
+        """
+        ticket = self._take_ticket()
+        if not self._admission.is_started:
+            self._effects.add(Done(ticket, ReadQuorumReport()))
+            return ticket
+        self._components.read_quorum.begin(ticket, goal, wait_ms, now.monotonic_ms)
         self._react(now)
         return ticket
 

@@ -21,7 +21,7 @@ from kvgossip.node.interface.results import (
     WriteOutcome,
     WriteOutcomes,
 )
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.runtime.abandoned_writes import Origin
@@ -148,6 +148,19 @@ class ClientWrites:
             reply(result if isinstance(result, WriteAckReport) else WriteAckReport(dot, ()))
 
         self._require_engine().find_copies(dot, goal, wait_ms, report)
+
+    async def catch_up_with(self, goal: AckGoal, *, wait_ms: int) -> ReadQuorumReport:
+        """Wait up to ``wait_ms`` until this node has every write that the members in ``goal`` have now."""
+
+        def begin(reply: Callable[[ReadQuorumReport], None]) -> None:
+            def report(result: Result | KvGossipError) -> None:  # an error means that the node is stopping
+                reply(result if isinstance(result, ReadQuorumReport) else ReadQuorumReport())
+
+            self._require_engine().catch_up_with(goal, wait_ms, report)
+
+        result = await await_reply(begin)
+        assert isinstance(result, ReadQuorumReport)
+        return result
 
     async def wait_for_handoff(self) -> None:
         """Return once a handoff that is in progress has ended."""

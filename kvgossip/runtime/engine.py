@@ -232,6 +232,9 @@ class Engine:
     def find_copies(self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Reply) -> None:
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
+    def catch_up_with(self, goal: AckGoal, wait_ms: int, reply: Reply) -> None:
+        self._register_reply(self._replica.catch_up_with(goal, read_now(), wait_ms=wait_ms), reply)
+
     def refresh(self) -> None:
         self._replica.request_anti_entropy(read_now())
         self._schedule_pump()

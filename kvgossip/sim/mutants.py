@@ -209,11 +209,11 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "clock-not-rolled-back-with-a-refused-batch",
         "node/write_path/group_commit.py",
-        """        self._open_batch = PendingBatch(self.committed_clock)
+        """        self._open_batch = PendingBatch(self.committed_clock, self._omissions)
         self.hlc.rollback()
         self.writer.rollback(self.committed_clock)
 """,
-        """        self._open_batch = PendingBatch(self.clock)
+        """        self._open_batch = PendingBatch(self.clock, self._omissions)
         self.hlc.rollback()
         self.writer.rollback(self.clock)
 """,
@@ -548,8 +548,8 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-peer-that-leaves-too-counts",
         "node/lifecycle/graceful_leave.py",
-        "        if not response.stays:\n            leave.leaving.add(instance)\n",
-        "        if not response.stays:\n            leave.peer_clocks[instance] = leave.to_hand_over\n",
+        "        if not report.stays:\n            leave.leaving.add(instance)\n",
+        "        if not report.stays:\n            leave.peer_clocks[instance] = leave.to_hand_over\n",
         "LeavingHandsOver",
         experiment="leaving_pair",
     ),

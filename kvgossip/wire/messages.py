@@ -728,7 +728,8 @@ class HandoverAsk:
     """Asks whether the receiver is staying, and which writes it has."""
 
     number: int = 0
-    """0 if the sender is leaving. Otherwise it is catching up, and the response repeats this number."""
+    """0 if the sender is leaving. The response repeats it (``node/replication/clock_polls.py``)."""
+    lists_absent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -744,7 +745,12 @@ class HandoverTold:
     clock: bytes
     number: int = 0
     is_catching_up: bool = False
-    """Set only in response to a node that is catching up itself."""
+    """Never set in response to a node that is leaving."""
+    is_vouched: bool = False
+    """``clock`` covers every write that the responder has stored."""
+    gc_horizon_id: int = 0
+    absent: tuple[ReplicaId, ...] = ()
+    """If the request has ``lists_absent``, the members that the responder regards as down or departed."""
 
 
 # -- zones -----------------------------------------------------------------------------------------------

@@ -452,7 +452,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     # Whether a peer has certain writes (80 to 83, 86), and routing between zones (84, 85, 87, 88)
     _message(80, messages.WriteAsk, number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX)),
     _message(81, messages.WriteTold, number=_u64, has_write=flag),
-    _message(82, messages.HandoverAsk, number=appended(_u32, 0)),
+    _message(82, messages.HandoverAsk, number=appended(_u32, 0), lists_absent=appended(flag, False)),
     _message(
         83,
         messages.HandoverTold,
@@ -461,6 +461,9 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         clock=_any_blob,
         number=appended(_u32, 0),
         is_catching_up=appended(flag, False),
+        is_vouched=appended(flag, False),
+        gc_horizon_id=appended(_u64, 0),
+        absent=appended(_requested, ()),
     ),
     _message(84, messages.GatewayAsk, zone=_zone, waited_ms=_u32),
     _message(

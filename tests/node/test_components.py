@@ -9,6 +9,7 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.node.component_hooks import build_registry
 from kvgossip.node.component_registry import ComponentHooks, ComponentRegistry
 from kvgossip.node.interface.effects import Now
+from kvgossip.node.replication.write_acks import AckGoal
 from tests.node.manual_replica import ManualReplica, kv, run
 
 
@@ -30,6 +31,7 @@ def components_with(node: ManualReplica, method: str) -> list[object]:
 def catch_up_and_leave(node: ManualReplica) -> None:
     run([node, ManualReplica("n2", seeds=["n1"], start=2)], 1_000)
     node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    node.replica.catch_up_with(AckGoal(2), node.now, wait_ms=1_000)
     node.replica.leave(node.now)
 
 

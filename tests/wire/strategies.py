@@ -257,7 +257,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     ),
     m.ChannelProbe: st.builds(m.ChannelProbe, streams, u64, u64),
     m.ChannelAck: st.builds(m.ChannelAck, streams, u64, u64, tuples_of(processes)),
-    m.HandoverAsk: st.builds(m.HandoverAsk, st.integers(0, 2**32 - 1)),
+    m.HandoverAsk: st.builds(m.HandoverAsk, st.integers(0, 2**32 - 1), st.booleans()),
     m.HandoverTold: st.builds(
         m.HandoverTold,
         st.integers(0, 2**32 - 1),
@@ -265,6 +265,9 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         st.binary(max_size=40),
         st.integers(0, 2**32 - 1),
         st.booleans(),
+        st.booleans(),
+        u64,
+        st.lists(u64, max_size=3).map(tuple),
     ),
     m.WriteTold: st.builds(m.WriteTold, u64, st.booleans()),
     m.WriterAsk: st.builds(m.WriterAsk, u64, u64),

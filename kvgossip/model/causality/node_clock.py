@@ -12,7 +12,7 @@ never overstates. The highest range is always kept, because a node uses the high
 copy of its data directory has written under its writer ID.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kvgossip.config import CLOCK_RANGES_MAX
@@ -27,6 +27,9 @@ from kvgossip.model.causality.intervals import (
     union,
 )
 from kvgossip.model.ids import ReplicaId
+
+OnDropped = Callable[[ReplicaId, Sequence[tuple[int, int]]], None]
+"""Receives the ranges of a writer's counters that the range limit drops."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +56,7 @@ class NodeClock:
                 missing.append(dot)
         return missing
 
-    def recordable_dots(self, dots: list[Dot]) -> list[Dot]:
+    def recordable_dots(self, dots: list[Dot], on_dropped: OnDropped | None = None) -> list[Dot]:
         """Return ``dots`` without those that the range limit would drop, to save the cost of adding them.
 
         A writer that has ``CLOCK_RANGES_MAX`` ranges keeps its lowest ranges and its highest, so a new range
@@ -70,6 +73,10 @@ class NodeClock:
                 dropped[writer] = range(below_gap + 2, above_gap - 1)
         if not dropped:
             return dots
+        if on_dropped is not None:
+            for writer, gap in dropped.items():
+                counters = [counter for own, counter in dots if own == writer and counter in gap]
+                on_dropped(writer, list(zip(counters, counters, strict=True)))
         return [dot for dot in dots if dot.counter not in dropped.get(dot.writer, ())]
 
     def covers_all(self, dots: Iterable[Dot]) -> bool:
@@ -114,7 +121,7 @@ class NodeClock:
             for first, _ in ranges
         )
 
-    def with_dots(self, dots: Iterable[Dot]) -> "NodeClock":
+    def with_dots(self, dots: Iterable[Dot], on_dropped: OnDropped | None = None) -> "NodeClock":
         """Return this clock with ``dots`` added, or ``self`` if it already covers them.
 
         Adding a batch costs little more than adding one dot.
@@ -127,23 +134,24 @@ class NodeClock:
             old = self.ranges.get(writer, ())
             first, last = min(new), max(new)
             if first == last or last - first + 1 == len(set(new)):  # consecutive: the common case
-                ranges = _limit_ranges(add_interval(old, first, last))
+                ranges = add_interval(old, first, last)
             else:
-                ranges = _limit_ranges(union(old, [(counter, counter) for counter in sorted(new)]))
+                ranges = union(old, [(counter, counter) for counter in sorted(new)])
+            ranges = _limit_ranges(writer, ranges, on_dropped)
             if ranges != old:
                 changed[writer] = ranges
         if not changed:
             return self
         return NodeClock({**self.ranges, **changed})
 
-    def join(self, other: "NodeClock") -> "NodeClock":
+    def join(self, other: "NodeClock", on_dropped: OnDropped | None = None) -> "NodeClock":
         """Return the union of both clocks, or ``self`` if ``other`` adds nothing."""
         changed: dict[ReplicaId, Intervals] = {}
         for writer, remote in other.ranges.items():
             local = self.ranges.get(writer, ())
             if local == remote:
                 continue
-            joined = _limit_ranges(union(local, remote))
+            joined = _limit_ranges(writer, union(local, remote), on_dropped)
             if joined != local:
                 changed[writer] = joined
         if not changed:
@@ -167,8 +175,10 @@ class NodeClock:
             assert len(ranges) <= CLOCK_RANGES_MAX
 
 
-def _limit_ranges(ranges: Intervals) -> Intervals:
+def _limit_ranges(writer: ReplicaId, ranges: Intervals, on_dropped: OnDropped | None) -> Intervals:
     """At most ``CLOCK_RANGES_MAX`` of ``ranges``: the lowest ones, and the highest."""
     if len(ranges) <= CLOCK_RANGES_MAX:
         return ranges
+    if on_dropped is not None:
+        on_dropped(writer, ranges[CLOCK_RANGES_MAX - 1 : -1])
     return (*ranges[: CLOCK_RANGES_MAX - 1], ranges[-1])

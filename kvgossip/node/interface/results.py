@@ -8,7 +8,7 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
+from kvgossip.node.interface.status import ConvergenceReport, ReadQuorumReport, WriteAckReport
 
 Ticket = NewType("Ticket", int)
 """The ID that a replica returns when an operation starts. The ``Done`` effect with the result repeats it."""
@@ -107,4 +107,13 @@ class LeaveResult:
     """True if this node has never met another one, and nothing listens at its seeds. It is only logged."""
 
 
-Result = Written | NoChange | Rejected | WriteOutcomes | ConvergenceReport | WriteAckReport | LeaveResult
+Result = (
+    Written
+    | NoChange
+    | Rejected
+    | WriteOutcomes
+    | ConvergenceReport
+    | WriteAckReport
+    | ReadQuorumReport
+    | LeaveResult
+)

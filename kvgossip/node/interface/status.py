@@ -197,6 +197,29 @@ class WriteAckReport:
         return sum(member.has_write is True for member in self.members)
 
 
+@dataclass(frozen=True, slots=True)
+class ReadQuorumReport:
+    """The outcome of the wait before a read with ``copies``. The counts include this node, if it is eligible.
+
+    All are 0 if the size of the cluster is unknown.
+    """
+
+    is_goal_reached: bool = False
+    """True if this node has every write that enough members had stored when the wait began."""
+    member_count: int = 0
+    required_count: int = 0
+    response_count: int = 0
+    synced_count: int = 0
+    """The number of responders whose writes this node has."""
+    silent: tuple[str, ...] = ()
+    """The names of the eligible members that have not responded."""
+
+    @property
+    def is_behind(self) -> bool:
+        """True if enough members have responded, but this node still lacks some of their writes."""
+        return not self.is_goal_reached and 0 < self.required_count <= self.response_count
+
+
 def state_of(peer: TrackedMember) -> str:
     """Return a member's state for display. One not heard from since startup is shown as suspect."""
     if peer.claim.is_present and not peer.is_confirmed:

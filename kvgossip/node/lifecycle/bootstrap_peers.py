@@ -109,9 +109,7 @@ class BootstrapPeers:
 
     def has_seeds(self) -> bool:
         """Return True if a seed or the target of a ``join`` may lead to another node."""
-        cluster_check, own_address = self._cluster_check, self._table.local_member.peer
-        has_join_target = any(address != own_address for address in cluster_check.join_targets)
-        return has_join_target or bool(cluster_check.seed_discovery.seeds.silent())
+        return self._cluster_check.may_find_peers
 
     def replica_at(self, address: Address) -> ReplicaId | None:
         """Return the replica ID in the last Hello from ``address``. A peer with a new disk has a new ID."""

@@ -1,6 +1,6 @@
 """Decides when a node has caught up with the writes that it missed during a restart or a pause.
 
-The node asks its peers for their node clocks, with the request of the handover (``graceful_leave.py``). The
+The node asks its peers for their node clocks (``node/replication/clock_polls.py``). The
 first clock from a *ready* peer, which is neither sick nor catching up itself, becomes the *target*. The node
 has caught up once it has committed every write in the target. Later writes do not count, so a steady load
 cannot prolong the wait.
@@ -11,6 +11,8 @@ always end up ready, so the node also stops waiting in three cases:
 * No ready peer responds within ``CONTACT_MS``. That time starts again if the target's source fails.
 * Every member has responded, and none has a write that this node lacks. After a restart of the whole cluster,
   the nodes with the newest data thus become ready at once, and are then the ready peers of the others.
+  A member that is down or has left is skipped once a responder regards it as absent too. This node's own view
+  is not enough, because the member may have returned during the pause.
 * ``catch_up_ms_max`` has passed.
 """
 
@@ -18,16 +20,13 @@ from dataclasses import dataclass, field
 
 from kvgossip.config import HANDOVER_SINCE
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.health import HealthProblem, Reaction, causes
-from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.effects import EffectQueue
-from kvgossip.node.membership.peer_registry import PeerRegistry
-from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls, ClockReport
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
-from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_rows import TrackedMember
-from kvgossip.wire.messages import HandoverAsk, HandoverTold
+from kvgossip.protocol.swim.member_table import MemberTable
 
 CONTACT_MS = 4_000
 """How long the node waits for a ready peer. A TLS connection over a link of 500 ms takes most of that."""
@@ -40,9 +39,7 @@ EXCHANGE_AFTER_MS = 500
 @dataclass(slots=True)
 class _Wait:
     cause: HealthProblem
-    number: int
-    """Identifies the requests, so that a response from before a pause does not count."""
-    started_ms: int
+    poll: ClockPoll
     contact_deadline_ms: int
     next_round_ms: int
     source: ReplicaId | None = None
@@ -50,29 +47,26 @@ class _Wait:
     target: NodeClock = field(default_factory=NodeClock)
     clocks: dict[ReplicaId, NodeClock] = field(default_factory=dict)
     """The first clock of each peer that was not ready."""
-    asked_ms: dict[ReplicaId, int] = field(default_factory=dict)
+    absent: set[ReplicaId] = field(default_factory=set)
+    """The members that a responder regards as down or departed."""
 
 
 class CatchUp:
     def __init__(
         self,
-        peers: PeerRegistry,
-        group_commit: GroupCommit,
+        table: MemberTable,
+        polls: ClockPolls,
         *,
         scheduler: ExchangeScheduler,
-        outbox: Outbox,
         effects: EffectQueue,
         wait_ms_max: int,
     ) -> None:
-        self._table = peers.membership.table
-        self._address_book = peers.address_book
-        self._group_commit = group_commit
+        self._table = table
+        self._polls = polls
         self._scheduler = scheduler
-        self._outbox = outbox
         self._effects = effects
         self._wait_ms_max = wait_ms_max
         self._wait: _Wait | None = None
-        self._wait_count = 0
 
     @property
     def cause(self) -> HealthProblem | None:
@@ -82,18 +76,17 @@ class CatchUp:
     def begin(self, cause: HealthProblem, now_ms: int) -> None:
         """Start to catch up, or start again. Members that have left count, because they may have returned."""
         if self._wait_ms_max and next(self._table.known(), None) is not None:
-            self._wait_count += 1
-            self._wait = _Wait(cause, self._wait_count, now_ms, now_ms + CONTACT_MS, now_ms)
+            if self._wait is not None:
+                self._polls.close(self._wait.poll)
+            poll = self._polls.open(now_ms, self._handle_report, accepts_unnumbered=True, lists_absent=True)
+            self._wait = _Wait(cause, poll, now_ms + CONTACT_MS, now_ms)
 
-    def handle_response(self, sender: Address, response: HandoverTold, now_ms: int) -> None:
-        """Record a peer's node clock. Raises ``EncodingError``."""
-        wait, replica = self._wait, self._address_book.replica_at(sender)
-        peer = None if replica is None else self._table.peers.get(replica)
-        # Release 0.6.0 does not echo the number. The clock is missing if the peer is leaving.
-        if wait is None or peer is None or response.number not in (0, wait.number) or not response.clock:
+    def _handle_report(self, report: ClockReport, now_ms: int) -> None:
+        wait, peer, clock = self._wait, self._table.peers.get(report.replica), report.clock
+        if wait is None or peer is None or clock is None:
             return
-        clock = decode_clock(response.clock)
-        if response.is_catching_up or not _is_fit_source(peer):
+        wait.absent.update(replica for replica in report.absent if replica in self._table.peers)
+        if report.is_catching_up or not _is_fit_source(peer):
             wait.clocks.setdefault(peer.member.replica, clock)
             if wait.source == peer.member.replica:
                 self._drop_source(wait, now_ms)
@@ -111,7 +104,7 @@ class CatchUp:
             source = None
         if self._has_caught_up(wait):
             self._end(wait, now_ms)
-        elif now_ms >= wait.started_ms + self._wait_ms_max:
+        elif now_ms >= wait.poll.started_ms + self._wait_ms_max:
             self._end(wait, now_ms, "it has not caught up within catch_up_ms_max")
         elif source is None and now_ms >= wait.contact_deadline_ms:
             self._end(wait, now_ms, "it has found no ready peer to catch up with")
@@ -126,7 +119,7 @@ class CatchUp:
         wait = self._wait
         if wait is None:
             return None
-        due_ms = min(wait.next_round_ms, wait.started_ms + self._wait_ms_max)
+        due_ms = min(wait.next_round_ms, wait.poll.started_ms + self._wait_ms_max)
         return min(due_ms, wait.contact_deadline_ms) if wait.source is None else due_ms
 
     def check_invariants(self) -> None:
@@ -134,11 +127,14 @@ class CatchUp:
         assert wait is None or wait.source is not None or not wait.target.ranges, "a target has no source"
 
     def _has_caught_up(self, wait: _Wait) -> bool:
-        clock = self._group_commit.committed_clock
         if wait.source is not None:
-            return clock.includes(wait.target)
-        has_heard_all = all(peer.member.replica in wait.clocks for peer in self._table.known())
-        return has_heard_all and all(map(clock.includes, wait.clocks.values()))
+            return self._polls.covers(wait.target)
+        has_heard_all = all(
+            peer.member.replica in wait.clocks
+            or (peer.member.replica in wait.absent and not peer.claim.is_present)
+            for peer in self._table.known()
+        )
+        return has_heard_all and all(map(self._polls.covers, wait.clocks.values()))
 
     def _request_clocks(self, wait: _Wait, now_ms: int) -> None:
         """Ask each peer as soon as it is live, and again every ``RETRY_MS``, a few at a time.
@@ -147,7 +143,7 @@ class CatchUp:
         """
         if now_ms >= wait.next_round_ms:
             wait.next_round_ms = now_ms + RETRY_MS
-        table, asked_ms, recent_ms = self._table, wait.asked_ms, now_ms - RETRY_MS
+        table, asked_ms, recent_ms = self._table, wait.poll.asked_ms, now_ms - RETRY_MS
         free_count = PEERS_PER_ROUND - sum(at_ms > recent_ms for at_ms in asked_ms.values())
         due = [
             peer
@@ -157,8 +153,7 @@ class CatchUp:
         ]
         due.sort(key=lambda peer: (asked_ms.get(peer.member.replica, -1), table.is_in_other_zone(peer)))
         for peer in due[: max(free_count, 0)]:
-            asked_ms[peer.member.replica] = now_ms
-            self._outbox.send(peer.address, HandoverAsk(wait.number))
+            self._polls.ask(wait.poll, peer.member, now_ms)
 
     def _drop_source(self, wait: _Wait, now_ms: int) -> None:
         wait.source, wait.target = None, NodeClock()
@@ -166,7 +161,8 @@ class CatchUp:
 
     def _end(self, wait: _Wait, now_ms: int, failure: str = "") -> None:
         self._wait = None
-        duration_ms = now_ms - wait.started_ms
+        self._polls.close(wait.poll)
+        duration_ms = now_ms - wait.poll.started_ms
         if failure:
             reason = f"this node reports itself as ready, although {failure}"
             self._effects.log("catch-up-abandoned", duration_ms=duration_ms, reason=reason)

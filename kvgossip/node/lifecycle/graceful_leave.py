@@ -22,7 +22,6 @@ from dataclasses import dataclass, field
 
 from kvgossip.config import HANDOVER_SINCE
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import STOPPING, Member
@@ -30,12 +29,10 @@ from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import LeaveResult, Ticket
 from kvgossip.node.membership.peer_registry import PeerRegistry
 from kvgossip.node.replication.anti_entropy import ExchangeManager
+from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls, ClockReport
 from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.clock_swap import PeerClocks
-from kvgossip.protocol.gc_agreement import CLOCK_BYTES_MAX
-from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import HandoverAsk, HandoverTold
 
 LEAVE_TIMEOUT_MS = 5_000
 """The maximum time to wait for a remaining peer to confirm this node's writes."""
@@ -61,6 +58,7 @@ _EMPTY_CLOCK = NodeClock()
 @dataclass(slots=True)
 class _LeaveState:
     ticket: Ticket
+    poll: ClockPoll
     to_hand_over: NodeClock
     """The writes that the staying peers must have between them before this node leaves."""
     started_ms: int
@@ -92,7 +90,7 @@ class _LeaveState:
 
 
 class GracefulLeave:
-    """Both sides of the handover protocol. Each ``begin`` results in one ``Done`` effect."""
+    """Each ``begin`` results in one ``Done`` effect."""
 
     def __init__(
         self,
@@ -101,7 +99,7 @@ class GracefulLeave:
         *,
         disseminator: Disseminator,
         exchanges: ExchangeManager,
-        outbox: Outbox,
+        polls: ClockPolls,
         effects: EffectQueue,
     ) -> None:
         self._peers = peers
@@ -109,40 +107,21 @@ class GracefulLeave:
         self._group_commit = group_commit
         self._disseminator = disseminator
         self._exchanges = exchanges
-        self._outbox = outbox
+        self._polls = polls
         self._effects = effects
         self.estimate = HandoverEstimate(peers, group_commit, exchanges.peer_clocks)
-        self._is_staying = True
-        """False from ``begin`` on, even after the handover has finished."""
         self._leave: _LeaveState | None = None
 
     @property
     def is_active(self) -> bool:
         return self._leave is not None
 
-    # -- the responding peers
-
-    def handle_request(self, sender: Address, request: HandoverAsk, *, is_catching_up: bool) -> None:
-        """Tell a peer whether this node is staying and, if so, which writes it has committed."""
-        is_sender_leaving = request.number == 0
-        if is_sender_leaving:
-            # Exchanges between zones are normally delayed to save traffic, but the sender has only seconds.
-            self._exchanges.zone_router.handle_leaving(sender)
-        clock = encode_clock(self._group_commit.committed_clock) if self._is_staying else b""
-        sent_clock = clock if len(clock) <= CLOCK_BYTES_MAX else b""
-        generation, is_behind = self._table.local_member.generation, is_catching_up and not is_sender_leaving
-        self._outbox.send(
-            sender, HandoverTold(generation, self._is_staying, sent_clock, request.number, is_behind)
-        )
-
-    # -- the node that leaves
-
     def begin(self, ticket: Ticket, now_ms: int, timeout_ms: int) -> None:
         """Start the handover: gossip pending writes now, and try to reconnect if no peer is live."""
         up_at_start = {peer.member.peer for peer in self._table.known() if peer.claim.is_present}
-        self._is_staying = False
         leave = _LeaveState(
             ticket,
+            self._polls.open_for_leave(now_ms, self._handle_report),
             to_hand_over=self._group_commit.committed_clock,
             started_ms=now_ms,
             deadline_ms=now_ms + timeout_ms,
@@ -155,17 +134,16 @@ class GracefulLeave:
             for address in self._handover_targets(leave):
                 self._peers.handshake.send_hello(address)
 
-    def handle_response(self, sender: Address, response: HandoverTold) -> None:
-        """Record a peer's node clock, or that it is leaving too. Raises ``EncodingError``."""
-        leave, replica = self._leave, self._peers.address_book.replica_at(sender)
-        if leave is None or replica is None:
-            return
-        instance = replica, response.generation
-        if not response.stays:
+    def _handle_report(self, report: ClockReport, _now_ms: int) -> None:
+        """Record a peer's node clock, or that it is leaving too."""
+        leave = self._leave
+        assert leave is not None
+        instance = report.replica, report.generation
+        if not report.stays:
             leave.leaving.add(instance)
             return
         # A clock that is too large for a frame is omitted. Use the clock from anti-entropy instead.
-        clock = decode_clock(response.clock) if response.clock else self._exchanges.peer_clocks.get(sender)
+        clock = self._exchanges.peer_clocks.get(report.address) if report.clock is None else report.clock
         # Peers that keep restarting must not grow the dictionary beyond the size of the cluster.
         if instance in leave.peer_clocks or len(leave.peer_clocks) < len(self._table.peers):
             leave.peer_clocks[instance] = clock.join(leave.peer_clocks.get(instance, _EMPTY_CLOCK))
@@ -205,9 +183,9 @@ class GracefulLeave:
         return None if self._leave is None else min(self._leave.retry_at_ms, self._leave.deadline_ms)
 
     def check_invariants(self) -> None:
-        assert self._leave is None or not self._is_staying, "a leaving node reports that it is staying"
+        assert self._leave is None or not self._polls.is_staying, "a leaving node reports that it is staying"
 
-    # -- the steps of the node that leaves
+    # -- the steps of the handover
 
     def _is_finished(
         self,
@@ -246,6 +224,7 @@ class GracefulLeave:
         self._peers.membership.leave()
         is_alone = bool(targets) and leave.have_all_stayed_down(targets) and not self.estimate.knows_members()
         self._effects.add(Done(leave.ticket, LeaveResult(notified_count, unreplicated_count, is_alone)))
+        self._polls.close(leave.poll)
         self._leave = None
 
     def _add_own_writes(self, leave: _LeaveState) -> None:
@@ -300,7 +279,7 @@ class GracefulLeave:
         return lagging
 
     def _run_round_for_lagging(self, leave: _LeaveState, lagging: list[Member], now_ms: int) -> None:
-        self._request_clocks(lagging)
+        self._request_clocks(leave, lagging, now_ms)
         responders = leave.responders_among(lagging)
         if responders and leave.round_count >= GOSSIP_ROUNDS:
             self._request_exchange(responders, leave.round_count, now_ms)
@@ -311,7 +290,7 @@ class GracefulLeave:
         live = [peer.member for peer in self._table.live() if self._may_stay(leave, peer.member)]
         responders = leave.responders_among(live)
         first_responder = responders[:1]
-        self._request_clocks(first_responder + _rotating_subset(live, leave.round_count))
+        self._request_clocks(leave, first_responder + _rotating_subset(live, leave.round_count), now_ms)
 
         legacy_peers = [member for member in live if member.features < HANDOVER_SINCE]
         if responders and leave.round_count >= GOSSIP_ROUNDS:
@@ -321,11 +300,9 @@ class GracefulLeave:
             self._request_exchange(legacy_peers, leave.round_count, now_ms)
         leave.schedule_next_round(now_ms)
 
-    def _request_clocks(self, members: list[Member]) -> None:
-        by_address = {member.peer: member for member in members}  # one request per address
-        for address, member in by_address.items():
-            if member.features >= HANDOVER_SINCE:
-                self._outbox.send(address, HandoverAsk())
+    def _request_clocks(self, leave: _LeaveState, members: list[Member], now_ms: int) -> None:
+        for member in {member.peer: member for member in members}.values():  # one request per address
+            self._polls.ask(leave.poll, member, now_ms)
 
     def _request_exchange(self, members: list[Member], round_count: int, now_ms: int) -> None:
         """Run anti-entropy with one of ``members``, ahead of any other exchange."""

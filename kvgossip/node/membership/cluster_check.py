@@ -84,6 +84,12 @@ class ClusterCheck:
         """The seeds and the targets of ``kvgossip join``."""
         return (*self.seed_discovery.seeds.addresses, *self.join_targets)
 
+    @property
+    def may_find_peers(self) -> bool:
+        """True if a seed or the target of a ``join`` may lead to another node."""
+        has_join_target = any(address != self._table.local_member.peer for address in self.join_targets)
+        return has_join_target or bool(self.seed_discovery.seeds.silent())
+
     def add_join_target(self, address: Address) -> None:
         """Record an operator's request to merge with the cluster of the node at ``address``."""
         self.join_targets[address] = None

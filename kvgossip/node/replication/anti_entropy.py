@@ -442,5 +442,5 @@ class ExchangeManager:
     def _initiate_instead(self, peer: Address, now_ms: int) -> None:
         if self.scheduler.exchange_with(peer) is None:
             # The router approved the peer's exchange, so it must also allow the one that replaces it.
-            self.zone_router.handle_swap(peer)
+            self.zone_router.approve_next(peer)
             self.scheduler.request(peer, now_ms)

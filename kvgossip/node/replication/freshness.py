@@ -2,8 +2,8 @@
 
 There are two kinds of proof. A complete anti-entropy exchange is the usual one. But housekeeping can delay
 exchanges for minutes: tombstone GC, a TTL sweep or a log replay pauses them, and leaves differences that take
-long to compare. The node then *probes* a few peers for their node clocks, with the request of the handover
-(``node/lifecycle/graceful_leave.py``). Once it has committed every write in such a clock, it is fresh as of
+long to compare. The node then *probes* a few peers for their node clocks
+(``clock_polls.py``). Once it has committed every write in such a clock, it is fresh as of
 the time of its request, whatever has been written since.
 
 A clock says nothing about lost or stale rows. Its proof therefore counts only toward staleness, and never as
@@ -20,16 +20,14 @@ from dataclasses import dataclass
 
 from kvgossip.config import CLOCK_RANGES_MAX, HANDOVER_SINCE
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.encoding.entries import decode_clock
+from kvgossip.model.gc.horizon import NO_HORIZON
 from kvgossip.model.health import Reaction, causes
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.membership.peer_registry import PeerRegistry
-from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls, ClockReport
 from kvgossip.protocol.anti_entropy.scheduler import ExchangeScheduler
-from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_rows import TrackedMember
-from kvgossip.wire.messages import HandoverAsk, HandoverTold
 
 READ_DELAY_MS = 200
 """How long exchanges must have been delayed before a waiting read triggers a probe."""
@@ -41,14 +39,11 @@ GOSSIP_GRACE_MS = 1_000
 PROBE_LIFETIME_MS = 10_000
 SUSPEND_MS_MIN = 100
 """A smaller change of ``Now.asleep_ms`` may be measurement noise."""
-_NUMBER_BASE = 1 << 31
-"""Probes are numbered from here up, which tells their responses from those for ``CatchUp``."""
 
 
 @dataclass(slots=True)
 class _Probe:
-    number: int
-    asked_ms: int
+    poll: ClockPoll
     is_answered: bool = False
     target: NodeClock | None = None
     """The peer's clock, unless it is still unknown or cannot serve as proof."""
@@ -58,21 +53,19 @@ class Freshness:
     def __init__(
         self,
         peers: PeerRegistry,
-        group_commit: GroupCommit,
+        polls: ClockPolls,
         *,
         scheduler: ExchangeScheduler,
         is_collecting: Callable[[], bool],
         is_limited: Callable[[Address], bool],
-        outbox: Outbox,
         now: Now,
     ) -> None:
         self._table = peers.membership.table
         self._address_book = peers.address_book
-        self._group_commit = group_commit
+        self._polls = polls
         self._scheduler = scheduler
         self._is_collecting = is_collecting
         self._is_limited = is_limited
-        self._outbox = outbox
         self._fresh_ms: int | None = None
         """The monotonic time of the latest proof, moved back by the suspends since then."""
         self._asleep_ms = now.asleep_ms
@@ -99,14 +92,14 @@ class Freshness:
         return [
             address
             for address, probe in self._probes.items()
-            if probe.is_answered and now_ms >= probe.asked_ms + GOSSIP_GRACE_MS
+            if probe.is_answered and now_ms >= probe.poll.started_ms + GOSSIP_GRACE_MS
         ]
 
     def next_deadline_ms(self) -> int | None:
         return self._next_round_ms
 
     def check_invariants(self) -> None:
-        is_current = all(probe.asked_ms >= self._resumed_ms for probe in self._probes.values())
+        is_current = all(probe.poll.started_ms >= self._resumed_ms for probe in self._probes.values())
         assert is_current, "a clock probe has outlasted a pause"
 
     # -- inputs
@@ -119,7 +112,8 @@ class Freshness:
     def handle_pause(self, now: Now) -> None:
         """Discard the proofs in progress, because the process or its host has just resumed."""
         self._settle_probes()
-        self._probes.clear()
+        for address in list(self._probes):
+            self._end_probe(address)
         if self._fresh_ms is not None:
             self._fresh_ms -= self._slept_ms(now)
         self._resumed_ms, self._asleep_ms = now.monotonic_ms, now.asleep_ms
@@ -128,29 +122,22 @@ class Freshness:
     def record_synced(self, peer: Address, at_ms: int, *, is_initiator: bool) -> None:
         """Record that an exchange has delivered all the data that ``peer`` had at ``at_ms``."""
         probe = self._probes.get(peer)
-        if probe is not None and probe.asked_ms <= at_ms:
-            del self._probes[peer]
+        if probe is not None and probe.poll.started_ms <= at_ms:
+            self._end_probe(peer)
         since_ms = self._trusts_peers_since_ms
         if is_initiator or (since_ms is not None and at_ms >= since_ms):
             self._record_proof(peer, at_ms)
 
-    def handle_response(self, sender: Address, response: HandoverTold) -> None:
-        """Record a peer's node clock. Raises ``EncodingError``."""
-        probe = self._probes.get(sender)
-        if probe is None or probe.is_answered:
+    def _handle_report(self, report: ClockReport, _now_ms: int) -> None:
+        probe = self._probes.get(report.address)
+        if probe is None or probe.is_answered or report.replica not in probe.poll.reports:
             return
-        # Release 0.6.0 does not echo the number, so its response may be from before a pause.
-        may_omit_number = self._trusts_peers_since_ms is not None
-        if response.number != probe.number and not (response.number == 0 and may_omit_number):
+        if report.is_catching_up or not report.stays:
+            self._end_probe(report.address)
             return
-        if response.is_catching_up or not response.stays:
-            del self._probes[sender]
-            return
-        clock = decode_clock(response.clock) if response.clock else None
         probe.is_answered = True
-        # A clock at the range limit may omit writes that the peer has.
-        if clock is not None and all(len(ranges) < CLOCK_RANGES_MAX for ranges in clock.ranges.values()):
-            probe.target = clock
+        if report.clock is not None and (report.is_vouched or _seems_complete(report, report.clock)):
+            probe.target = report.clock
 
     def advance(self, now: Now) -> None:
         """Notice a suspend, and probe peers if that is due."""
@@ -160,8 +147,9 @@ class Freshness:
         self._asleep_ms = min(self._asleep_ms, now.asleep_ms)  # a reading can be too high
         if self._probes:
             self._settle_probes()
-            oldest_ms = now_ms - PROBE_LIFETIME_MS
-            self._probes = {peer: probe for peer, probe in self._probes.items() if probe.asked_ms > oldest_ms}
+            for address, probe in list(self._probes.items()):
+                if probe.poll.started_ms <= now_ms - PROBE_LIFETIME_MS:
+                    self._end_probe(address)
         self._next_round_ms = self._plan_round()
         if self._next_round_ms is not None and now_ms >= self._next_round_ms:
             self._run_round(now_ms)
@@ -175,11 +163,13 @@ class Freshness:
 
     def _settle_probes(self) -> None:
         """Turn the clocks that are covered by now into proofs. Doing so lazily keeps commits cheap."""
-        clock = self._group_commit.committed_clock
         for address, probe in list(self._probes.items()):
-            if probe.target is not None and clock.includes(probe.target):
-                del self._probes[address]
-                self._record_proof(address, probe.asked_ms)
+            if probe.target is not None and self._polls.covers(probe.target):
+                self._end_probe(address)
+                self._record_proof(address, probe.poll.started_ms)
+
+    def _end_probe(self, address: Address) -> None:
+        self._polls.close(self._probes.pop(address).poll)
 
     def _record_proof(self, peer: Address, at_ms: int) -> None:
         if at_ms <= self._resumed_ms or not self._is_witness(peer):
@@ -221,15 +211,19 @@ class Freshness:
             for peer in self._table.live():
                 if peer.address in ahead:
                     self._scheduler.request_at(peer.address, now_ms)
-        number = _NUMBER_BASE + self._round_count % _NUMBER_BASE
-        for address in self._choose_peers():
-            if self._is_limited(address) and not is_needed:
+        for peer in self._choose_peers():
+            if self._is_limited(peer.address) and not is_needed:
                 continue  # the repair that delays the exchanges already uses the link's whole bandwidth limit
-            probe = self._probes.setdefault(address, _Probe(number, now_ms))
+            if peer.address not in self._probes:
+                # A response without a number may be from before a pause.
+                is_trusting = self._trusts_peers_since_ms is not None
+                poll = self._polls.open(now_ms, self._handle_report, accepts_unnumbered=is_trusting)
+                self._probes[peer.address] = _Probe(poll)
+            probe = self._probes[peer.address]
             if not probe.is_answered:  # a repeated request keeps its time, since either may get the response
-                self._outbox.send(address, HandoverAsk(probe.number))
+                self._polls.ask(probe.poll, peer.member, now_ms)
 
-    def _choose_peers(self) -> list[Address]:
+    def _choose_peers(self) -> list[TrackedMember]:
         """Choose one peer of this zone, for a quick proof, and one of any zone, each in rotation."""
         table, turn = self._table, self._round_count
         live = [peer for peer in table.live() if peer.member.features >= HANDOVER_SINCE]
@@ -239,7 +233,13 @@ class Freshness:
             return []
         near = [peer for peer in peers if not table.is_in_other_zone(peer)] or peers
         chosen = near[turn % len(near)], peers[(turn + 1) % len(peers)]
-        return list(dict.fromkeys(peer.address for peer in chosen))
+        return list({peer.address: peer for peer in chosen}.values())
+
+
+def _seems_complete(report: ClockReport, clock: NodeClock) -> bool:
+    """Judge the clock of a release that never vouches. One at the range limit may omit writes."""
+    is_below_limit = all(len(ranges) < CLOCK_RANGES_MAX for ranges in clock.ranges.values())
+    return report.gc_horizon_id == NO_HORIZON and is_below_limit
 
 
 def _can_store(peer: TrackedMember) -> bool:

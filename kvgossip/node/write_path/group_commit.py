@@ -26,6 +26,7 @@ from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.results import Result, Ticket
+from kvgossip.node.write_path.clock_omissions import META_OMISSIONS, read_omissions, without_covered
 from kvgossip.node.write_path.metadata import ClockRecord, FormatMarkers
 from kvgossip.node.write_path.pending_batch import MergeJob, PendingBatch, digest_and_gc_deadline
 from kvgossip.node.write_path.staging_area import Savepoints, StagingArea
@@ -46,8 +47,11 @@ class GroupCommit(StagingArea):
         """``make_writer`` creates the dot issuer from the stored node clock."""
         self._clock_record = ClockRecord(store)
         self.committed_clock = self._clock_record.clock
+        self._omissions = read_omissions(store, self.committed_clock)
+        """The dots of committed writes that ``committed_clock`` may lack."""
+        self._has_omissions_record = store.get_meta(META_OMISSIONS) is not None
         savepoints = Savepoints(get_open_batch=lambda: self._open_batch, get_writer=lambda: self.writer)
-        super().__init__(store, PendingBatch(self.committed_clock), savepoints)
+        super().__init__(store, PendingBatch(self.committed_clock, self._omissions), savepoints)
         stamp = store.get_meta(META_STAMP)
         self.hlc = HlcSource(
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
@@ -98,6 +102,10 @@ class GroupCommit(StagingArea):
         if clock is not self.committed_clock or self._is_clock_reset:
             # Normally, only the counters of the writers that have gained dots need to be stored.
             batch.meta.update(self._clock_record.records(clock, pending.changed_writers))
+        if pending.omissions.ranges:
+            pending.omissions = without_covered(pending.omissions, clock)
+        if pending.omissions is not self._omissions or not self._has_omissions_record:
+            batch.meta[META_OMISSIONS] = encode_clock(pending.omissions)
         pending.stamp = self.hlc.last
         if pending.stamp != self.hlc.committed:
             batch.meta[META_STAMP] = pending.stamp.to_bytes(8, "big")
@@ -108,7 +116,7 @@ class GroupCommit(StagingArea):
         else:
             self._store.prepare(batch)
         self._in_flight = pending
-        self._open_batch = PendingBatch(clock)
+        self._open_batch = PendingBatch(clock, pending.omissions)
         return batch
 
     def finish_commit(self, batch: Batch) -> PendingBatch:
@@ -119,6 +127,7 @@ class GroupCommit(StagingArea):
         self._last_read.clear()
         self._in_flight, self._is_clock_reset = None, False
         self.committed_clock = pending.clock
+        self._omissions, self._has_omissions_record = pending.omissions, True
         self.hlc.handle_committed(pending.stamp)
         return pending
 
@@ -131,7 +140,7 @@ class GroupCommit(StagingArea):
     def take_ready_responses(self) -> PendingBatch:
         """Drain the responses that need no commit. Call this only if ``has_ready_responses`` is True."""
         pending = self._open_batch
-        self._open_batch = PendingBatch(pending.clock)
+        self._open_batch = PendingBatch(pending.clock, pending.omissions)
         return pending
 
     def discard(self) -> list[PendingBatch]:
@@ -146,7 +155,7 @@ class GroupCommit(StagingArea):
         self.savepoints.clear()
         self._clock_record.force_full_write()
         self.formats.reload()
-        self._open_batch = PendingBatch(self.committed_clock)
+        self._open_batch = PendingBatch(self.committed_clock, self._omissions)
         self.hlc.rollback()
         self.writer.rollback(self.committed_clock)
         return dropped
@@ -208,7 +217,8 @@ class GroupCommit(StagingArea):
         It skips the dots that the node clock would drop for lack of room. That is safe, because their rows
         are still stored, and the clock may omit applied writes. A later ``stage_clock`` fills the gaps.
         """
-        self.stage_dots(self._open_batch.clock.recordable_dots(dots))
+        pending = self._open_batch
+        self.stage_dots(pending.clock.recordable_dots(dots, pending.record_omitted))
 
     def stage_clock(self, clock: NodeClock) -> None:
         """Merge a peer's node clock into the local one.
@@ -246,6 +256,11 @@ class GroupCommit(StagingArea):
         self.stage_meta(META_WRITER, self.writer.record())
 
     # -- the committed node clock
+
+    @property
+    def is_clock_complete(self) -> bool:
+        """True if the committed node clock covers every stored write, which it does not during a rebuild."""
+        return not self._omissions.ranges and self.gc_index.is_durably_complete
 
     @property
     def committed_clock_hash(self) -> int:

@@ -7,6 +7,7 @@ A job's *origin* says what kind of message it was, and holds what the response t
 origin, ``sequence`` identifies the message, and ``session`` its anti-entropy exchange.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kvgossip.model.causality.dot import Dot
@@ -19,6 +20,7 @@ from kvgossip.model.gc.resurrection import ROW_VALID
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.version_lineage import NO_LINEAGE, VersionLineage, lineage_of
 from kvgossip.node.interface.results import Result, Ticket
+from kvgossip.node.write_path.clock_omissions import NO_OMISSIONS, with_omitted
 from kvgossip.store.interface import RowChange, RowSummary
 from kvgossip.store.merkle_tree import LeafCorrection
 from kvgossip.wire.messages import DeliveryConfirmation, InlineEntry, RumorPush
@@ -30,6 +32,8 @@ class PendingBatch:
 
     clock: NodeClock
     """The node clock as it will be after this commit, apart from ``dots``."""
+    omissions: NodeClock = NO_OMISSIONS
+    """The dots of stored writes that ``clock`` may lack (``clock_omissions.py``)."""
     stamp: Stamp = STAMP_ZERO
     """The last HLC timestamp at the time when the commit began."""
     dots: set[Dot] = field(default_factory=set)
@@ -56,16 +60,19 @@ class PendingBatch:
         """Move ``dots`` into ``clock``, and return that clock."""
         if self.dots:
             self.changed_writers.update([writer for writer, _ in self.dots])
-            self.clock = self.clock.with_dots(self.dots)
+            self.clock = self.clock.with_dots(self.dots, self.record_omitted)
             self.dots = set()
         return self.clock
 
     def join_clock(self, other: NodeClock) -> None:
         previous = self.merge_dots()
-        self.clock = previous.join(other)
+        self.clock = previous.join(other, self.record_omitted)
         self.changed_writers.update(
             writer for writer in other.ranges if self.clock.ranges[writer] != previous.ranges.get(writer)
         )
+
+    def record_omitted(self, writer: ReplicaId, dropped: Sequence[tuple[int, int]]) -> None:
+        self.omissions = with_omitted(self.omissions, writer, dropped)
 
     def revert_clock(self, earlier: NodeClock) -> None:
         """Forget the dots that were added since the node clock was ``earlier``."""

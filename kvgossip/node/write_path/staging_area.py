@@ -389,7 +389,7 @@ class Savepoints:
         if not savepoint.undo_rows(batch):
             return False
         batch.merge_dots()  # records the writers of the earlier dots as changed
-        batch.revert_clock(savepoint.clock.with_dots(savepoint.dots))
+        batch.revert_clock(savepoint.clock.with_dots(savepoint.dots, batch.record_omitted))
         self._get_writer().rollback(batch.clock)
         return True
 
@@ -401,7 +401,7 @@ class Savepoints:
         """Protect dots that anti-entropy has added to the node clock while the transaction was suspended."""
         savepoint = self.innermost
         while savepoint is not None:
-            savepoint.clock = savepoint.clock.join(peer_clock)
+            savepoint.clock = savepoint.clock.join(peer_clock, self._get_open_batch().record_omitted)
             savepoint = savepoint.enclosing
 
     def clear(self) -> None:

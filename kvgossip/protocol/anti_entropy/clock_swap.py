@@ -75,6 +75,10 @@ class ClockSwap:
     # -- after the repair
 
     @property
+    def may_adopt_clock(self) -> bool:
+        return self._may_adopt_clock
+
+    @property
     def is_possible(self) -> bool:
         return self._may_adopt_clock or self._may_send_clock
 

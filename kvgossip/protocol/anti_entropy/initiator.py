@@ -169,6 +169,12 @@ class Exchange:
         return self.phase is ExchangePhase.OPENING and self._in_flight.session_timeout.is_silent(now_ms)
 
     @property
+    def has_received_all(self) -> bool:
+        """True if the session is complete, and no entry of the peer was rejected or withheld."""
+        is_repaired = self._clock_swap.may_adopt_clock and not self._is_self_full()
+        return self.phase is ExchangePhase.COMPLETE and (is_repaired or not self.found_difference)
+
+    @property
     def common_clock(self) -> NodeClock | None:
         """The node clock that both nodes are known to have committed, or None.
 

@@ -41,10 +41,10 @@ IsBusy = Callable[[int], bool]
 That is the case while a peer's exchange is pushing entries here, during a tombstone GC pass, and during a
 replay of missed writes (``protocol/gossip/log_replay.py``).
 """
-OnSynced = Callable[[Address, int, bool], None]
+OnSynced = Callable[[Address, int, Exchange | None], None]
 """Called when this node has all the data that a peer had at the given time, the start of an exchange.
 
-The flag is True if this node was the initiator.
+The exchange is passed if this node was the initiator.
 """
 
 
@@ -185,9 +185,9 @@ class ExchangeScheduler:
         self.has_synced = True
         self._queue.remove(peer)
 
-    def record_synced(self, peer: Address, at_ms: int, *, is_initiator: bool = False) -> None:
+    def record_synced(self, peer: Address, at_ms: int, initiated: Exchange | None = None) -> None:
         """Record that this node has all the data that ``peer`` had at ``at_ms``."""
-        self._on_synced(peer, at_ms, is_initiator)
+        self._on_synced(peer, at_ms, initiated)
         if self._router is not None:
             self._router.handle_synced(peer, at_ms)
 
@@ -302,7 +302,7 @@ class ExchangeScheduler:
                 self._held_since_ms = None
                 if ended.common_clock is not None:
                     self.peer_clocks.record(peer, ended.common_clock, now_ms)
-                self.record_synced(peer, self._started_ms, is_initiator=True)
+                self.record_synced(peer, self._started_ms, ended)
                 may_repeat = self._current_attempt is Attempt.FIRST and peer in self._targets
                 if ended.roots_differ_at_end and may_repeat:
                     self._queue.requested.setdefault(peer, Attempt.REPEAT)

@@ -105,8 +105,8 @@ class ZoneRouter:
         if self._map.find_in_other_zone(peer) is not None:
             self._leaving.add(peer)
 
-    def handle_swap(self, peer: Address) -> None:
-        """Approve the next exchange with ``peer``, because initiator and responder are swapping roles.
+    def approve_next(self, peer: Address) -> None:
+        """Approve the next exchange with ``peer``, because a read waits for it or the two are swapping roles.
 
         The initiator enforces the bandwidth limit, which older releases do not know. If such a peer opens an
         exchange, this node declines and opens one itself. The approval of the first carries over.

@@ -8,6 +8,7 @@ from kvgossip.model.health import HealthProblem
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.lifecycle.catch_up import CONTACT_MS
+from kvgossip.node.membership.handshake import MEMBER_MESSAGES
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, run, with_tuning
 
@@ -124,13 +125,42 @@ def test_a_node_stops_waiting_for_a_source_that_has_failed(failure: str) -> None
     assert outcomes(n2) == ["catch-up-abandoned"]
 
 
-@pytest.mark.parametrize(("number", "is_accepted"), [(1, False), (2, True), (0, True)])
-def test_a_response_from_before_a_pause_does_not_count(number: int, is_accepted: bool) -> None:
+@pytest.mark.parametrize(
+    ("poll", "is_accepted"), [("earlier", False), ("latest", True), ("unnumbered", True)]
+)
+def test_a_response_from_before_a_pause_does_not_count(poll: str, is_accepted: bool) -> None:
     """Release 0.6.0 responds with the number 0."""
     n1, n2 = cluster(2)
     n1.receive(n2, messages.HandoverAsk(1))
     (response,) = [message for message in n1.take_messages() if isinstance(message, messages.HandoverTold)]
-    for _ in range(2):
+    numbers = {"unnumbered": 0}
+    for name in ("earlier", "latest"):
         n2.replica.begin_catch_up(HealthProblem.PAUSED, n2.now)
-    n2.receive(n1, replace(response, number=number))
+        n2.advance(0)
+        (numbers[name],) = [m.number for m in n2.take_messages() if isinstance(m, messages.HandoverAsk)]
+    n2.receive(n1, replace(response, number=numbers[poll]))
     assert is_catching_up(n2) != is_accepted
+
+
+@pytest.mark.parametrize("departure", ["left", "crashed"])
+def test_nodes_that_were_paused_together_skip_a_member_that_both_regard_as_gone(departure: str) -> None:
+    n1, n2, n3 = nodes = cluster(3)
+    if departure == "left":
+        n3.replica.leave(n3.now)
+        run(nodes, 100)
+    run([n1, n2], 20_000)
+    for node in (n1, n2):
+        node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    run([n1, n2], 10)
+    assert outcomes(n1) == outcomes(n2) == ["catch-up-ended"]
+
+
+def test_a_member_that_has_left_is_awaited_if_the_peer_has_seen_it_return() -> None:
+    n1, n2, n3 = nodes = cluster(3)
+    n3.replica.leave(n3.now)
+    run(nodes, 100)
+    run([n2, n3.crash_and_restart(start=103)], 2_000)
+    for node in (n1, n2):
+        node.replica.begin_catch_up(HealthProblem.PAUSED, node.now)
+    run([n1, n2], 100, drops=lambda send: isinstance(codec.decode(send.data), MEMBER_MESSAGES))
+    assert is_catching_up(n1)

@@ -33,7 +33,7 @@ class SchedulerDriver:
             Random(seed),
             self.start_exchange,
             lambda now_ms: self.is_receiving,
-            lambda peer, at_ms, is_initiator: None,
+            lambda peer, at_ms, initiated: None,
             0,
         )
         self.scheduler.set_targets(targets)

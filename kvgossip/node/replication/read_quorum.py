@@ -1,0 +1,239 @@
+"""Reads with ``copies``: waits until this node has every write that enough members had stored.
+
+The read itself is then local. If ``copies`` is a majority for both a write and a later read, one member is in
+both majorities, so the read reflects the write. No value travels for the sake of the read, and the cost is
+one round trip whatever is read.
+
+The reads that have the same goal share *rounds*, each of which is a poll (``clock_polls.py``). A read never
+joins a round that has begun, because the responses may predate it. It waits for the next, which begins when
+no round is open, or after a gap. The gap grows with the age of the oldest open round, so that a partition
+does not pile up rounds, and a slow link does not make a read wait for two round trips.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import Member
+from kvgossip.node.interface.effects import Done, EffectQueue
+from kvgossip.node.interface.results import Ticket
+from kvgossip.node.interface.status import ReadQuorumReport
+from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.protocol.swim.member_table import MemberTable
+
+ROUND_GAP_MS = 2
+OPEN_ROUNDS = 8
+"""The gap between rounds is at least the age of the oldest open one, divided by this."""
+SPARE_COUNT = 2
+"""A round first asks this many more members than it needs, and the others after ``RETRY_MS``."""
+RETRY_MS = 200
+GOSSIP_WAIT_MS = 50
+"""How long gossip has to deliver the writes in a responder's clock before anti-entropy starts."""
+
+
+class _Read(NamedTuple):
+    ticket: Ticket
+    deadline_ms: int
+
+
+@dataclass(slots=True)
+class _Round:
+    poll: ClockPoll
+    reads: list[_Read]
+    eligible: dict[ReplicaId, Member]
+    """The peers that count toward the goal."""
+    local_count: int
+    """1 if this node counts too, otherwise 0."""
+    required_count: int
+    retry_at_ms: int
+    deadline_ms: int
+    """The earliest deadline of the reads."""
+    sync_at_ms: int | None = None
+    """When to request anti-entropy. None until enough members have responded."""
+    synced: set[ReplicaId] = field(default_factory=set)
+
+    @property
+    def is_reached(self) -> bool:
+        return self.local_count + len(self.synced) >= self.required_count
+
+    def responders(self) -> list[ReplicaId]:
+        """Return the eligible peers that have responded, in that order, except those that are stopping."""
+        reporting = [replica for replica, report in self.poll.reports.items() if report.stays]
+        return [
+            replica for replica in dict.fromkeys([*reporting, *self.poll.targets]) if replica in self.eligible
+        ]
+
+    def report(self) -> ReadQuorumReport:
+        responders = set(self.responders())
+        return ReadQuorumReport(
+            is_goal_reached=self.is_reached,
+            member_count=self.local_count + len(self.eligible),
+            required_count=self.required_count,
+            response_count=self.local_count + len(responders),
+            synced_count=self.local_count + len(self.synced),
+            silent=tuple(sorted(m.name for replica, m in self.eligible.items() if replica not in responders)),
+        )
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The reads with one goal."""
+
+    rounds: list[_Round] = field(default_factory=list)
+    """Oldest first."""
+    waiting: list[_Read] = field(default_factory=list)
+    """The reads for the next round."""
+    begin_by_ms: int = 0
+    """When one of ``waiting`` will have spent a quarter of its time."""
+
+    def add(self, ticket: Ticket, wait_ms: int, now_ms: int) -> None:
+        begin_by_ms = now_ms + wait_ms // 4
+        self.begin_by_ms = min(self.begin_by_ms, begin_by_ms) if self.waiting else begin_by_ms
+        self.waiting.append(_Read(ticket, now_ms + wait_ms))
+
+    def next_round_ms(self) -> int:
+        if not self.rounds:
+            return 0
+        oldest_ms, newest_ms = self.rounds[0].poll.started_ms, self.rounds[-1].poll.started_ms
+        return min(self.begin_by_ms, newest_ms + max(ROUND_GAP_MS, (newest_ms - oldest_ms) // OPEN_ROUNDS))
+
+
+class ReadQuorum:
+    def __init__(
+        self,
+        table: MemberTable,
+        polls: ClockPolls,
+        effects: EffectQueue,
+        *,
+        has_found_cluster: Callable[[], bool],
+    ) -> None:
+        """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown."""
+        self._table = table
+        self._polls = polls
+        self._effects = effects
+        self._has_found_cluster = has_found_cluster
+        self._queues: dict[AckGoal, _Queue] = {}
+
+    @property
+    def is_active(self) -> bool:
+        return bool(self._queues)
+
+    @property
+    def is_behind(self) -> bool:
+        """True if a read is waiting for writes that its responders have."""
+        return any(r.sync_at_ms is not None for queue in self._queues.values() for r in queue.rounds)
+
+    def begin(self, ticket: Ticket, goal: AckGoal, wait_ms: int, now_ms: int) -> None:
+        """``Done`` carries a ``ReadQuorumReport`` when the goal is reached, or after ``wait_ms``.
+
+        An unreachable goal fails at once, as it does for a write. Call ``advance`` afterward.
+        """
+        if isinstance(goal.count, Quorum) and not self._has_found_cluster():
+            self._effects.add(Done(ticket, ReadQuorumReport()))
+        else:
+            self._queues.setdefault(goal, _Queue()).add(ticket, wait_ms, now_ms)
+
+    def advance(self, now_ms: int) -> None:
+        for goal, queue in list(self._queues.items()):
+            queue.rounds = [round_ for round_ in queue.rounds if self._continue(round_, now_ms)]
+            if queue.waiting and now_ms >= queue.next_round_ms():
+                round_, queue.waiting = self._open_round(goal, queue.waiting, now_ms), []
+                if self._continue(round_, now_ms):
+                    queue.rounds.append(round_)
+            if not queue.rounds and not queue.waiting:
+                del self._queues[goal]
+
+    def next_deadline_ms(self) -> int | None:
+        deadlines_ms = []
+        for queue in self._queues.values():
+            if queue.waiting:
+                deadlines_ms.append(queue.next_round_ms())
+            for round_ in queue.rounds:
+                deadlines_ms += (round_.deadline_ms, round_.retry_at_ms)
+                if round_.sync_at_ms is not None:
+                    deadlines_ms.append(round_.sync_at_ms)
+        return min(deadlines_ms, default=None)
+
+    def check_invariants(self) -> None:
+        for queue in self._queues.values():
+            assert queue.rounds, "reads are waiting although no round is open"
+            assert all(round_.reads and not round_.is_reached for round_ in queue.rounds)
+
+    def _open_round(self, goal: AckGoal, reads: list[_Read], now_ms: int) -> _Round:
+        peers = (peer.member for peer in self._table.counted_members())
+        eligible = {member.replica: member for member in peers if goal.zone in (None, member.zone)}
+        local_count = int(goal.zone in (None, self._table.local_member.zone))
+        return _Round(
+            self._polls.open(now_ms),
+            reads,
+            eligible,
+            local_count,
+            required_count=goal.required_count(local_count + len(eligible)),
+            retry_at_ms=now_ms,
+            deadline_ms=min(read.deadline_ms for read in reads),
+        )
+
+    def _continue(self, round_: _Round, now_ms: int) -> bool:
+        """Finish the reads that are due, and ask or sync if that is. Return False if the round is over."""
+        poll = round_.poll
+        unsynced = [r for r in poll.targets if r in round_.eligible and r not in round_.synced]
+        round_.synced.update(replica for replica in unsynced if self._polls.has_writes_of(poll, replica))
+        is_unreachable = round_.required_count > round_.local_count + len(round_.eligible)
+        if round_.is_reached or is_unreachable:
+            self._finish(round_, round_.reads)
+            round_.reads = []
+        elif now_ms >= round_.deadline_ms:
+            self._finish(round_, [read for read in round_.reads if read.deadline_ms <= now_ms])
+            round_.reads = [read for read in round_.reads if read.deadline_ms > now_ms]
+            round_.deadline_ms = min((read.deadline_ms for read in round_.reads), default=now_ms)
+        if not round_.reads:
+            self._polls.close(poll)
+            return False
+        if now_ms >= round_.retry_at_ms:
+            self._ask(round_, now_ms)
+        self._sync_if_due(round_, now_ms)
+        return True
+
+    def _finish(self, round_: _Round, reads: list[_Read]) -> None:
+        report = round_.report()
+        for read in reads:
+            self._effects.add(Done(read.ticket, report))
+
+    def _ask(self, round_: _Round, now_ms: int) -> None:
+        """Ask the live members that have not responded, at first only a few and preferably nearby ones."""
+        table, poll, responders = self._table, round_.poll, set(round_.responders())
+        peers = [peer for peer in table.live() if peer.member.replica in round_.eligible.keys() - responders]
+        initial_count = round_.required_count - round_.local_count + SPARE_COUNT
+        if not poll.asked_ms and len(peers) > initial_count:
+            turn = poll.number % len(peers)
+            peers = sorted(peers[turn:] + peers[:turn], key=table.is_in_other_zone)[:initial_count]
+        for peer in peers:
+            self._polls.ask(poll, peer.member, now_ms)
+        round_.retry_at_ms = now_ms + RETRY_MS
+
+    def _sync_if_due(self, round_: _Round, now_ms: int) -> None:
+        """Request anti-entropy with as many responders as the goal still needs."""
+        if round_.sync_at_ms is not None and now_ms < round_.sync_at_ms:
+            return
+        poll, responders = round_.poll, round_.responders()
+        if round_.local_count + len(responders) < round_.required_count:
+            round_.sync_at_ms = None
+            return
+        if round_.sync_at_ms is None:
+            has_asked_all = len(responders) >= sum(peer.is_live for peer in self._table.counted_members())
+            if poll.targets or not has_asked_all:  # otherwise only an exchange can help
+                round_.sync_at_ms = now_ms + GOSSIP_WAIT_MS
+                return
+        round_.sync_at_ms = now_ms + GOSSIP_WAIT_MS
+        missing_count = round_.required_count - round_.local_count - len(round_.synced)
+        for address in self._addresses_to_sync(round_, responders)[:missing_count]:
+            self._polls.request_sync(poll, address, now_ms)
+
+    def _addresses_to_sync(self, round_: _Round, responders: list[ReplicaId]) -> list[Address]:
+        """Return the live responders that are not synced. Another goes first after each ``RETRY_MS``."""
+        peers = (self._table.peers.get(replica) for replica in responders if replica not in round_.synced)
+        addresses = [peer.address for peer in peers if peer is not None and peer.is_live]
+        turn = (round_.retry_at_ms - round_.poll.started_ms) // RETRY_MS - 1
+        return addresses[turn % len(addresses) :] + addresses[: turn % len(addresses)] if addresses else []
