@@ -79,6 +79,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "leaving_pair": fault_scenarios.leaving_pair,
     "fast_clock": fault_scenarios.fast_clock,
     "future_write": fault_scenarios.future_write,
+    "stopped_majority": fault_scenarios.stopped_majority,
     "rejecting_disk": fault_scenarios.rejecting_disk,
     "blocked_branches": fault_scenarios.blocked_branches,
     "broken_zone_link": fault_scenarios.broken_zone_link,

@@ -9,6 +9,9 @@ from functools import partial
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Kind, make_key
+from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.sim.checkers.convergence import AvailableAlone, Convergence
 from kvgossip.sim.checkers.deletes import LiveValuesStay
 from kvgossip.sim.checkers.durability import CopiesAreReal, DurableBeforeSeen, LeavingHandsOver
@@ -87,6 +90,27 @@ def leaving_pair(seed: int) -> None:
         make_operator(harness).leave(node, lambda: None)
     if harness.wait(lambda: not any(node.is_up for node in pair), 4 * SETTLE_MS) is None:
         raise Violation("Shape", "the nodes did not leave")
+
+
+def stopped_majority(seed: int) -> None:
+    """Two of three nodes are stopped, and the third asks for a majority. They then return and leave."""
+    harness = Harness(NODE_COUNT, seed, checkers=[CopiesAreReal])
+    requests = harness.cluster.requests
+    survivor, *others = harness.rng.sample(harness.nodes, NODE_COUNT)
+    reports: list[WriteAckReport] = []
+    for will_return in (True, False):
+        for node in others:
+            make_operator(harness).leave(node, lambda: None, will_return=will_return)
+        harness.run(LEAVE_TIMEOUT_MS + 1_000)
+        write = requests.write(survivor, KEY, Value(b"v"), None, lambda _: None)
+        harness.run(500)
+        requests.find_copies(survivor, write.dot, AckGoal(Quorum.MAJORITY), 500, reports.append)
+        harness.run(1_000)
+        for node in others:
+            harness.cluster.start(node)
+        harness.run(5_000)
+    if [report.is_goal_reached for report in reports] != [False, True]:
+        raise Violation("Shape", "the nodes that left still counted toward the majority")
 
 
 def fast_clock(seed: int) -> None:

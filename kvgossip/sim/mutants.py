@@ -423,6 +423,15 @@ MUTANTS: tuple[Mutant, ...] = (
         "CopiesAreReal",
         experiment="rejecting_disk",
     ),
+    # A stopped member no longer counts toward a quorum, as if it had been removed.
+    Mutant(
+        "stopped-member-shrinks-the-majority",
+        "model/member.py",
+        "return self.state < MemberState.LEFT or self.is_stopped",
+        "return self.state < MemberState.LEFT",
+        "CopiesAreReal",
+        experiment="stopped_majority",
+    ),
     # A version lists its writer's next dot among the writes that it has superseded.
     Mutant(
         "version-claims-to-have-overtaken-the-next-write",

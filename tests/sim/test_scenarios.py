@@ -27,6 +27,7 @@ SCENARIOS = [
     "fast_clock",
     "future_write",
     "rejecting_disk",
+    "stopped_majority",
     "blocked_branches",
     "broken_zone_link",
     "idle_expiry",

@@ -1,13 +1,15 @@
 """Durability (guarantee 2), and the truth of every claim that a node has a write."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.mv_register import MvRegister
-from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.model.ids import Generation, Key, ReplicaId
+from kvgossip.model.member import Member
+from kvgossip.node.interface.status import MemberStatus, WriteAckReport
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History
@@ -145,14 +147,43 @@ class AckedWritesSurvive(Checker):
 
 
 class CopiesAreReal(Checker):
-    """Every replica that is reported to a client as having a write really has its effect on disk."""
+    """Every replica that is reported to a client as having a write really has its effect on disk.
+
+    A write that is reported to have reached ``majority`` or ``all`` has that many copies among the members
+    that its node knew, including those that the operator has only stopped.
+    """
 
     def __init__(self, history: History, oracle: DiskOracle) -> None:
         super().__init__(history, oracle)
         self._replaced: set[str] = set()
+        self._will_return: dict[tuple[ReplicaId, Generation], bool] = {}
+        """For each process that departed, whether it was only stopped, and no clone of it was removed."""
 
     def on_disk_replaced(self, node: str) -> None:
         self._replaced.add(node)
+
+    def on_departure(self, member: Member, *, will_return: bool) -> None:
+        process = member.replica, member.generation
+        self._will_return[process] = will_return and self._will_return.get(process, True)
+
+    def on_quorum(self, goal: AckGoal, members: Sequence[MemberStatus], copies: WriteAckReport) -> None:
+        if not isinstance(goal.count, Quorum):
+            return
+        expected = {status.member.replica for status in members if status.state != "left"}
+        stopped = [
+            status.member.name
+            for status in members
+            if status.state == "left"
+            and self._will_return.get((status.member.replica, status.member.generation))
+        ]
+        # A member that was removed during the wait is not in the report, but may have acknowledged the write.
+        count = copies.count + len(expected - {member.replica for member in copies.members})
+        member_count = len(expected) + len(stopped)
+        if count < (member_count if goal.count is Quorum.ALL else member_count // 2 + 1):
+            raise self.fail(
+                f"{copies.dot} is said to have reached {goal.count.value} with {count} copies, although there"
+                f" are {member_count} members, of which {stopped} are stopped"
+            )
 
     def on_copies(self, copies: WriteAckReport, holders: dict[ReplicaId, list[str]]) -> None:
         """Check one report. A clone shares the ID of its original for a while, so one holder suffices.

@@ -166,8 +166,11 @@ class Operator:
             if has_wiped_node and self._must_reject(node, peer) and self._must_reject(peer, node):
                 self._cluster.join_clusters(node, peer.address)
 
-    def leave(self, node: SimNode, on_stopped: Callable[[], None]) -> None:
-        """Make a node leave gracefully, then stop it and call ``on_stopped``."""
+    def leave(self, node: SimNode, on_stopped: Callable[[], None], *, will_return: bool = False) -> None:
+        """Make a node leave gracefully, then stop it and call ``on_stopped``.
+
+        With ``will_return``, it is stopped as by a signal, and otherwise removed as by ``kvgossip leave``.
+        """
         start_count = node.start_count
 
         def stop(left: LeaveResult) -> None:
@@ -181,7 +184,7 @@ class Operator:
                 self._cluster.crash(node, is_power_loss=False)
                 on_stopped()
 
-        self._cluster.requests.leave(node, stop)
+        self._cluster.requests.leave(node, stop, will_return=will_return)
 
     def _must_reject(self, node: SimNode, peer: SimNode) -> bool:
         """Return True if ``node`` has settled in another cluster, and does not know ``peer`` as a member."""

@@ -214,7 +214,8 @@ class OperatorFaults:
             self._rejoin(node, wipes_disk)
 
         self._cluster.excuse(node, duration_us + 1_000 * LEAVE_TIMEOUT_MS)
-        self._operator.leave(node, on_left)
+        # Half of the departures are stops. The duration decides, as another draw would move pinned seeds.
+        self._operator.leave(node, on_left, will_return=duration_us % 2 == 1)
         return rejoin
 
     def _rejoin(self, node: SimNode, wipes_disk: bool) -> None:

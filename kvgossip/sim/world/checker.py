@@ -18,9 +18,11 @@ from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.member import Member
 from kvgossip.node.history.reader import Version
 from kvgossip.node.interface.effects import Event
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.interface.status import MemberStatus, WriteAckReport
+from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome, content_of
@@ -165,6 +167,9 @@ class Checker:
     def on_leaving(self, node: str) -> None:
         """A node begins a graceful leave."""
 
+    def on_departure(self, member: Member, *, will_return: bool) -> None:
+        """The process with the record ``member`` is asked to stop or, unless it ``will_return``, to leave."""
+
     def on_left(self, node: str, unreplicated_count: int, members: set[str]) -> None:
         """A node has left, and reports ``unreplicated_count`` writes that it could not hand off.
 
@@ -209,6 +214,9 @@ class Checker:
         ``holders`` maps each confirming replica ID to its nodes. Several nodes share an ID while one of them
         is running on a copy of another's data directory, and has not detected that yet.
         """
+
+    def on_quorum(self, goal: AckGoal, members: Sequence[MemberStatus], copies: WriteAckReport) -> None:
+        """A node has reported that a write reached ``goal``. It knew ``members`` when it began to wait."""
 
     def on_watch_finished(
         self,

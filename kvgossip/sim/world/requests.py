@@ -14,7 +14,7 @@ from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Done, Now
 from kvgossip.node.interface.results import LeaveResult, NoChange, Rejected, Ticket, WriteOutcomes, Written
-from kvgossip.node.interface.status import ConvergenceReport, WriteAckReport
+from kvgossip.node.interface.status import ConvergenceReport, MemberStatus, WriteAckReport
 from kvgossip.node.read_path.view import View, read_view
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
@@ -139,16 +139,27 @@ class Requests:
         self, node: SimNode, dot: Dot, goal: AckGoal | None, wait_ms: int, on_copies: OnCopies
     ) -> None:
         """Ask a running node which replicas store the write ``dot``, waiting for ``goal`` if there is one."""
-        self._request(
-            node, lambda replica, now: replica.find_copies(dot, now, goal=goal, wait_ms=wait_ms), on_copies
-        )
+        members: list[MemberStatus] = []
 
-    def leave(self, node: SimNode, on_left: OnLeft) -> None:
+        def begin(replica: Replica, now: Now) -> Ticket:
+            members.extend(replica.members(now))
+            return replica.find_copies(dot, now, goal=goal, wait_ms=wait_ms)
+
+        def finish(copies: WriteAckReport) -> None:
+            if goal is not None and copies.is_goal_reached:
+                for checker in self._checkers:
+                    checker.on_quorum(goal, members, copies)
+            on_copies(copies)
+
+        self._request(node, begin, finish)
+
+    def leave(self, node: SimNode, on_left: OnLeft, *, will_return: bool = False) -> None:
 
         def begin(replica: Replica, now: Now) -> Ticket:
             for checker in self._checkers:
                 checker.on_leaving(node.name)
-            return replica.leave(now)
+                checker.on_departure(replica.members(now)[0].member, will_return=will_return)
+            return replica.leave(now, will_return=will_return)
 
         self._request(node, begin, lambda left: self._scheduler.after(0, partial(on_left, left)))
 

@@ -1,7 +1,7 @@
 """Each checker accepts valid histories and rejects invalid ones, in short scripted scenarios."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
@@ -17,7 +17,8 @@ from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.results import RejectReason
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.interface.status import MemberAckStatus, MemberStatus, WriteAckReport
+from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Condition
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
@@ -40,6 +41,7 @@ from kvgossip.sim.world.history import ClientWrite
 from kvgossip.sim.world.oracle.disk_view import CLOCK_RECORD, CORRECTION_RECORD
 from kvgossip.sim.world.scheduler import SECOND
 from kvgossip.store.interface import Batch
+from tests.protocol.swim.tables import member
 from tests.sim.scripted_history import KV, MV, ScriptedHistory, clock, dot, kv, mv, seen
 
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)
@@ -774,6 +776,19 @@ def test_replica_reported_to_have_a_write_must_have_it_on_disk() -> None:
     script.checker.on_copies(copies, {ReplicaId(1): ["n1"], ReplicaId(9): []})
     with expect_violation("CopiesAreReal"):
         script.checker.on_copies(copies, {ReplicaId(2): ["n2"]})
+
+
+@pytest.mark.parametrize("will_return", [False, True])
+def test_a_majority_must_count_a_stopped_member_but_not_one_that_was_removed(will_return: bool) -> None:
+    checker = ScriptedHistory(CopiesAreReal).checker
+    local, gone = (
+        MemberStatus(member(number), state, 0, None, 0.0, None, is_self=number == 1)
+        for number, state in ((1, "alive"), (2, "left"))
+    )
+    checker.on_departure(gone.member, will_return=will_return)
+    copies = WriteAckReport(A1, (MemberAckStatus(local.member.replica, "n1", "", "alive", True),), True)
+    with expect_violation("CopiesAreReal") if will_return else nullcontext():
+        checker.on_quorum(AckGoal(Quorum.MAJORITY), [local, gone], copies)
 
 
 # -- WholeBeforeServing
