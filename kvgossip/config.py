@@ -541,7 +541,7 @@ class Tuning:
 
     forget_after_ms: int = 7 * 24 * 3_600_000
     """How long the cluster remembers a node that is down or has left. After that, the node is forgotten,
-    provided that more than half of the nodes that have not left are up.
+    provided that more than half of the nodes, including stopped ones, are up.
 
     Lower it to remove permanently lost nodes sooner. While such a node is remembered, it holds up tombstone
     garbage collection, and every restart of another node uses a new writer ID. Keep it longer than the

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from typing import Any, cast
+from urllib.parse import unquote
 
 from kvgossip.client.arguments import Duration, duration_text, encode_value, ttl_text
 from kvgossip.client.entry import Entry, Siblings, WriteResult
@@ -214,7 +215,7 @@ def read_written(response: HttpResponse) -> WriteResult:
     if copies_header is not None:
         replicas, members = map(int, copies_header.split("/"))
         if response.status == 202:
-            raise too_few_replicas(replicas, members)
+            raise too_few_replicas(replicas, members, unquote(headers.get("Kv-Missing", "")))
     etag = headers.get("ETag", "")
     is_unrecorded = "Kv-Unrecorded" in headers
     context = response.context or ""
@@ -232,10 +233,11 @@ def _read_simple_put(response: HttpResponse) -> WriteResult:
     return WriteResult(status == 201, response.headers.get("ETag", ""))
 
 
-def too_few_replicas(replicas: int, members: int) -> TooFewReplicasError:
+def too_few_replicas(replicas: int, members: int, missing: str = "") -> TooFewReplicasError:
+    """``missing`` names the nodes that lack the write, and the remedy. Release 0.7.0 does not send it."""
     return TooFewReplicasError(
         f"too few nodes acknowledged the write in time ({replicas} of {members} in the cluster);"
-        " it is stored, and replication continues",
+        f" it is stored, and replication continues{f'; missing on {missing}' if missing else ''}",
         replicas=replicas,
         members=members,
     )

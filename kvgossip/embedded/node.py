@@ -164,7 +164,8 @@ class Node(AsyncClient):
         """Hand all writes over to a remaining node, and leave the cluster. Returns within ten seconds.
 
         If no node confirms the writes in time, this logs a warning and sets ``unreplicated_writes`` instead
-        of raising an exception.
+        of raising an exception. With a ``data_dir``, the node counts toward ``majority`` and ``all`` until it
+        is forgotten.
         """
         node, self._node = self._node, None
         if node is not None:

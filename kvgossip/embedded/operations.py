@@ -45,6 +45,7 @@ from kvgossip.service.caller import DEFAULT_WAIT_S, Caller
 from kvgossip.service.errors import OperationError, Reason, classify
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
+from kvgossip.service.missing_copies import describe_missing
 from kvgossip.service.pipeline import Pipeline
 from kvgossip.service.validation import parse_condition
 
@@ -90,7 +91,7 @@ async def _write(caller: Caller, operation: ClientOperation) -> Any:
         return _convert_result(caller, operation, written)
     replicas = await caller.node.find_copies(written.dot, goal=ack_goal, wait_ms=int(DEFAULT_WAIT_S * 1_000))
     if replicas.members and not replicas.is_goal_reached:
-        raise too_few_replicas(replicas.count, len(replicas.members))
+        raise too_few_replicas(replicas.count, len(replicas.members), describe_missing(replicas))
     return _convert_result(caller, operation, written, replicas.count if replicas.members else None)
 
 

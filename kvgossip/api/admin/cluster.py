@@ -17,7 +17,13 @@ import json
 from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import reported_problems
-from kvgossip.api.admin.member_json import NO_LINK, join_status_json, link_states, statuses_json
+from kvgossip.api.admin.member_json import (
+    NO_LINK,
+    join_status_json,
+    link_states,
+    statuses_json,
+    stopped_names,
+)
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_seconds
@@ -112,6 +118,7 @@ async def check(node: Node, request: Request) -> BufferedResponse:
             "retirement": gc_status_json(node),
             "accounts": accounts.status_json(node),
             "members": members_json,
+            "stopped": stopped_names(list(statuses.values())),
         }
     )
 
@@ -188,7 +195,7 @@ async def declare_complete(node: Node, request: Request) -> BufferedResponse:
 
 
 async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:
-    """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards.
+    """Remove this node: hand its writes over, and report how many are unreplicated. Its process then ends.
 
     With ``drain``, the node stays and returns 409 if its writes are not replicated in that time. In the
     response, ``is_last`` means that every other member has left or is stopping.

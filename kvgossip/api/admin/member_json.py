@@ -49,6 +49,7 @@ def status_json(
     return {
         **member_json(status.member),
         "state": status.state,
+        "is_stopped": status.is_stopped,
         "incarnation": status.incarnation,
         "is_self": status.is_self,
         "replaced_by": None if status.replaced_by is None else format_id(status.replaced_by),
@@ -82,11 +83,21 @@ def statuses_json(
     return {"members": [describe(status) for status in statuses]}
 
 
+def stopped_names(statuses: Sequence[MemberStatus]) -> list[Json]:
+    """Return the names of the stopped peers, except those that a live node has replaced."""
+    return [
+        status.member.name
+        for status in statuses
+        if status.is_stopped and not status.is_self and status.replaced_by is None
+    ]
+
+
 def event_json(event: MemberEvent) -> Json:
     return {
         "kind": kind_of(event).value,
         **member_json(event.member),
         "state": event.standing.state.name.lower(),
+        "is_stopped": event.standing.is_stopped,
         "incarnation": event.standing.incarnation,
     }
 

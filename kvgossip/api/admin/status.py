@@ -9,7 +9,7 @@ from contextlib import suppress
 from kvgossip.api.admin import accounts
 from kvgossip.api.admin.gc import gc_status_json
 from kvgossip.api.admin.lag import lag_json, reported_problems, stall_json
-from kvgossip.api.admin.member_json import join_status_json
+from kvgossip.api.admin.member_json import join_status_json, stopped_names
 from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
@@ -91,18 +91,21 @@ def _key_count(node: Node, entry_count: int) -> int | None:
 
 
 def _members_json(node: Node) -> Json:
-    """Summarize the members that have not left.
+    """Summarize the members that have not left, and name the stopped ones.
 
     An earlier instance of a live node, such as the one before its disk was wiped, is listed only under
     ``replaced``.
     """
-    members = [status for status in node.replica.members(node.now()) if status.state != "left"]
-    current = [status for status in members if status.replaced_by is None]
+    members = [
+        status for status in node.replica.members(node.now()) if status.state != "left" or status.is_stopped
+    ]
+    current = [status for status in members if status.replaced_by is None and not status.is_stopped]
     return {
         "count": len(current),
         "alive": sum(status.state == "alive" for status in current),
         "suspect": [status.member.name for status in current if status.state == "suspect"],
         "down": [status.member.name for status in current if status.state == "down"],
+        "stopped": stopped_names(members),
         "replaced": [status.member.name for status in members if status.replaced_by is not None],
         "has_majority": node.replica.has_majority,
     }

@@ -62,6 +62,7 @@ EXPOSED_HEADERS = (
     "Kv-Expires",
     "Kv-Session",
     "Kv-Copies",
+    "Kv-Missing",
     "Kv-Hint",
     "Kv-Unrecorded",
     "Kv-Clock-Correction",

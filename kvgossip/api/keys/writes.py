@@ -17,6 +17,8 @@ Source: RFC 9110, sections 8.8.3 (ETag) and 13 (conditional requests). We deviat
 preconditions also apply to a 300 response, which lists siblings, and not only to a 2xx response.
 """
 
+from urllib.parse import quote
+
 from multidict import MultiMapping
 
 from kvgossip.api.http.body import add_form_hint, read_body
@@ -39,6 +41,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError
+from kvgossip.service.missing_copies import describe_missing
 from kvgossip.service.validation import parse_condition, parse_copies
 
 _SIBLING_HINT = (
@@ -172,6 +175,9 @@ def explain_failure(request: Request, view: View) -> str:
 COPIES_PARAMETERS = ("copies", "replicas")
 """Synonyms. The command line and the Python client use the second."""
 COPIES_HEADER = "Kv-Copies"
+MISSING_HEADER = "Kv-Missing"
+_UNESCAPED = " (),;:`"
+"""The punctuation that is not percent-encoded in ``MISSING_HEADER``. Node names need not be ASCII."""
 
 
 def read_ack_goal(query: Query) -> AckGoal | None:
@@ -194,6 +200,8 @@ def add_acks(response: BufferedResponse, acks: WriteAckReport) -> None:
         response.add_headers({COPIES_HEADER: f"{acks.count}/{len(acks.members)}"})
     if not acks.is_goal_reached:
         response.mark_accepted()
+        if missing := describe_missing(acks):
+            response.add_headers({MISSING_HEADER: quote(missing, safe=_UNESCAPED)})
 
 
 async def get_acks(node: Node, request: Request, name: str) -> BufferedResponse:
@@ -214,5 +222,6 @@ def _ack_json(ack: MemberAckStatus) -> Json:
         "replica": format_id(ack.replica),
         "zone": ack.zone,
         "state": ack.state,
+        "is_stopped": ack.is_stopped,
         "has_it": ack.has_write,
     }

@@ -281,7 +281,7 @@ ADMIN_ROUTES: tuple[Route, ...] = (
         "/v1/cluster/leave",
         admin_endpoint_with_query(cluster.leave),
         OPERATE,
-        "Make this node leave the cluster and shut down",
+        "Remove this node from the cluster and shut it down",
         (
             _json_spec(
                 202,

@@ -36,7 +36,7 @@ from kvgossip.api.routes.route import (
 from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 
-_UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Expires", "Kv-Hint")
+_UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Missing", "Kv-Expires", "Kv-Hint")
 _ACK_PARAMETERS = (*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
 _PAGE_PARAMETERS = ("prefix", "limit", "cursor", "count")
 _NAMES_PARAMETERS = ("allow-partial", "prefix", "limit", "cursor")

@@ -52,7 +52,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
             f"Purge the values in the history of a {type_name} key; the current value is not changed",
             (
                 ResponseSpec(200, "The values were purged", ("Kv-Copies", "Kv-Hint"), schema="Purged"),
-                ResponseSpec(202, ACKS_PENDING, ("Kv-Copies", "Kv-Hint"), schema="Purged"),
+                ResponseSpec(202, ACKS_PENDING, ("Kv-Copies", "Kv-Missing", "Kv-Hint"), schema="Purged"),
             ),
             (*WRITE_PROBLEMS, Problem.OLD_MEMBER),
             query=(*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER),

@@ -32,8 +32,8 @@ from kvgossip.model.ids import Kind
 
 VERSION_HEADERS = ("ETag", "Kv-Stamp", "Kv-Dot")
 _CONTEXT_HEADERS = (*VERSION_HEADERS, "Kv-Context")
-_UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Expires", "Kv-Copies", "Kv-Hint")
-WRITE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Hint", "Kv-Unrecorded")
+_UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Expires", "Kv-Copies", "Kv-Missing", "Kv-Hint")
+WRITE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Missing", "Kv-Hint", "Kv-Unrecorded")
 _MV_WRITE_HEADERS = (*WRITE_HEADERS, "Kv-Context", "Kv-Siblings")
 _MV_READ_HEADERS = (*_CONTEXT_HEADERS, "Kv-Expires")
 

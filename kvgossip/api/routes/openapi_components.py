@@ -45,6 +45,7 @@ HEADERS: Mapping[str, Json] = {
     "Kv-Context": _header("The causal context. Send it with your next request for this key"),
     "Kv-Session": _header("The session token. Send it with your next request"),
     "Kv-Copies": _header("The number of nodes that have the write, and the cluster size", "^[0-9]+/[0-9]+$"),
+    "Kv-Missing": _header("With status 202, the nodes that lack the write and the remedy, percent-encoded"),
     "Kv-Hint": _header("A warning that the write succeeded, but probably did not do what was intended"),
     "Kv-Siblings": _header("The number of values that the mv key has after the write", "^[0-9]+$"),
     "Kv-Unrecorded": _header("Present if the key has a history, but this write is missing from it", "^true$"),
@@ -477,8 +478,9 @@ SCHEMAS: Mapping[str, Json] = {
                 {"type": "string", "pattern": "^[0-9a-f]{16}$"}, "Identifies the node's data directory"
             ),
             "generation": _described(_INTEGER, "The number of starts on that directory"),
-            "incarnation": _described(_INTEGER, "Increases each time the node refutes a suspicion"),
+            "incarnation": _described(_INTEGER, "Increases when the node refutes a suspicion or is stopped"),
             "state": {"enum": ["alive", "suspect", "down", "left"]},
+            "is_stopped": _described(_FLAG, "True if it has left, but still counts toward `copies`"),
             "is_self": _FLAG,
             "replaced_by": _described({"type": ["string", "null"]}, "The replica ID of its live replacement"),
             "is_fit": _described(_FLAG, "True if the node has no health problems (`troubles`)"),
@@ -542,6 +544,7 @@ SCHEMAS: Mapping[str, Json] = {
                         "replica": _STRING,
                         "zone": _STRING,
                         "state": _STRING,
+                        "is_stopped": _FLAG,
                         "has_it": {"type": ["boolean", "null"]},
                     }
                 ),

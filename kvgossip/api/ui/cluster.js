@@ -43,13 +43,14 @@ function healthBanner() {
   function show(members, status) {
     const unhealthy = members.filter(isUnhealthy);
     const has = (name) => status.health.some(({ problem }) => problem === name);
-    const count = members.filter((member) => member.state !== "left").length;
+    const count = members.filter((member) => member.state !== "left" || member.is_stopped).length;
+    const condition = unhealthy.every((member) => member.is_stopped) ? "stopped" : "unhealthy";
     const localProblems = problemsOf(status);
     let words = count === 1 ? "The node is healthy" : `All ${formatNumber(count)} nodes are healthy`;
     const warnings = accountWarnings(status.accounts);
     if (warnings.length) words = "The accounts need attention";
     if (localProblems.length) words = "This node has a problem";
-    if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} unhealthy`;
+    if (unhealthy.length) words = `${formatNumber(unhealthy.length)} of ${plural(count, "node")} ${unhealthy.length === 1 ? "is" : "are"} ${condition}`;
     if (!unhealthy.length && (has("catching-up") || has("paused"))) words = "This node is catching up";
     if (has("fault-rules")) words = "This node's fault rules block other nodes";
     if (!status.has_joined) words = "This node has not joined its cluster";
@@ -88,14 +89,14 @@ function problemsOf(status) {
 /** Ask all nodes whether they have the same data. This is done on request only, because healthy nodes differ
  *  briefly whenever clients write. */
 async function checkConvergence() {
-  const { converged, members } = await requestJson("/v1/cluster/check");
+  const { converged, members, stopped } = await requestJson("/v1/cluster/check");
   const responders = members.filter((member) => member.root);
   const states = new Set(responders.map((member) => member.root)).size;
   const missing = members.length - responders.length;
   // The first member is this node, whose problems are already listed.
   const warnings = members.slice(1).flatMap(({ name, warnings }) => warnings.map(({ detail }) => ` ${escapeInvisible(name)} ${detail}.`))
     .slice(0, PROBLEMS_SHOWN).join("");
-  if (converged) return `Converged at ${clockTime()}: every node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.${warnings}`;
+  if (converged) return `Converged at ${clockTime()}: every ${stopped.length ? "running " : ""}node has the same ${plural(responders[0]?.entries ?? 0, "entry", "entries")}.${warnings}`;
   const summary = states > 1 ? `Not converged at ${clockTime()}: the nodes have ${states} different states, which is normal while clients are writing.`
     : `The nodes that answered had the same data at ${clockTime()}.`;
   return (missing ? `${summary} ${plural(missing, "node")} did not answer.` : summary) + warnings;

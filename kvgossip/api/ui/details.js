@@ -35,7 +35,8 @@ async function replicasOf(dot) {
   if (!dot || !hasPermission("observe")) return "–";
   try {
     const { copies, members } = await requestJson(`/v1/writes/${dot}`, { timeoutMs: 20_000 });
-    const namesOf = (hasIt) => members.filter((member) => member.has_it === hasIt).map((member) => escapeInvisible(member.name));
+    const namesOf = (hasIt) => members.filter((member) => member.has_it === hasIt)
+      .map((member) => escapeInvisible(member.name) + (member.is_stopped ? " (stopped)" : ""));
     const [behind, unknown] = [namesOf(false), namesOf(null)];
     return [
       `${copies} of ${plural(members.length, "node")}`,

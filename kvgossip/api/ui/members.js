@@ -17,6 +17,7 @@ const HEALTH = {
   down: { rank: 0, label: "Down", tone: "bad" },
   degraded: { rank: 1, label: "Degraded", tone: "warn" },
   suspect: { rank: 2, label: "Suspect", tone: "warn" },
+  stopped: { rank: 2, label: "Stopped", tone: "warn" },
   warned: { rank: 3, label: "Warning", tone: "warn" },
   alive: { rank: 3, label: "Healthy", tone: "ok" },
   left: { rank: 4, label: "Left", tone: "" },
@@ -48,7 +49,8 @@ const COLUMNS = [
 ];
 
 /** Only this node has `warnings`, because they are not gossiped. They do not count as unhealthy. */
-const healthOf = (member) => HEALTH[member.state !== "alive" ? member.state : !member.is_fit ? "degraded" : member.warnings?.length ? "warned" : "alive"];
+const healthOf = (member) => HEALTH[member.is_stopped ? "stopped" : member.state !== "alive" ? member.state
+  : !member.is_fit ? "degraded" : member.warnings?.length ? "warned" : "alive"];
 const hasFaultRule = (member) => member.link_trouble.startsWith("blocked by this node's fault rules");
 const isUnhealthy = (member) => healthOf(member).rank < HEALTH.alive.rank;
 
@@ -58,6 +60,7 @@ function describeMember(member) {
   const problems = member.troubles.map((problem) => HEALTH_PROBLEMS[problem] || problem).join(", and ");
   const seen = member.heard_ms_ago == null ? "" : ` It was last seen ${formatDuration(member.heard_ms_ago)} ago.`;
   const link = member.link_trouble ? ` The connection to it failed (${member.link_trouble}).` : "";
+  if (member.is_stopped) return `${name} is stopped, and still counts toward a majority. Start it, or forget it if it will never return.`;
   if (member.state === "left") return `${name} has left the cluster.`;
   if (hasFaultRule(member)) return `${name} is blocked by this node's fault rules${member.state === "down" ? ", and so is considered down" : ""}.${seen}`;
   if (healthOf(member) === HEALTH.warned) return `${name} ${member.warnings.map(({ detail }) => detail).join(". It ")}.`;

@@ -21,6 +21,7 @@ from kvgossip.cli.cluster.status_format import (
     DISK_STALLED_REMEDY,
     INCOMPLETE_REMEDY,
     account_warnings,
+    describe_stopped,
     explain_not_joined,
     unreached_seeds_warning,
 )
@@ -61,7 +62,7 @@ def add_command(commands: Commands) -> None:
         description="Compares the Merkle root (ROOT), a digest of all data, of every node. The exit code is"
         " 5 if the roots differ, or if a node does not respond or is incomplete. Roots differ briefly while"
         " clients are writing. ENTRIES counts keys, elements, history records and tombstones."
-        " Nodes whose accounts differ cause a warning, which does not affect the exit code.",
+        " Stopped nodes and differing accounts cause a warning, which does not affect the exit code.",
         epilog="example: kvgossip check --members 3 --wait 30",
     )
     parser.add_argument(
@@ -69,8 +70,8 @@ def add_command(commands: Commands) -> None:
         dest="member_count",
         metavar="N",
         type=positive_count,
-        help="also require exactly N members, including this node and excluding those that have left. Use it"
-        " in scripts: a node that has not joined yet is not compared (default: any number)",
+        help="also require exactly N members, including this node and excluding those that are stopped or"
+        " have left. Use it in scripts: a node that has not joined yet is not compared (default: any number)",
     )
     parser.add_argument(
         "--wait",
@@ -105,6 +106,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_note(account_warning["text"])
     if warning := unreached_seeds_warning(report):
         print_note(warning)
+    if arguments.output != "table" and report.get("stopped"):  # releases up to 0.7.0 do not report them
+        print_note(describe_stopped(report["stopped"]))
     if incomplete := _incomplete_names(members):
         print_note(f"incomplete data on {', '.join(incomplete)}: {INCOMPLETE_REMEDY}")
     for member in members:
@@ -129,7 +132,9 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     from kvgossip.cli.terminal.output import escape
 
     members = report["members"]
-    if len(members) == 1 and not report["seeds"]:
+    if stopped := report.get("stopped"):
+        print(escape(describe_stopped(stopped)))
+    elif len(members) == 1 and not report["seeds"]:
         advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
         sys.stdout.flush()
         print(f"this node has no peers; {advice}", file=sys.stderr)
@@ -142,7 +147,11 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     for member in members[1:] if alone_reason else members:
         for warning in member.get("warnings", ()):  # releases up to 0.6.0 report none
             print(escape(f"{member['name']} {warning['detail']}"))
-    print(escape(alone_reason) if alone_reason else convergence_summary(members, member_count))
+    print(
+        escape(alone_reason)
+        if alone_reason
+        else convergence_summary(members, member_count, has_stopped=bool(stopped))
+    )
     for member in members:
         if _should_report_link(member, is_node_rejected=report["refused_because"] is not None):
             print(f"this node has no link to {escape(member['name'])}: {escape(member['link_trouble'])}")
@@ -205,7 +214,9 @@ def _await_equal_accounts(client: "Client", report: dict[str, Any]) -> None:
             report["accounts"] = client.request_json("GET", "/v1/status").get("accounts", report["accounts"])
 
 
-def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int | None) -> str:
+def convergence_summary(
+    members: Sequence[Mapping[str, Any]], member_count: int | None, *, has_stopped: bool = False
+) -> str:
     roots = {member["root"] for member in members} - {None}
     unresponsive = [member for member in members if member["root"] is None]
     if member_count is not None and member_count != len(members):
@@ -218,7 +229,7 @@ def convergence_summary(members: Sequence[Mapping[str, Any]], member_count: int 
         if stalled := [member for member in members if causes(member["troubles"], Reaction.FAILS_CHECK)]:
             return f"not converged: writes wait for a stalled disk on {pluralize(len(stalled), 'node')}"
         if len(members) == 1:
-            return "converged: this node is the only member"
+            return f"converged: this node is the only {'running ' if has_stopped else ''}member"
         nodes = "both nodes" if len(members) == 2 else f"all {len(members)} nodes"
         return f"converged: {nodes} hold the same data"
     if len(members) - len(unresponsive) == 1:

@@ -19,9 +19,10 @@ def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "forget",
         help="remove a node that will not return from the cluster",
-        description="Makes all nodes forget a member, so that tombstone garbage collection no longer waits"
-        " for it. The member must be down or have left (exit code 6 if not, 3 if it is unknown). If it does"
-        " come back, it rejoins the cluster.",
+        description="Makes all nodes forget a member, so that it no longer counts toward `majority` and"
+        " `all`, and tombstone garbage collection no longer waits for it. The member must be down or"
+        " stopped, or have left (exit code 6 if not, 3 if it is unknown). If it does come back, it rejoins"
+        " the cluster.",
         epilog="example: kvgossip forget n3",
     )
     target_group = parser.add_mutually_exclusive_group(required=True)

@@ -1,4 +1,4 @@
-"""``kvgossip leave``: make a node leave the cluster gracefully and exit."""
+"""``kvgossip leave``: remove a node from the cluster gracefully, and end its process."""
 
 import argparse
 from math import inf
@@ -25,11 +25,12 @@ def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "leave",
         help="make the node leave the cluster and shut down gracefully",
-        description="Has the same effect as SIGTERM: the node stops accepting writes, replicates its writes"
-        " to a remaining node, announces that it is leaving, and exits within ten seconds. Exit code 7 means"
-        " that some writes were not acknowledged in time; in that case, keep its data directory. Also keep"
-        " the data directory of the last node of a cluster. A node rejoins when it starts again, so first"
-        " stop whatever would restart it, such as systemd or Kubernetes.",
+        description="Removes the node, so that it no longer counts toward `majority` and `all`. To restart a"
+        " node, send it SIGTERM instead. In both cases, the node stops accepting writes, replicates its"
+        " writes to a remaining node, announces that it is leaving, and exits within ten seconds. Exit code"
+        " 7 means that some writes were not acknowledged in time; in that case, keep its data directory."
+        " Also keep the data directory of the last node of a cluster. A node rejoins when it starts again,"
+        " so first stop whatever would restart it, such as systemd or Kubernetes.",
         epilog="example: kvgossip leave --url http://127.0.0.1:7710",
     )
     parser.add_argument(

@@ -157,7 +157,9 @@ def _row(member: member_format.Member) -> TableRow:
         member_format.short_last_heard(member),
         str(member["zone"]) or "–",
         member_format.api_address(member),
-        member_format.short_health(member),
+        "stopped"
+        if member.get("is_stopped") and not member["replaced_by"]
+        else member_format.short_health(member),
     )
 
 

@@ -64,6 +64,10 @@ NO_MAJORITY = (
     " node may be on the minority side of a network partition; if they will never return, run `kvgossip"
     " forget --all-down`"
 )
+NO_MAJORITY_RUNNING = (
+    "at least half of the members are stopped or down, so no request reaches a majority, and no member is"
+    " removed automatically"
+)
 
 
 _SUMMARIZED_PROBLEMS = (
@@ -117,8 +121,11 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
     members = status.get("members")  # release 0.3.0 does not report it
     if members is not None:
         yield "members", _members(members)
+        stopped = members.get("stopped", [])  # releases up to 0.7.0 do not report them
+        if stopped:
+            yield "warning", describe_stopped(stopped)
         if not members["has_majority"] and HealthProblem.FAULT_RULES not in verdict:
-            yield "warning", NO_MAJORITY
+            yield "warning", NO_MAJORITY_RUNNING if stopped else NO_MAJORITY
     gc_status = status["retirement"]
     if key_count is None:
         yield "entries", f"{status['entries']:,} (keys, elements, history records and tombstones)"
@@ -149,16 +156,33 @@ def account_warnings(response: dict[str, Any]) -> list[dict[str, Any]]:
     return list(response.get("accounts", {}).get("warnings", ()))
 
 
+def describe_stopped(names: list[str]) -> str:
+    """Explain what the stopped members mean for quorums, and the remedy."""
+    from shlex import quote
+
+    if len(names) == 1:
+        return (
+            f"{names[0]} is stopped, and still counts toward `majority` and `all`: start it or, if it will"
+            f" never return, run `kvgossip forget {quote(names[0])}`"
+        )
+    return (
+        f"{_abbreviated_list(names)} are stopped, and still count toward `majority` and `all`: start them, or"
+        " run `kvgossip forget NAME` for each that will never return"
+    )
+
+
 def _members(members: dict[str, Any]) -> str:
     """Summarize the membership, as in ``1 of 3 alive (alpha, beta down)``."""
     absent = [
-        f"{_abbreviated_list(members[state])} {state}" for state in ("suspect", "down") if members[state]
+        f"{_abbreviated_list(members[state])} {state}"
+        for state in ("suspect", "down", "stopped")
+        if members.get(state)
     ]
     if members["replaced"]:
         absent.append(
             f"an earlier instance of {_abbreviated_list(sorted(set(members['replaced'])))} is still listed"
         )
-    counts = f"{members['alive']} of {members['count']} alive"
+    counts = f"{members['alive']} of {members['count'] + len(members.get('stopped', ()))} alive"
     return f"{counts} ({'; '.join(absent)})" if absent else counts
 
 

@@ -64,7 +64,7 @@ OTHER_NAMES = _index_by_synonym(
 
 _COPY = "To copy a key, run `kvgossip get KEY -o json | kvgossip put OTHER --from-json`."
 _NO_TRANSACTIONS = "There are no transactions; `kvgossip batch` runs many independent operations."
-_STOP = "To stop a node, send it SIGTERM or run `kvgossip leave`."
+_STOP = "To stop a node, send it SIGTERM. To remove it, run `kvgossip leave`."
 EXPLANATIONS = _index_by_synonym(
     {
         _COPY: "copy cp move mv",

@@ -4,6 +4,7 @@ SIGTERM, SIGINT, SIGHUP and ``kvgossip leave`` start a graceful shutdown. The no
 rejects new requests, finishes those in flight, hands its writes to a remaining node, announces that it is
 leaving, and closes the store. The exit code is 0. The process exits within ten seconds even if a step hangs
 (``cli/host/shutdown.py``). A second signal kills it immediately, like a crash, without leaving the cluster.
+After a signal, a node with a data directory still counts toward a quorum. Only ``leave`` removes it.
 """
 
 import argparse

@@ -80,6 +80,7 @@ def run_write(arguments: argparse.Namespace, value: "TypedValue") -> ExitCode:
         print_write_hints(arguments, arguments.key, key_kind(arguments))
     if reply.status == 202:
         print(_describe_replication(arguments.copies, reply.headers.get("Kv-Copies", "1/1")), file=sys.stderr)
+        _print_missing(reply)
         return ExitCode.UNDER_REPLICATED
     return ExitCode.OK
 
@@ -125,6 +126,15 @@ def _copies(text: str) -> str:
     if not (is_count or text in ("majority", "all") or (text.startswith("zone:") and len(text) > 5)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer, majority, all or zone:NAME")
     return header_text(text)
+
+
+def _print_missing(reply: "Reply") -> None:
+    from urllib.parse import unquote
+
+    from kvgossip.cli.terminal.output import escape
+
+    if missing := reply.headers.get("Kv-Missing"):  # releases up to 0.7.0 do not send it
+        print(f"missing on {escape(unquote(missing))}", file=sys.stderr)
 
 
 def _describe_replication(goal: str, copies_header: str) -> str:

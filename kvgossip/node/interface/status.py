@@ -191,6 +191,8 @@ class WriteAckReport:
     members: tuple[MemberAckStatus, ...]
     is_goal_reached: bool = False
     """True if the write has reached the requested number of replicas."""
+    missing: tuple[MemberAckStatus, ...] = ()
+    """If the goal was missed although there are enough members, those whose copies it still needed."""
 
     @property
     def count(self) -> int:

@@ -378,7 +378,10 @@ class WriteAckTracker:
             local_member.replica, local_member.name, local_member.zone, "alive", has_local_copy
         )
         members = (local, *sorted(others, key=lambda status: (status.name, status.replica)))
-        self._effects.add(Done(query.ticket, WriteAckReport(query.dot, members, is_reached)))
+        missing: tuple[MemberAckStatus, ...] = ()
+        if not is_reached and query.required is not None and query.required <= len(query.eligible):
+            missing = tuple(each for each in members if each.replica in query.eligible and not each.has_write)
+        self._effects.add(Done(query.ticket, WriteAckReport(query.dot, members, is_reached, missing)))
 
     def _wake_by(self, at_ms: int) -> None:
         self._wake_ms = at_ms if self._wake_ms is None else min(self._wake_ms, at_ms)

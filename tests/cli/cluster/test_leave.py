@@ -1,4 +1,4 @@
-"""Real processes: SIGTERM is a leave, SIGKILL is not, and a node that comes back is alive."""
+"""Real processes: SIGTERM is announced, SIGKILL is not, and a node that comes back is alive."""
 
 import json
 import os

@@ -172,6 +172,23 @@ def test_the_leave_command_shell_quotes_the_member_address(
     assert list(words) == ["kvgossip", "leave", "--url", f"http://{address}"]
 
 
+@pytest.mark.parametrize(
+    ("is_stopped", "headline"), [(True, "1 of 2 nodes is stopped"), (False, "The node is healthy")]
+)
+def test_the_banner_names_a_stopped_member_but_not_one_that_was_removed(
+    tab: Tab, server: RunningServer, is_stopped: bool, headline: str
+) -> None:
+    tab.open(page(server, SCREENS["cluster"]))
+    tab.shows("n1")
+    (local,) = server.get("/v1/cluster/members").json()["members"]
+    gone = local | {"name": "web2", "is_self": False, "state": "left", "is_stopped": is_stopped}
+    arguments = f"{json.dumps([local, gone])}, {server.get('/v1/status').body.decode()}"
+    script = f"const banner = healthBanner(); banner.show({arguments}); return banner.root.textContent;"
+    text = tab.run(f"(() => {{ {script} }})()")
+    assert headline in text
+    assert ("web2 is stopped" in text) == is_stopped
+
+
 @pytest.mark.parametrize("address", ["127.0.0.1:7700", "[::1]:7700", "localhost:7700"])
 def test_the_loopback_address_of_another_host_is_not_offered_for_use_here(
     tab: Tab, server: RunningServer, address: str

@@ -144,6 +144,20 @@ def test_a_zone_goal_is_not_met_by_a_stopped_member() -> None:
     assert copies([n1], AckGoal(1, "a")) == (True, 1, 2)
 
 
+@pytest.mark.parametrize(
+    ("goal", "expected"),
+    [(ALL, ["n2"]), (AckGoal(2), ["n2"]), (AckGoal(1), []), (AckGoal(3), []), (AckGoal(1, "b"), [])],
+)
+def test_a_report_names_only_members_whose_copies_would_have_helped(
+    goal: AckGoal, expected: list[str]
+) -> None:
+    n1, n2 = cluster(2)
+    depart(n2, [n1])
+    ticket = query_acks(n1, n1.write(kv("k"), b"1").dot, goal, wait_ms=200)
+    run([n1], 201)
+    assert [member.name for member in report_of(n1, ticket).missing] == expected
+
+
 def test_a_forgotten_member_no_longer_counts() -> None:
     n1, n2 = cluster(2)
     depart(n2, [n1])
