@@ -38,7 +38,7 @@ _PARAMETER_HINTS = {
     **dict.fromkeys(("lease", "expire", "expires", "expiry", "ex"), _TTL_HINT),
     **dict.fromkeys(("index", "waitIndex"), _WATCH_HINT),
     **dict.fromkeys(("dc", "ns", "partition"), _NAMESPACE_HINT),
-    "consistent": "reads are always served from the local node, without consulting its peers",
+    "consistent": "use copies=majority, which sees every write that a majority has stored",
     "flags": "values have no flags, only a media type, which you set with the Content-Type header",
     "value": "send the value as the body of the PUT request",
 }

@@ -164,6 +164,7 @@ class StreamingResponse(Response):
             lines += f"Kv-Clock-Correction: {correction_ms}\r\n"
         if request.session is not None:
             lines += format_headers(request.session.headers())
+        lines += format_headers(request.copies_headers())
         if self._is_chunked:
             lines += "Transfer-Encoding: chunked\r\n"
         if request.head.keep_alive and not self.must_close:

@@ -6,7 +6,7 @@ from copy import copy
 from typing import Any, Self, TypeVar
 
 from kvgossip.client import calls, element_calls, listings
-from kvgossip.client.arguments import Duration, seconds_or_forever
+from kvgossip.client.arguments import Duration, seconds, seconds_or_forever
 from kvgossip.client.async_collections import AsyncCounter, AsyncMap, AsyncNamed, AsyncSet
 from kvgossip.client.async_handles import iterate
 from kvgossip.client.batch import AsyncBatch
@@ -19,6 +19,7 @@ from kvgossip.client.http.async_pool import AsyncConnectionPool
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
 from kvgossip.client.old_names import accepts_old_keywords
+from kvgossip.client.replicas import ReplicaGoal, with_replicas
 from kvgossip.client.settings import TIMEOUT_S, resolve_settings
 
 T = TypeVar("T")
@@ -36,6 +37,9 @@ class AsyncClient:
     consistent, but a client reads its own writes on every node, and never reads older data than it has
     already seen (see ``session``). A failed request raises a subclass of ``RequestError``.
     """
+
+    _replica_goal: ReplicaGoal | None = None
+    """Set by ``with_replicas``."""
 
     def __init__(
         self,
@@ -78,6 +82,23 @@ class AsyncClient:
         client._session = self._session.resume(session)
         return client
 
+    def with_replicas(self, replicas: int | str, *, max_wait: Duration | None = None) -> Self:
+        """Return a client whose reads and writes involve several nodes. It shares connections and session.
+
+        >>> await kv.with_replicas("majority").sets["admins"].copy()
+
+        A read reflects every write that those nodes had stored when it began, or raises ``Unavailable``. A
+        write raises ``TooFewReplicasError`` unless they acknowledge it in time, but stays stored. A delete
+        also removes what only they had. Watches, reverts and changes of history policies are not affected.
+
+        Args:
+            replicas: A number of nodes, ``"majority"``, ``"all"`` or ``"zone:NAME"``.
+            max_wait: How long a node may wait for the others: a second by default, and a minute at most.
+        """
+        client = copy(self)
+        client._replica_goal = ReplicaGoal(replicas, None if max_wait is None else seconds(max_wait))
+        return client
+
     @property
     def session(self) -> str:
         """The session token, which covers all that this client has read and written. See ``resume``."""
@@ -98,21 +119,32 @@ class AsyncClient:
 
     # -- one key
 
-    async def get(self, key: str, default: Any = None, *, max_staleness: Duration | None = None) -> Any:
+    async def get(
+        self,
+        key: str,
+        default: Any = None,
+        *,
+        max_staleness: Duration | None = None,
+        replicas: int | str | None = None,
+    ) -> Any:
         """Return the value of a key, or ``default`` if it has none.
 
         The value comes back as it was stored: a string, bytes or decoded JSON. With ``max_staleness``, the
         node responds only if it was in sync with a peer that recently. Otherwise ``Unavailable`` is raised.
+        With ``replicas="majority"``, it sees every write that a majority has stored (see ``with_replicas``).
         """
-        return await self._execute(calls.get_value(key, default, max_staleness))
+        call = calls.get_value(key, default, max_staleness)
+        return await self._execute(call if replicas is None else with_replicas(call, replicas))
 
-    async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
+    async def get_entry(
+        self, key: str, *, max_staleness: Duration | None = None, replicas: int | str | None = None
+    ) -> Entry | None:
         """Return the value of a key with its content type, ETag and expiry time, or None if it has none.
 
         With ``max_staleness``, the node responds only if it was in sync with a peer that recently. Otherwise
-        ``Unavailable`` is raised.
+        ``Unavailable`` is raised. ``replicas`` is as in ``get``.
         """
-        return await self._execute(calls.get(key, max_staleness))
+        return await self._execute(with_replicas(calls.get(key, max_staleness), replicas))
 
     @accepts_old_keywords
     async def set(
@@ -295,6 +327,8 @@ class AsyncClient:
     # -- internals
 
     async def _execute(self, call: Call[T]) -> T:
+        if self._replica_goal is not None:
+            call = self._replica_goal.apply(call)
         return call.read(await self._pool.send_in_session(self._session, call.request))
 
 
@@ -318,12 +352,12 @@ class AsyncMv:
         """
         return AsyncHistory(self._client._execute, "mv")
 
-    async def get(self, key: str) -> Siblings:
+    async def get(self, key: str, *, replicas: int | str | None = None) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.
 
-        For a missing key, ``values`` is empty.
+        For a missing key, ``values`` is empty. ``replicas`` is as in ``AsyncClient.get``.
         """
-        return await self._client._execute(calls.get_siblings(key))
+        return await self._client._execute(with_replicas(calls.get_siblings(key), replicas))
 
     @accepts_old_keywords
     async def set(

@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvgossip.client.arguments import Duration, duration_text
-from kvgossip.client.calls import ELEMENT_NAMES
+from kvgossip.client.calls import ELEMENT_NAMES, too_few_replicas
 from kvgossip.client.entry import Entry, WriteResult
-from kvgossip.client.errors import RejectedError, UnreachableError, rejection_error
+from kvgossip.client.errors import RequestError, UnreachableError, rejection_error
 from kvgossip.client.http.request import (
     Call,
     ClientOperation,
@@ -165,7 +165,7 @@ def batch_call(
     )
 
     def finish(results: list[Any]) -> T:
-        errors = [result for result in results if isinstance(result, RejectedError)]
+        errors = [result for result in results if isinstance(result, RequestError)]
         if errors and raise_errors:
             raise errors[0]
         return convert(results)
@@ -185,11 +185,14 @@ def batch_call(
 
 def _parse_result(
     item: dict[str, Any], operation: ClientOperation
-) -> Entry | WriteResult | RejectedError | None:
+) -> Entry | WriteResult | RequestError | None:
     problem, status = item.get("problem"), item["status"]
     if problem is not None and status != 404:
         name = str(problem["type"]).removeprefix("/problems/")
         return rejection_error(describe_problem(problem), status=status, problem=name)
+    if status == 202:
+        replicas, members = map(int, item.get("copies", "1/1").split("/"))
+        return too_few_replicas(replicas, members)
     if operation.action != "get":
         return WriteResult(status == 201, item.get("etag", ""), is_unrecorded=item.get("unrecorded", False))
     return None if status == 404 else Entry.of_json(item.get("field", operation.key), item)

@@ -92,7 +92,7 @@ def put(
         headers = {"Content-Type": content_type}
         # Keywords would be slower. This sets ``may_retry`` and ``operation``, and repeats the other defaults.
         request = Request("PUT", target, body, headers, None, False, False, retry, False, operation)
-        return Call(request, _read_simple_put)
+        return Call(request, read_simple_put)
     operation = ClientOperation(
         "put",
         kind,
@@ -224,7 +224,7 @@ def read_written(response: HttpResponse) -> WriteResult:
     return WriteResult(response.status == 201, etag, replicas, context, is_unrecorded, siblings)
 
 
-def _read_simple_put(response: HttpResponse) -> WriteResult:
+def read_simple_put(response: HttpResponse) -> WriteResult:
     """A faster ``read_written`` for a response that has neither a replica count nor a causal context."""
     status = response.status
     # A cheap test for Kv-Unrecorded. It omits the "U", because a proxy may lowercase header names.

@@ -8,7 +8,7 @@ from copy import copy
 from typing import Any, Self, TypeVar
 
 from kvgossip.client import calls, element_calls, listings
-from kvgossip.client.arguments import Duration, seconds_or_forever
+from kvgossip.client.arguments import Duration, seconds, seconds_or_forever
 from kvgossip.client.batch import Batch
 from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.entry import Change, Entry, Siblings, WriteResult
@@ -21,6 +21,7 @@ from kvgossip.client.http.pool import ConnectionPool
 from kvgossip.client.http.request import Call
 from kvgossip.client.http.session import Session
 from kvgossip.client.old_names import accepts_old_keywords
+from kvgossip.client.replicas import ReplicaGoal, with_replicas
 from kvgossip.client.settings import TIMEOUT_S, resolve_settings
 
 T = TypeVar("T")
@@ -38,6 +39,9 @@ class Client:
     consistent, but a client reads its own writes on every node, and never reads older data than it has
     already seen (see ``session``). A failed request raises a subclass of ``RequestError``.
     """
+
+    _replica_goal: ReplicaGoal | None = None
+    """Set by ``with_replicas``."""
 
     def __init__(
         self,
@@ -80,6 +84,23 @@ class Client:
         client._session = self._session.resume(session)
         return client
 
+    def with_replicas(self, replicas: int | str, *, max_wait: Duration | None = None) -> Self:
+        """Return a client whose reads and writes involve several nodes. It shares connections and session.
+
+        >>> kv.with_replicas("majority").sets["admins"].copy()
+
+        A read reflects every write that those nodes had stored when it began, or raises ``Unavailable``. A
+        write raises ``TooFewReplicasError`` unless they acknowledge it in time, but stays stored. A delete
+        also removes what only they had. Watches, reverts and changes of history policies are not affected.
+
+        Args:
+            replicas: A number of nodes, ``"majority"``, ``"all"`` or ``"zone:NAME"``.
+            max_wait: How long a node may wait for the others: a second by default, and a minute at most.
+        """
+        client = copy(self)
+        client._replica_goal = ReplicaGoal(replicas, None if max_wait is None else seconds(max_wait))
+        return client
+
     @property
     def session(self) -> str:
         """The session token, which covers all that this client has read and written. See ``resume``."""
@@ -100,21 +121,32 @@ class Client:
 
     # -- one key
 
-    def get(self, key: str, default: Any = None, *, max_staleness: Duration | None = None) -> Any:
+    def get(
+        self,
+        key: str,
+        default: Any = None,
+        *,
+        max_staleness: Duration | None = None,
+        replicas: int | str | None = None,
+    ) -> Any:
         """Return the value of a key, or ``default`` if it has none.
 
         The value comes back as it was stored: a string, bytes or decoded JSON. With ``max_staleness``, the
         node responds only if it was in sync with a peer that recently. Otherwise ``Unavailable`` is raised.
+        With ``replicas="majority"``, it sees every write that a majority has stored (see ``with_replicas``).
         """
-        return self._execute(calls.get_value(key, default, max_staleness))
+        call = calls.get_value(key, default, max_staleness)
+        return self._execute(call if replicas is None else with_replicas(call, replicas))
 
-    def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
+    def get_entry(
+        self, key: str, *, max_staleness: Duration | None = None, replicas: int | str | None = None
+    ) -> Entry | None:
         """Return the value of a key with its content type, ETag and expiry time, or None if it has none.
 
         With ``max_staleness``, the node responds only if it was in sync with a peer that recently. Otherwise
-        ``Unavailable`` is raised.
+        ``Unavailable`` is raised. ``replicas`` is as in ``get``.
         """
-        return self._execute(calls.get(key, max_staleness))
+        return self._execute(with_replicas(calls.get(key, max_staleness), replicas))
 
     @accepts_old_keywords
     def set(
@@ -293,6 +325,8 @@ class Client:
     # -- internals
 
     def _execute(self, call: Call[T]) -> T:
+        if self._replica_goal is not None:
+            call = self._replica_goal.apply(call)
         return call.read(self._pool.send_in_session(self._session, call.request))
 
 
@@ -316,12 +350,12 @@ class Mv:
         """
         return History(self._client._execute, "mv")
 
-    def get(self, key: str) -> Siblings:
+    def get(self, key: str, *, replicas: int | str | None = None) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.
 
-        For a missing key, ``values`` is empty.
+        For a missing key, ``values`` is empty. ``replicas`` is as in ``Client.get``.
         """
-        return self._client._execute(calls.get_siblings(key))
+        return self._client._execute(with_replicas(calls.get_siblings(key), replicas))
 
     @accepts_old_keywords
     def set(

@@ -32,9 +32,11 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.settings import Settings, default_node_name
 from kvgossip.service import operations
-from kvgossip.service.caller import STALENESS_S_MAX, Caller, parse_seconds
+from kvgossip.service.caller import DEFAULT_WAIT_S, MAX_WAIT_S_MAX, STALENESS_S_MAX, Caller, parse_seconds
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.replica_wait import ReplicaWait
 from kvgossip.service.sessions import SessionCache
+from kvgossip.service.validation import parse_copies
 from kvgossip.service.version_check import version_mismatch_reason
 
 T = TypeVar("T")
@@ -196,37 +198,54 @@ class Node(AsyncClient):
         is_tracked = "_caller" in vars(self) and self._caller.has_session
         return self._caller.token() if is_tracked else super().session
 
-    async def get(self, key: str, default: Any = None, *, max_staleness: Duration | None = None) -> Any:
-        entry = await self.get_entry(key, max_staleness=max_staleness)
+    async def get(
+        self,
+        key: str,
+        default: Any = None,
+        *,
+        max_staleness: Duration | None = None,
+        replicas: int | str | None = None,
+    ) -> Any:
+        entry = await self.get_entry(key, max_staleness=max_staleness, replicas=replicas)
         return default if entry is None else entry.value
 
-    async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
+    async def get_entry(
+        self, key: str, *, max_staleness: Duration | None = None, replicas: int | str | None = None
+    ) -> Entry | None:
         caller = self._caller
         # A plain read that need not wait goes straight to the store. All others take the general path, which
         # also validates the key.
-        if max_staleness is not None or type(key) is not str or not key or not caller.can_serve_now():
-            return await super().get_entry(key, max_staleness=max_staleness)
+        is_plain = max_staleness is None and replicas is None and self._replica_goal is None
+        if not is_plain or type(key) is not str or not key or not caller.can_serve_now():
+            return await super().get_entry(key, max_staleness=max_staleness, replicas=replicas)
         try:
             return entry_of(key, operations.read(caller, make_key(Kind.KV, key.encode())))
         except KvGossipError as error:
             raise to_client_error(error) from None
 
     async def _execute(self, call: Call[T]) -> T:
+        if self._replica_goal is not None:
+            call = self._replica_goal.apply(call)
         operation = call.request.operation
         assert operation is not None, "every call of the client has one"
         try:
-            result = await execute(await self._wait_until_servable(operation), operation)
+            goal = None if operation.replicas is None else parse_copies(str(operation.replicas), "replicas")
+            caller, wait_s = await self._wait_until_servable(operation)
+            replicas = None if goal is None else ReplicaWait(caller, goal, wait_s)
+            if replicas is not None and call.request.method == "GET":
+                await replicas.prepare_read()
+            result = await execute(caller, operation, replicas)
         except RequestError:
             raise
         except KvGossipError as error:
             raise to_client_error(error) from None
         return cast(T, result) if call.finish is None else call.finish(result)
 
-    async def _wait_until_servable(self, operation: ClientOperation) -> Caller:
-        """Wait until the node is ready and has all writes of the session, and return the caller to use.
+    async def _wait_until_servable(self, operation: ClientOperation) -> tuple[Caller, float]:
+        """Wait until the node is ready and has the session's writes. Return the caller and the time left.
 
-        If those writes do not arrive in time (``Reason.BEHIND``), start a new session, as a remote client
-        does.
+        If those writes do not arrive in time (``Reason.BEHIND``), start a new session with a new time limit,
+        as a remote client does.
         """
         caller = self._caller
         staleness = operation.duration if operation.action == "get" else None
@@ -234,15 +253,17 @@ class Node(AsyncClient):
         staleness_s = (
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
         )
+        max_wait = operation.max_wait
+        wait_s = DEFAULT_WAIT_S if max_wait is None else parse_seconds("max-wait", max_wait, MAX_WAIT_S_MAX)
         try:
-            await caller.wait_until_servable(staleness_s=staleness_s)
+            wait_s = await caller.wait_until_servable(wait_s, staleness_s)
         except OperationError as error:
             if error.reason is not Reason.BEHIND:
                 raise
             if self._caller is caller:  # otherwise another call has already abandoned the session
                 self._session.abandon()
                 self._caller = self._new_caller(caller.node)
-        return self._caller
+        return self._caller, wait_s
 
     def _new_caller(self, node: runtime.Node) -> Caller:
         """Create a caller that continues ``_session``, dropping any tokens from other clusters."""

@@ -14,7 +14,7 @@ from typing import Any, get_args
 
 from kvgossip.client.calls import too_few_replicas, warn_if_unrecorded
 from kvgossip.client.entry import Entry, Siblings, WriteResult
-from kvgossip.client.errors import RejectedError, rejection_error
+from kvgossip.client.errors import RejectedError, TooFewReplicasError, rejection_error
 from kvgossip.client.history.calls import NO_VALUE_PROBLEMS
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
 from kvgossip.client.http.request import ClientOperation, HistoryAction
@@ -41,63 +41,77 @@ from kvgossip.node.interface import results
 from kvgossip.node.read_path.view import View, response_content_type
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.service import bulk_delete, operations, ranges, validation
-from kvgossip.service.caller import DEFAULT_WAIT_S, Caller
+from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason, classify
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
 from kvgossip.service.missing_copies import describe_missing
-from kvgossip.service.pipeline import Pipeline
+from kvgossip.service.pipeline import Pipeline, Unconfirmed
+from kvgossip.service.replica_wait import Confirmation, ReplicaWait
 from kvgossip.service.validation import parse_condition
 
 
-async def execute(caller: Caller, operation: ClientOperation) -> Any:
+async def execute(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None = None) -> Any:
     """Execute an operation once the node is ready to serve ``caller``. Raises ``KvGossipError``.
 
-    ``ClientOperation`` documents the result types.
+    ``ClientOperation`` documents the result types. A read with ``replicas`` must already have caught up.
     """
     match operation.action:
         case "get":
             return _convert_result(caller, operation, operations.read(caller, _key_of(operation)))
         case "put" | "delete" | "add" | "touch":
-            return await _write(caller, operation)
+            return await _write(caller, operation, replicas)
         case "batch":
-            return await _run_batch(caller, operation)
+            return await _run_batch(caller, operation, replicas)
         case "write":
             writes = [_change_of(caller, part) for part in operation.parts]
             outcomes = await operations.write_all(
-                caller, [write for write in writes if isinstance(write, Write)]
+                caller, [write for write in writes if isinstance(write, Write)], replicas
             )
+            await _confirm(replicas)
             return [None if written is None else WriteResult(written.created) for written in outcomes]
     if operation.action in get_args(HistoryAction):
-        return await _run_history(caller, operation)
-    return await _run_on_range(caller, operation)
+        return await _run_history(caller, operation, replicas)
+    return await _run_on_range(caller, operation, replicas)
 
 
-async def _write(caller: Caller, operation: ClientOperation) -> Any:
-    """Apply one write, and wait until ``operation.replicas`` nodes have it, if that is set.
+async def _write(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None) -> Any:
+    """Apply one write, and wait for its ``replicas``, if any.
 
     With ``operation.is_optional``, a failed precondition returns None instead of raising.
     """
-    ack_goal = (
-        None if operation.replicas is None else validation.parse_copies(str(operation.replicas), "replicas")
-    )
     try:
-        written = await operations.write(caller, _change_of(caller, operation))
+        written = await operations.write(caller, _change_of(caller, operation), replicas)
     except OperationError as error:
         if operation.is_optional and error.reason is Reason.PRECONDITION_FAILED:
             return None
         raise
-    if ack_goal is None or written is None:
-        return _convert_result(caller, operation, written)
-    replicas = await caller.node.find_copies(written.dot, goal=ack_goal, wait_ms=int(DEFAULT_WAIT_S * 1_000))
-    if replicas.members and not replicas.is_goal_reached:
-        raise too_few_replicas(replicas.count, len(replicas.members), describe_missing(replicas))
-    return _convert_result(caller, operation, written, replicas.count if replicas.members else None)
+    return _convert_result(caller, operation, written, await _confirm(replicas))
 
 
-async def _run_batch(caller: Caller, batch: ClientOperation) -> list[Any]:
+async def _confirm(replicas: ReplicaWait | None) -> int | None:
+    """Return how many nodes have the operation's writes, if that is known. Raises ``TooFewReplicasError``."""
+    if replicas is None:
+        return None
+    confirmation = await replicas.confirm()
+    if confirmation.counts is None:
+        return None
+    if not confirmation.is_goal_reached:
+        raise _too_few_replicas(confirmation)
+    return confirmation.counts[0]
+
+
+def _too_few_replicas(confirmation: Confirmation) -> TooFewReplicasError:
+    count, member_count = confirmation.counts or (1, 1)
+    missing = "" if confirmation.acks is None else describe_missing(confirmation.acks)
+    return too_few_replicas(count, member_count, missing)
+
+
+async def _run_batch(caller: Caller, batch: ClientOperation, replicas: ReplicaWait | None) -> list[Any]:
     def finish(part: ClientOperation, outcome: object) -> tuple[Any, int]:
         """Return a part's result, and its encoded size for the pipeline: 0, because nothing is encoded."""
+        if isinstance(outcome, Unconfirmed):
+            return _too_few_replicas(outcome.confirmation), 0
         return to_client_error(outcome) if isinstance(outcome, Exception) else _convert_result(
             caller, part, outcome
         ), 0
@@ -115,7 +129,9 @@ async def _run_batch(caller: Caller, batch: ClientOperation) -> list[Any]:
         finally:
             pipeline.close()
 
-    pipeline, batch_results = Pipeline[Any](caller), []
+    if replicas is not None:
+        await replicas.catch_up()
+    pipeline, batch_results = Pipeline[Any](caller, replicas), []
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(add_all())
         while (completed := await pipeline.take_results()) is not None:
@@ -123,7 +139,7 @@ async def _run_batch(caller: Caller, batch: ClientOperation) -> list[Any]:
     return batch_results
 
 
-async def _run_on_range(caller: Caller, operation: ClientOperation) -> Any:
+async def _run_on_range(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None) -> Any:
     """List, count, sum or delete the keys under a prefix or the elements of a collection."""
     kind, action = Kind[operation.kind.upper()], operation.action
     lists_collections = kind in COLLECTIONS and operation.element is None
@@ -138,8 +154,9 @@ async def _run_on_range(caller: Caller, operation: ClientOperation) -> Any:
     if action == "sum":
         return (await ranges.sum_numbers(caller, scan))[0]
     if action == "clear":
-        result = await bulk_delete.delete_range(caller, scan)
+        result = await bulk_delete.delete_range(caller, scan, replicas)
         warn_if_unrecorded(result.unrecorded)
+        await _confirm(replicas)
         return result.deleted
 
     def describe(view: View) -> Any:
@@ -198,7 +215,7 @@ _REASONS_BY_STATUS = {
     429: "too-many-guesses",
     500: "internal-error",
     503: "not-ready incomplete overloaded behind stale read-only disk-failed disk-stalled row-unreadable"
-    " outcome-unknown",
+    " outcome-unknown too-few-replicas behind-replicas",
     507: "disk-full",
 }
 STATUS_BY_REASON = dict.fromkeys(Reason, 400) | {
@@ -262,20 +279,25 @@ def _convert_result(
 # -- history
 
 
-async def _run_history(caller: Caller, operation: ClientOperation) -> Any:
+async def _run_history(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None) -> Any:
     """Execute a history operation, whose ``parameters`` are those of its HTTP endpoint."""
     if operation.action == "policies":
         return [_convert_policy(policy) for policy in policies.list_policies(caller)]
     kind, name = Kind[operation.kind.upper()], str(operation.key).encode()
     if operation.action in ("set-policy", "scan-versions", "revert-prefix"):
         return await _run_history_on_prefix(caller, operation, policies.prefix_key(kind, name))
-    return await _run_history_on_key(caller, operation, make_key(kind, name))
+    return await _run_history_on_key(caller, operation, make_key(kind, name), replicas)
 
 
-async def _run_history_on_key(caller: Caller, operation: ClientOperation, key: Key) -> Any:
+async def _run_history_on_key(
+    caller: Caller, operation: ClientOperation, key: Key, replicas: ReplicaWait | None
+) -> Any:
     parameters = operation.parameters
     if operation.action == "purge":
-        await policies.purge(caller, key)
+        written = await policies.purge(caller, key)
+        if replicas is not None:
+            replicas.record_write(written.dot)
+            await _confirm(replicas)
         return await policies.unreachable_members(caller)
     if operation.action == "revert":
         is_dry_run = "dry-run" in parameters

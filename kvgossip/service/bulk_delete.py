@@ -23,21 +23,26 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.operations import write_each
+from kvgossip.service.replica_wait import ReplicaWait
 
 
-async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
+async def delete_range(caller: Caller, scan: Scan, replicas: ReplicaWait | None = None) -> RangeDelete:
     """Delete the rows of ``scan``, and log that. It is safe to repeat.
 
     Raises ``KvGossipError``, with the reason ``OUTCOME_UNKNOWN`` if a part was deleted.
     """
     caller.permit.require_key(Action.WRITE, scan.prefix)
+    if replicas is not None:  # first, or the writes that it fetches would count as later than the request
+        await replicas.catch_up()
     check_complete(caller)
     is_collection = is_element(scan.prefix)
     deletion_type = CollectionDelete if is_collection else PrefixDelete
     deletion = deletion_type(scan, caller.node.replica.clock)
     is_complete = False
     try:
-        await _delete_in_batches(caller, deletion)
+        await _delete_in_batches(caller, deletion, replicas)
+        if replicas is not None:
+            replicas.record_earlier_writes(spans=scan.skipped_dots)
         is_complete = True
         return deletion
     except KvGossipError as error:
@@ -52,15 +57,17 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
         _log_deletion(caller, scan.prefix, deletion.deleted, is_complete=is_complete)
 
 
-async def _delete_in_batches(caller: Caller, deletion: RangeDelete) -> None:
+async def _delete_in_batches(caller: Caller, deletion: RangeDelete, replicas: ReplicaWait | None) -> None:
     replica = caller.node.replica
     while not deletion.is_done:
         caller.check_may_continue()
         check_complete(caller)
         changes = deletion.plan(replica, caller.wall_ms())
         caller.add_to_session(deletion.seen_dots)
+        if replicas is not None:
+            replicas.record_earlier_writes(deletion.seen_dots)
         if changes:
-            outcomes = await write_each(caller, changes)
+            outcomes = await write_each(caller, changes, replicas)
             are_written = [isinstance(outcome, Written) for outcome in outcomes]
             deletion.record(changes, are_written, replica, caller.wall_ms())
             without_history = [

@@ -21,6 +21,7 @@ from kvgossip.service.sessions import SessionToken
 
 DEFAULT_WAIT_S = 1.0
 """How long an operation waits by default for a session, for fresh data or for replicas."""
+MAX_WAIT_S_MAX = 60.0
 STALENESS_S_MAX = 86_400.0
 SESSION_POLL_S = 0.1
 STALENESS_POLL_S = 0.02
@@ -105,16 +106,20 @@ class Caller:
 
     async def wait_until_servable(
         self, wait_s: float = DEFAULT_WAIT_S, staleness_s: float | None = None
-    ) -> None:
+    ) -> float:
         """Wait until the node has the session's writes, and data that is at most ``staleness_s`` old.
 
-        Raises ``OperationError`` if the node is not ready, or if either takes longer than ``wait_s``.
+        Return the part of ``wait_s`` that is left for the request's other waits. Raises ``OperationError`` if
+        the node is not ready, or if the two together take longer than ``wait_s``.
         """
         check_ready(self.node)
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + wait_s
         if staleness_s is not None:
             await self._wait_until_fresh(staleness_s, wait_s)
         if self._client_token is not None and not self._client_token.is_satisfied_by(self.node.replica):
-            await self._wait_for_session(self._client_token, wait_s)
+            await self._wait_for_session(self._client_token, deadline_s - loop.time())
+        return max(0.0, deadline_s - loop.time())
 
     def check_may_continue(self) -> None:
         """Check between the steps of a long operation that it may continue.

@@ -30,6 +30,7 @@ from kvgossip.service.completeness import (
     incomplete_error,
 )
 from kvgossip.service.errors import OperationError, Reason, partly_applied
+from kvgossip.service.replica_wait import ReplicaWait
 from kvgossip.service.validation import may_replace_only_value, with_implied_context
 
 REPLACED_BYTES_MAX = 16 << 20
@@ -112,27 +113,38 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: OutcomesCallb
         _submit(caller, changes, reply)
 
 
-async def write_each(caller: Caller, changes: Sequence[Change]) -> list[WriteOutcome]:
-    """``begin_writes`` for coroutines."""
+async def write_each(
+    caller: Caller, changes: Sequence[Change], replicas: ReplicaWait | None = None
+) -> list[WriteOutcome]:
+    """``begin_writes`` for coroutines. With ``replicas``, await its ``confirm`` after the last write."""
+    if replicas is not None:
+        await replicas.prepare_writes(changes)
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
     begin_writes(caller, changes, partial(_resolve, future))
-    return await future
+    outcomes = await future
+    if replicas is not None:
+        replicas.record_outcomes(changes, outcomes)
+    return outcomes
 
 
-async def write(caller: Caller, change: Change) -> Written | None:
+async def write(caller: Caller, change: Change, replicas: ReplicaWait | None = None) -> Written | None:
     """Make one change durable. None if there was nothing to delete or to touch. Raises ``KvGossipError``."""
-    (outcome,) = await write_each(caller, (change,))
+    (outcome,) = await write_each(caller, (change,), replicas)
     if isinstance(outcome, Exception):
         raise outcome
     return outcome if isinstance(outcome, Written) else None
 
 
-async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | None]:
+async def write_all(
+    caller: Caller, writes: Sequence[Write], replicas: ReplicaWait | None = None
+) -> list[Written | None]:
     """Write several elements, in one commit unless they replace very large values.
 
     Other nodes may show a part of the writes for a moment. Raises ``KvGossipError``; then nothing was stored,
     unless the reason is ``OUTCOME_UNKNOWN``.
     """
+    if replicas is not None:
+        await replicas.prepare_writes(writes)
     results: list[Written | None] = []
     groups = await _group_into_commits(caller, writes)
     rejection = caller.node.replica.put_rejection()
@@ -147,7 +159,7 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
                 raise error
             await caller.node.streams.time_slices.take()
     for group in filter(None, groups):
-        outcomes = await write_each(caller, group)
+        outcomes = await write_each(caller, group, replicas)
         results += [outcome if isinstance(outcome, Written) else None for outcome in outcomes]
         for outcome in outcomes:
             if isinstance(outcome, Exception):

@@ -6,6 +6,9 @@ writes, form a *run* and start together, which at least halves their cost.
 
 Reads are not grouped across writes, even to other keys, because the order of execution would then depend on
 which operations arrived together.
+
+With ``copies``, the front end catches up before the first operation. If that has failed, each read fails, and
+each write is applied but ``Unconfirmed``. A run of writes waits for its replicas before the next run starts.
 """
 
 import asyncio
@@ -13,7 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import NoChange, Written
@@ -22,6 +25,7 @@ from kvgossip.node.write_path.operations import Change
 from kvgossip.runtime.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
+from kvgossip.service.replica_wait import Confirmation, ReplicaWait
 
 IN_FLIGHT_MAX = 256
 BYTES_IN_FLIGHT_MAX = 4 << 20
@@ -31,8 +35,17 @@ RUN_MAX = 64
 READ_BATCH_MAX = 32
 """Reading more at once gains nothing, and 32 values may already take 32 MiB."""
 
+
+class Unconfirmed(NamedTuple):
+    """The outcome of a change that was applied, but has not reached as many nodes as requested."""
+
+    outcome: Written | NoChange
+    confirmation: Confirmation
+
+
+Outcome = View | Written | NoChange | Unconfirmed | Exception
 R = TypeVar("R")
-ResultEncoder = Callable[[View | Written | NoChange | Exception], tuple[R, int]]
+ResultEncoder = Callable[[Outcome], tuple[R, int]]
 """Converts an operation's outcome to its result and that result's size in bytes. Must not raise."""
 
 
@@ -58,8 +71,9 @@ class _Slot(Generic[R]):
 class Pipeline(Generic[R]):
     """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, replicas: ReplicaWait | None = None) -> None:
         self._caller = caller
+        self._replicas = replicas
         self._slots: deque[_Slot[R]] = deque()
         self._bytes = 0
         self._run: list[_Slot[R]] = []
@@ -107,6 +121,9 @@ class Pipeline(Generic[R]):
         if run and run[0].is_read:
             await self._read_run(run)
             return
+        if run and self._replicas is not None:
+            await self._write_run_with_replicas(run, self._replicas)
+            return
         for start in range(0, len(run), STAGING_GROUP_SIZE):
             slots = run[start : start + STAGING_GROUP_SIZE]
             self._writes_in_flight.update([slot.key for slot in slots])
@@ -144,7 +161,27 @@ class Pipeline(Generic[R]):
         self._has_progress.clear()
         await self._has_progress.wait()
 
+    async def _write_run_with_replicas(self, run: list[_Slot[R]], replicas: ReplicaWait) -> None:
+        outcomes: list[Written | NoChange | Exception] = []
+        for start in range(0, len(run), STAGING_GROUP_SIZE):
+            slots = run[start : start + STAGING_GROUP_SIZE]
+            changes = [slot.change for slot in slots if slot.change is not None]
+            try:
+                outcomes += await operations.write_each(self._caller, changes, replicas)
+            except Exception as error:
+                outcomes += [error] * len(slots)
+        confirmation = await replicas.confirm()
+        for slot, outcome in zip(run, outcomes, strict=True):
+            if confirmation.is_goal_reached or isinstance(outcome, Exception):
+                self._finish(slot, outcome)
+            else:
+                self._finish(slot, Unconfirmed(outcome, confirmation))
+
     async def _read_run(self, run: list[_Slot[R]]) -> None:
+        if self._replicas is not None and self._replicas.has_failed_to_catch_up:
+            for slot in run:
+                self._finish(slot, self._replicas.catch_up_error())
+            return
         start = 0
         while start < len(run):
             while self._must_wait_for_write(run[start]) or self._must_wait_for_memory(run[start]):
@@ -192,7 +229,7 @@ class Pipeline(Generic[R]):
             self._finish(slot, outcome)
         self._has_progress.set()
 
-    def _finish(self, slot: _Slot[R], outcome: View | Written | NoChange | Exception) -> None:
+    def _finish(self, slot: _Slot[R], outcome: Outcome) -> None:
         slot.result, size = slot.encode(outcome)
         self._bytes += size - slot.size
         slot.size, slot.is_done = size, True

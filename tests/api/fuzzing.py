@@ -30,6 +30,7 @@ from schemathesis.specs.openapi.checks import (
 
 from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.keys.watch import WAIT_S_MAX
+from kvgossip.api.keys.writes import COPIES_PARAMETERS
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE
 from kvgossip.cli.local_cluster import LocalCluster
 from tests.api.server import TRANSPORT_HEADERS
@@ -71,7 +72,10 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
     def check(case: Case[Any]) -> None:
         response = call(case, base_url, session)
         counts[f"{case.method} {case.path}", response.status_code] += 1
-        case.validate_response(response, checks=CHECKS)
+        checks = CHECKS
+        if response.status_code == 503 and is_read_with_copies(case):  # it may ask for more than one node
+            checks = [check for check in CHECKS if check is not not_a_server_error]
+        case.validate_response(response, checks=checks)
         check_headers(case, response)
 
     with requests.Session() as session:
@@ -105,6 +109,10 @@ def fuzz(base_url: str, *, examples: int, rng_seed: int, without: Sequence[str] 
                     error.add_note(f"replay: --rng-seed {rng_seed} --rounds 1 --examples {examples}")
                     raise
     return counts
+
+
+def is_read_with_copies(case: Case[Any]) -> bool:
+    return case.method in ("GET", "HEAD") and any(name in (case.query or {}) for name in COPIES_PARAMETERS)
 
 
 def shorten_wait(case: Case[Any]) -> None:

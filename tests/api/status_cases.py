@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -18,6 +19,7 @@ from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.health import HealthProblem
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Rejected, RejectReason
+from kvgossip.node.interface.status import ReadQuorumReport
 from kvgossip.security.auth.accounts_file import Account
 from kvgossip.security.auth.authenticator import AuthenticationError
 from kvgossip.store.memory import MemoryStore
@@ -506,6 +508,22 @@ CAUSES = [
             "kvgossip.node.replica.Replica.staleness_ms",
             lambda *_: None,
             request("GET", "/v1/kv/a?max-staleness=1&max-wait=0"),
+        ),
+    ),
+    Cause(
+        503,
+        "too-few-replicas",
+        "Fewer nodes responded to a read than [`copies`](#waiting-for-replicas) requires.",
+        request("GET", "/v1/kv/a?copies=2"),
+    ),
+    Cause(
+        503,
+        "behind-replicas",
+        "Enough nodes responded, but this node still lacks some of their writes.",
+        with_patch(
+            "kvgossip.runtime.node.Node.catch_up_with",
+            AsyncMock(return_value=ReadQuorumReport(False, 3, 2, 2, 1, ())),
+            request("GET", "/v1/kv/a?copies=2"),
         ),
     ),
     Cause(

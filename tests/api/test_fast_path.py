@@ -128,7 +128,7 @@ def test_put_with_valid_copies_uses_fast_path(fast_responses: list[str], path: s
     with serving(memory_node()) as server:
         for query in ("copies=0", "copies=1&max-wait=61", "copies=1&replicas=1", "copies=1&x=1"):
             assert server.put(f"{path}?{query}", b"x").status == 400
-        assert server.get(f"{path}?copies=1").status == 400
+        assert server.get(f"{path}?copies=1").status == 404
         assert fast_responses == []
 
         for query in ("copies=1", "max-wait=2.5&replicas=2"):

@@ -12,7 +12,7 @@ import msgspec
 from kvgossip.api.admin.account_warnings import abbreviate, account_warnings
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import MAX_WAIT_PARAMETER, MAX_WAIT_S_MAX, Query, read_seconds
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import LocalError
@@ -34,6 +34,7 @@ from kvgossip.security.auth.password_hash import (
     token_hash,
 )
 from kvgossip.service.accounts import check_replicated, edit_account
+from kvgossip.service.caller import MAX_WAIT_S_MAX
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.unknown_accounts import find_possible_holders
 

@@ -26,12 +26,11 @@ from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Action
-from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
 from kvgossip.service.access import KEY_ACTIONS
 from kvgossip.service.caller import Caller
-from kvgossip.service.pipeline import Pipeline
+from kvgossip.service.pipeline import Outcome, Pipeline, Unconfirmed
 from kvgossip.service.validation import BatchIdempotency
 
 LINE_BYTES_MAX = 2 << 20
@@ -51,9 +50,11 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
     # A batch may use any of the account's key permissions, so revoking any of them must abort it. Register
     # them before the first await, or a revocation during that await would be missed.
     caller.permit.track_permissions(KEY_ACTIONS)
+    if request.replicas is not None:
+        await request.replicas.catch_up()
     response = StreamingResponse(caller.node, request, 200, {"Content-Type": JSON_LINES_TYPE})
     session = request.session
-    pipeline = Pipeline[bytes](caller)
+    pipeline = Pipeline[bytes](caller, request.replicas)
     reader = asyncio.create_task(_submit_lines(caller, request, pipeline))
     try:
         buffered = b"" if session is None else await _buffer_first_results(pipeline)
@@ -150,7 +151,7 @@ def _encode_result_line(
     caller: Caller,
     line_number: int,
     parsed: _ParsedLine,
-    outcome: View | Written | NoChange | Exception,
+    outcome: Outcome,
 ) -> tuple[bytes, int]:
     """Return the encoded result of one line and its size in bytes, as the pipeline requires."""
     name, operation, context = parsed
@@ -161,7 +162,13 @@ def _encode_result_line(
             result = read_result(caller, outcome, context)
         else:
             assert not isinstance(operation, bytes | Exception)
-            result = write_result(caller.node.secret, operation, outcome)
+            if isinstance(outcome, Unconfirmed):
+                result = write_result(caller.node.secret, operation, outcome.outcome)
+                result.status = 202
+                if (counts := outcome.confirmation.counts) is not None:
+                    result.copies = "{}/{}".format(*counts)
+            else:
+                result = write_result(caller.node.secret, operation, outcome)
     except Exception as error:
         result = error_result(problem_of(error, what="a line of a batch"))
         drop_tracebacks(error)

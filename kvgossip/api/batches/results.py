@@ -34,6 +34,8 @@ class LineResult(Struct, gc=False, kw_only=True):
     line: int | UnsetType = UNSET
     """Counted from 1."""
     status: int
+    copies: str | UnsetType = UNSET
+    """With the status 202, the value of ``Kv-Copies``."""
 
 
 class WriteLineResult(LineResult, kw_only=True, gc=False):

@@ -10,7 +10,6 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import BufferedResponse, Json, compact_json_response
-from kvgossip.api.keys.writes import read_ack_goal
 from kvgossip.model.ids import Key, element_name
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.event_loop import gc_disabled
@@ -24,7 +23,7 @@ _SINGLE_ELEMENT_HEADERS = ("If-Match", "If-None-Match", "Idempotency-Key")
 
 async def post_set(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Add and remove members: ``{"add": […], "remove": […]}``. Raises ``ProblemError``."""
-    _reject_single_element_options(request, query)
+    _reject_single_element_options(request)
     fields = await _read_object(request, is_set=True)
     if not fields.keys() <= {"add", "remove"} or not fields:
         detail = (
@@ -44,7 +43,7 @@ async def post_set(caller: Caller, request: Request, collection: Key, query: Que
         )
     writes = [*(validation.put(key, b"") for key in added), *(Write(key, None) for key in removed)]
     # The results are in the order of ``writes``. Removing an absent member yields None.
-    results = await operations.write_all(caller, writes)
+    results = await operations.write_all(caller, writes, request.replicas)
     created = sum(written is not None and written.created for written in results[: len(added)])
     return compact_json_response(
         {"added": created, "removed": sum(written is not None for written in results[len(added) :])}
@@ -60,15 +59,17 @@ async def patch_map(caller: Caller, request: Request, collection: Key, query: Qu
         Write(element_key(collection, name), None if value is None else from_json(value))
         for name, value in fields.items()
     ]
-    _reject_single_element_options(request, query)
-    await operations.write_all(caller, writes)
+    _reject_single_element_options(request)
+    await operations.write_all(caller, writes, request.replicas)
     return BufferedResponse(204, {})
 
 
 async def delete_all(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
     """Delete a set or map. ``kept`` counts the elements that survive because they were written meanwhile."""
-    _reject_single_element_options(request, query)
-    result = await bulk_delete.delete_range(caller, ranges.scan_elements(caller, collection))
+    _reject_single_element_options(request)
+    result = await bulk_delete.delete_range(
+        caller, ranges.scan_elements(caller, collection), request.replicas
+    )
     return compact_json_response({"deleted": result.deleted, "kept": result.kept})
 
 
@@ -81,10 +82,7 @@ def _too_many_changes_error() -> ProblemError:
     )
 
 
-def _reject_single_element_options(request: Request, query: Query) -> None:
-    if read_ack_goal(query) is not None:
-        detail = "copies applies only to a request for a single element; remove it"
-        raise ProblemError(Problem.BAD_PARAMETER, detail)
+def _reject_single_element_options(request: Request) -> None:
     for name in _SINGLE_ELEMENT_HEADERS:
         if name in request.headers:
             detail = f"{name} applies only to a request for a single element; remove the header"

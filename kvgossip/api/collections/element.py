@@ -59,7 +59,9 @@ async def put(caller: Caller, request: Request, collection: Key, query: Query) -
 
 
 async def delete(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
-    return await writes.delete(caller, key_from_query(collection, query), read_condition(request.headers))
+    return await writes.delete(
+        caller, request, key_from_query(collection, query), read_condition(request.headers)
+    )
 
 
 async def increment(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:

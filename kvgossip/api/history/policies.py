@@ -40,12 +40,11 @@ async def purge(caller: Caller, request: Request, key: Key, query: Query) -> Buf
     written = await policies.purge(caller, key)
     # A purge replicates like any write, so members that do not respond may still have the old values.
     unreachable = await policies.unreachable_members(caller)
-    response = compact_json_response(
+    if request.replicas is not None:
+        request.replicas.record_write(written.dot)
+    return compact_json_response(
         {"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp), "unreachable": unreachable}
     )
-    # Identifies the write, so that the route's adapter can wait for replicas (``?copies=``).
-    response.dot = written.dot
-    return response
 
 
 async def list_purges(caller: Caller, request: Request, prefix: Key, query: Query) -> BufferedResponse:

@@ -83,6 +83,8 @@ class Problem(Enum):
     """The node lacks writes that the client has already seen, according to its session token."""
     STALE = (503, "The node's data may be too stale")
     """The node has completed no anti-entropy round within the request's ``max-staleness``."""
+    TOO_FEW_REPLICAS = (503, "Too few nodes responded")
+    BEHIND_REPLICAS = (503, "The node has not caught up with the other nodes")
     TOO_MANY_BACKUPS = (503, "Too many backups are running")
     READ_ONLY = (503, "The node is read-only")
     DISK_FAILED = (503, "The disk failed")
@@ -121,6 +123,8 @@ _RETRYABLE = frozenset(
         Problem.TOO_MANY_WATCHES,
         Problem.BEHIND,
         Problem.STALE,
+        Problem.TOO_FEW_REPLICAS,
+        Problem.BEHIND_REPLICAS,
         Problem.TOO_MANY_BACKUPS,
     }
 )

@@ -14,13 +14,12 @@ from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
 
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.service.caller import DEFAULT_WAIT_S, parse_seconds
+from kvgossip.service.caller import DEFAULT_WAIT_S, MAX_WAIT_S_MAX, parse_seconds
 
 Query = Mapping[str, str]
 
 
 MAX_WAIT_PARAMETER = "max-wait"
-MAX_WAIT_S_MAX = 60.0
 
 _FLAGS = {"": True, "true": True, "1": True, "false": False, "0": False}
 """Matched case-insensitively, because several languages format true as ``True``."""

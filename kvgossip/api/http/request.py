@@ -12,6 +12,7 @@ from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.read_recorder import ReadRecorder
+from kvgossip.service.replica_wait import ReplicaWait
 
 
 class HttpVersion(NamedTuple):
@@ -103,6 +104,7 @@ class Request:
         "method",
         "permit",
         "recorder",
+        "replicas",
         "session",
         "target",
         "ttl",
@@ -139,8 +141,15 @@ class Request:
         self.session: SessionReply | None = None
         self.recorder: ReadRecorder | None = None
         """Set if the response to a routed request will be cached."""
+        self.replicas: ReplicaWait | None = None
+        """Set if a routed request has ``copies``."""
         self.audit_details: Mapping[str, str | int] | None = None
         """More fields for the audit log line (``operator-acted``) that follows a successful request."""
+
+    def copies_headers(self) -> dict[str, str]:
+        """Return ``Kv-Copies`` for a read: with how many members the node has caught up, out of how many."""
+        report = None if self.replicas is None else self.replicas.catch_up_report
+        return {} if report is None else {"Kv-Copies": f"{report.synced_count}/{report.member_count}"}
 
     @property
     def raw_path(self) -> str:

@@ -13,7 +13,6 @@ from http import HTTPStatus
 from time import time
 
 from kvgossip.api.http.request import Request
-from kvgossip.model.causality.dot import Dot
 
 Json = Mapping[str, "Json"] | Sequence["Json"] | str | int | float | bool | None
 
@@ -54,7 +53,7 @@ class BufferedResponse(Response):
     ``headers`` may be a string of preformatted lines, which the most frequent responses use for speed.
     """
 
-    __slots__ = ("_body", "_headers", "dot")
+    __slots__ = ("_body", "_headers")
 
     def __init__(
         self, status: int, headers: Mapping[str, str] | str, body: bytes = b"", *, must_close: bool = False
@@ -63,8 +62,6 @@ class BufferedResponse(Response):
         self.must_close = must_close
         self._headers = headers
         self._body = body
-        self.dot: Dot | None = None
-        """The acknowledged write, if any, so that ``?copies=`` can wait for its replication."""
 
     @property
     def body_bytes(self) -> int:

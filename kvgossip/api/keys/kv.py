@@ -60,7 +60,7 @@ async def put(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
 
 async def delete(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     _reject_context(request)
-    return await writes.delete(caller, key, read_condition(request.headers))
+    return await writes.delete(caller, request, key, read_condition(request.headers))
 
 
 def _reject_context(request: Request) -> None:
@@ -101,6 +101,7 @@ async def add(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
     written = await operations.write(
         caller,
         validation.increment(key, amount, _expiry_from_query(caller, query), condition, idempotency_key),
+        request.replicas,
     )
     assert written is not None  # an increment always writes
     response = build_write_response(caller, key, written, 200, b"%d\n" % (written.counter_value or 0))
@@ -117,7 +118,7 @@ async def touch(caller: Caller, request: Request, key: Key, query: Query) -> Buf
         raise ProblemError(Problem.BAD_REQUEST, detail)
     await _reject_body(request)
     change = validation.touch(key, _expiry_from_query(caller, query), read_condition(request.headers))
-    written = await operations.write(caller, change)
+    written = await operations.write(caller, change, request.replicas)
     if written is None:
         raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL)
     return build_write_response(caller, key, written, 204)

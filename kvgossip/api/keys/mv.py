@@ -122,7 +122,9 @@ async def put(caller: Caller, request: Request, key: Key, query: Query) -> Buffe
 
 async def delete(caller: Caller, request: Request, key: Key, query: Query) -> BufferedResponse:
     context = read_context(caller.node.secret, request, key)
-    return await writes.delete(caller, key, write_condition(read_condition(request.headers)), context)
+    return await writes.delete(
+        caller, request, key, write_condition(read_condition(request.headers)), context
+    )
 
 
 def read_context(secret: ClusterSecret, request: Request, key: Key) -> VersionVector | None:

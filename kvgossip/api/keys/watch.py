@@ -156,7 +156,7 @@ def is_requested(query: Query, extra_parameters: Collection[str] = ()) -> bool:
         if unused:
             detail = (
                 f"{unused[0]} does not apply to a watch, which accepts prefix, keys, only-new, touches,"
-                " wait and token"
+                " wait, token and copies"
             )
             raise ProblemError(Problem.BAD_PARAMETER, detail)
         return True
@@ -190,7 +190,10 @@ async def handle_watch(caller: Caller, request: Request, key: Key, query: Query,
         source = _EventSource(caller.node, watcher, keys_only=keys_only)
         if wait_s is None:
             return await _stream(request, source)
-        return await _long_poll(request, source, wait_s, only_new=read_flag(query, "only-new"))
+        response = await _long_poll(request, source, wait_s, only_new=read_flag(query, "only-new"))
+        if isinstance(response, BufferedResponse):  # a stream has already sent its headers
+            response.add_headers(request.copies_headers())
+        return response
     finally:
         watcher.close()
         connection.end_watch()

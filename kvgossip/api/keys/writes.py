@@ -25,7 +25,7 @@ from kvgossip.api.http.body import add_form_hint, read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.response import BufferedResponse, Json, Response, json_response
+from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot, parse_dot
 from kvgossip.model.causality.hlc import Stamp, format_stamp
@@ -42,6 +42,7 @@ from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError
 from kvgossip.service.missing_copies import describe_missing
+from kvgossip.service.replica_wait import ReplicaWait
 from kvgossip.service.validation import parse_condition, parse_copies
 
 _SIBLING_HINT = (
@@ -66,15 +67,15 @@ async def put(
     write = validation.put(
         key, body, content_type, validation.expiry_after(caller.wall_ms(), ttl), context, condition
     )
-    written = await operations.write(caller, write)
+    written = await operations.write(caller, write, request.replicas)
     assert written is not None  # a PUT always writes
     return add_form_hint(request, build_put_response(caller, request, key, written))
 
 
 async def delete(
-    caller: Caller, key: Key, condition: Condition, context: VersionVector | None = None
+    caller: Caller, request: Request, key: Key, condition: Condition, context: VersionVector | None = None
 ) -> BufferedResponse:
-    written = await operations.write(caller, Write(key, None, context, condition))
+    written = await operations.write(caller, Write(key, None, context, condition), request.replicas)
     return BufferedResponse(204, {}) if written is None else build_write_response(caller, key, written, 204)
 
 
@@ -94,9 +95,7 @@ def build_write_response(
         lines += f"Kv-Siblings: {written.sibling_count}\r\n"
     if written.is_unrecorded:
         lines += "Kv-Unrecorded: true\r\n"
-    response = BufferedResponse(status, lines, body)
-    response.dot = written.dot
-    return response
+    return BufferedResponse(status, lines, body)
 
 
 def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0) -> str:
@@ -187,12 +186,17 @@ def read_ack_goal(query: Query) -> AckGoal | None:
     return parse_copies(query[names[0]], names[0]) if names else None
 
 
-async def wait_for_acks(node: Node, response: Response, goal: AckGoal, wait_s: float) -> None:
-    """Wait until ``goal`` is reached or the time is up, and add the replica count to the response."""
-    if not isinstance(response, BufferedResponse) or response.dot is None:
-        return
-    acks = await node.find_copies(response.dot, goal=goal, wait_ms=int(wait_s * 1_000))
-    add_acks(response, acks)
+async def wait_for_acks(response: BufferedResponse, replicas: ReplicaWait) -> None:
+    """Wait until the goal is reached or the time is up, and add the replica count to the response."""
+    confirmation = await replicas.confirm()
+    if confirmation.acks is not None:
+        add_acks(response, confirmation.acks)
+    elif confirmation.counts is not None:
+        response.add_headers({COPIES_HEADER: "{}/{}".format(*confirmation.counts)})
+    if replicas.has_failed_to_catch_up and response.status != 202:
+        response.mark_accepted()
+        hint = f"the delete may have missed writes on other nodes: {replicas.catch_up_error()}"
+        response.add_headers({"Kv-Hint": hint.encode("unicode_escape").decode()})
 
 
 def add_acks(response: BufferedResponse, acks: WriteAckReport) -> None:

@@ -1,9 +1,9 @@
 """Adapters between the router and the handlers, which parse the target and check permissions.
 
 ``DataAdapter`` serves the endpoints for keys. It parses the key and query, diverts ``?watch`` to the watch
-handler, and builds a ``Caller``. Before the handler runs, it waits for the session's writes and for
-``max-staleness``; afterwards it waits for the replicas that ``copies`` requests. ``AdminAdapter`` serves the
-other endpoints, which need none of this.
+handler, and builds a ``Caller``. Before the handler runs, it waits for the session's writes, for
+``max-staleness`` and for the ``copies`` of a read; afterwards it waits for those of a write. ``AdminAdapter``
+serves the other endpoints, which need none of this.
 """
 
 from collections.abc import Awaitable, Callable
@@ -35,17 +35,20 @@ from kvgossip.api.migration_hints import (
     hints_for_headers,
 )
 from kvgossip.api.routes.route import Route
+from kvgossip.api.streaming_response import sse_retry_on_503
 from kvgossip.model.ids import Key, Kind, make_collection_key, make_key, name_of
 from kvgossip.runtime.node import Node
 from kvgossip.service import operations
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import DEFAULT_WAIT_S, STALENESS_S_MAX, Caller
 from kvgossip.service.errors import OperationError
+from kvgossip.service.replica_wait import ReplicaWait
 from kvgossip.service.service import Service
 
 MAX_STALENESS_PARAMETER = "max-staleness"
-FRESHNESS_PARAMETERS = (MAX_STALENESS_PARAMETER, MAX_WAIT_PARAMETER)
-"""Parameters of ordinary reads that do not apply to watches."""
+REPLICA_PARAMETERS = (*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
+FRESHNESS_PARAMETERS = (MAX_STALENESS_PARAMETER, *REPLICA_PARAMETERS)
+"""The parameters with which a read asks for more than the local state."""
 Handler = Callable[[Node, Request], Awaitable[Response]]
 
 
@@ -78,8 +81,12 @@ class DataAdapter:
         key, query = self._read_target(route, request, path_suffix, raw_query, permit)
         if query and is_read and self.can_watch and self.scope is not TargetScope.NONE:
             element_parameters = (ELEMENT_NOUNS[self.kind],) if self.scope is TargetScope.COLLECTION else ()
-            if watch.is_requested(query, extra_parameters=element_parameters):
+            has_goal = any(name in query for name in writes.COPIES_PARAMETERS)
+            if watch.is_requested(query, (*element_parameters, *(REPLICA_PARAMETERS if has_goal else ()))):
                 watcher = Caller(service.node, permit)
+                if has_goal:  # it applies to the initial state
+                    with sse_retry_on_503(request):
+                        await _wait_until_servable(watcher, request, query)
                 return await watch.handle_watch(watcher, request, key, query, is_prefix=not path_suffix)
             if self.scope is TargetScope.KEY:
                 _reject_watch_parameters(route, request, path_suffix, raw_query)
@@ -130,17 +137,14 @@ class DataAdapter:
         return key, query
 
     async def _run(self, caller: Caller, request: Request, key: Key, query: Query) -> Response:
-        goal, staleness_s, wait_s = None, None, DEFAULT_WAIT_S
-        if query:
-            goal = writes.read_ack_goal(query)
-            staleness_s = read_seconds(query, MAX_STALENESS_PARAMETER, default=None, at_most=STALENESS_S_MAX)
-            if caller.has_session or goal is not None or staleness_s is not None:
-                wait_s = read_max_wait(query)
-        if staleness_s is not None or not caller.can_serve_now():
-            await caller.wait_until_servable(wait_s, staleness_s)
+        if query or not caller.can_serve_now():
+            await _wait_until_servable(caller, request, query)
         response = await self.handler(caller, request, key, query)
-        if goal is not None:
-            await writes.wait_for_acks(caller.node, response, goal, wait_s)
+        if request.replicas is not None and isinstance(response, BufferedResponse):
+            if request.method in SAFE_METHODS:
+                response.add_headers(request.copies_headers())
+            else:
+                await writes.wait_for_acks(response, request.replicas)
         return response
 
     def _enrich_error(self, error: ProblemError, caller: Caller, request: Request, key: Key) -> ProblemError:
@@ -148,6 +152,8 @@ class DataAdapter:
         if self.scope is TargetScope.KEY and error.problem is Problem.PRECONDITION_FAILED:
             detail = explain_failure(request, operations.read(caller, key))
             error = ProblemError(error.problem, detail, headers=error.headers)
+        if request.method in SAFE_METHODS and error.problem.status != 503:  # such as a 404 or a 412
+            error.headers = {**error.headers, **request.copies_headers()}
         reply = request.session
         # BEHIND means that the node lacks writes that the session has seen; a cookie session is then reset.
         # NOT_READY and STALE (``max-staleness`` exceeded) return no data, so the client keeps its token.
@@ -181,6 +187,20 @@ def admin_endpoint_with_name(handler: Callable[[Node, Request, str], Awaitable[R
 
 def admin_endpoint_with_query(handler: Callable[[Node, Request, Query], Awaitable[Response]]) -> AdminAdapter:
     return AdminAdapter(lambda node, request, name, query: handler(node, request, query))
+
+
+async def _wait_until_servable(caller: Caller, request: Request, query: Query) -> None:
+    """Make the waits that precede the handler, and set ``request.replicas``. Raises ``OperationError``."""
+    goal = writes.read_ack_goal(query)
+    staleness_s = read_seconds(query, MAX_STALENESS_PARAMETER, default=None, at_most=STALENESS_S_MAX)
+    may_wait = caller.has_session or goal is not None or staleness_s is not None
+    wait_s = read_max_wait(query) if may_wait else DEFAULT_WAIT_S
+    if staleness_s is not None or not caller.can_serve_now():
+        wait_s = await caller.wait_until_servable(wait_s, staleness_s)
+    if goal is not None:
+        request.replicas = ReplicaWait(caller, goal, wait_s)
+        if request.method in SAFE_METHODS:
+            await request.replicas.prepare_read()
 
 
 def _reject_watch_parameters(route: Route, request: Request, path_suffix: str, raw_query: str) -> None:

@@ -6,13 +6,13 @@ set or ``field`` for a map (``ELEMENT_NOUNS``).
 
 from kvgossip.api.collections import bulk, element, listing
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import MAX_WAIT_PARAMETER, Query
+from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Response
 from kvgossip.api.http.session import SESSION_HEADER
-from kvgossip.api.keys import kv, watch, writes
+from kvgossip.api.keys import kv, watch
 from kvgossip.api.keys.items import ELEMENT_NOUNS, JSON_LINES_TYPE
-from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
+from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, REPLICA_PARAMETERS, DataAdapter, TargetScope
 from kvgossip.api.routes.keys import (
     ACKS_PENDING,
     REQUEST_HEADERS,
@@ -37,7 +37,6 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 
 _UPDATE_HEADERS = (*VERSION_HEADERS, "Kv-Copies", "Kv-Missing", "Kv-Expires", "Kv-Hint")
-_ACK_PARAMETERS = (*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
 _PAGE_PARAMETERS = ("prefix", "limit", "cursor", "count")
 _NAMES_PARAMETERS = ("allow-partial", "prefix", "limit", "cursor")
 _WATCH_PARAMETERS = tuple(name for name in watch.PARAMETERS if name != "keys")
@@ -139,7 +138,7 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
                 ResponseSpec(204, f"The {name} already existed", WRITE_HEADERS),
             ),
             (*UPDATE_PROBLEMS, *PUT_PROBLEMS, Problem.BAD_BODY),
-            query=(name, "ttl", *_ACK_PARAMETERS),
+            query=(name, "ttl", *REPLICA_PARAMETERS),
             headers=REQUEST_HEADERS,
             body=("application/octet-stream", "Bytes"),
         ),
@@ -162,7 +161,7 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
                 Problem.BAD_BODY,
                 Problem.TOO_MANY_CHANGES,
             ),
-            query=((name, "add") if is_map else ()) + ("ttl", *_ACK_PARAMETERS),
+            query=((name, "add") if is_map else ()) + ("ttl", *REPLICA_PARAMETERS),
             headers=(*REQUEST_HEADERS, *((kv.IDEMPOTENCY_HEADER,) if is_map else ())),
         ),
         Route(
@@ -177,7 +176,7 @@ def _routes(kind: Kind, noun: str, elements: str) -> tuple[Route, ...]:
                 ResponseSpec(204, f"The requested {name} was removed, or did not exist", WRITE_HEADERS),
             ),
             UPDATE_PROBLEMS,
-            query=(name, *_ACK_PARAMETERS),
+            query=(name, *REPLICA_PARAMETERS),
             headers=REQUEST_HEADERS,
         ),
         *get_and_head(
@@ -207,9 +206,12 @@ COLLECTION_ROUTES: tuple[Route, ...] = (
         DataAdapter(bulk.patch_map, TargetScope.COLLECTION, Kind.MAP),
         WRITE,
         "Set and remove several fields of a map with a JSON merge patch",
-        (ResponseSpec(204, "The patch was applied"),),
+        (
+            ResponseSpec(204, "The patch was applied"),
+            ResponseSpec(202, ACKS_PENDING, ("Kv-Missing", "Kv-Hint")),
+        ),
         (*UPDATE_PROBLEMS, *BODY_PROBLEMS, Problem.BAD_PARAMETER, Problem.BAD_BODY, Problem.TOO_MANY_CHANGES),
-        query=(MAX_WAIT_PARAMETER,),
+        query=REPLICA_PARAMETERS,
         headers=(SESSION_HEADER,),
         body=("application/merge-patch+json", "Object"),
     ),

@@ -6,8 +6,7 @@ from kvgossip.api.history import policies, revert, versions
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import MAX_WAIT_PARAMETER
 from kvgossip.api.http.session import SESSION_HEADER
-from kvgossip.api.keys import writes
-from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, DataAdapter, TargetScope
+from kvgossip.api.routes.adapters import FRESHNESS_PARAMETERS, REPLICA_PARAMETERS, DataAdapter, TargetScope
 from kvgossip.api.routes.keys import ACKS_PENDING
 from kvgossip.api.routes.route import (
     ANY_ACCOUNT,
@@ -55,7 +54,7 @@ def _routes(kind: Kind, type_name: str) -> tuple[Route, ...]:
                 ResponseSpec(202, ACKS_PENDING, ("Kv-Copies", "Kv-Missing", "Kv-Hint"), schema="Purged"),
             ),
             (*WRITE_PROBLEMS, Problem.OLD_MEMBER),
-            query=(*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER),
+            query=REPLICA_PARAMETERS,
         ),
         *get_and_head(
             history,
@@ -119,7 +118,8 @@ HISTORY_ROUTES: tuple[Route, ...] = (
         ANY_ACCOUNT,
         "List the history policies that concern keys which the account may read",
         ResponseSpec(200, "The policies", schema="Policies"),
-        problems=(Problem.NOT_READY, Problem.INCOMPLETE),
+        problems=(Problem.NOT_READY, Problem.INCOMPLETE, Problem.BAD_PARAMETER),
+        query=REPLICA_PARAMETERS,
     ),
     *_routes(Kind.KV, "last-write-wins"),
     *_routes(Kind.MV, "multi-value"),

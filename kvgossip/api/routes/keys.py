@@ -2,12 +2,12 @@
 
 from kvgossip.api.batches import handler
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.http.query import MAX_WAIT_PARAMETER
 from kvgossip.api.http.session import SESSION_HEADER
-from kvgossip.api.keys import key_browser, kv, listing, mv, prefix_delete, rewind_report, watch, writes
+from kvgossip.api.keys import key_browser, kv, listing, mv, prefix_delete, rewind_report, watch
 from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.routes.adapters import (
     FRESHNESS_PARAMETERS,
+    REPLICA_PARAMETERS,
     DataAdapter,
     TargetScope,
     admin_endpoint_with_query,
@@ -43,8 +43,7 @@ REQUEST_HEADERS, _MV_REQUEST_HEADERS = (
     (*_CONDITION_HEADERS, "Kv-Context", SESSION_HEADER),
 )
 _READ_PARAMETERS = (*watch.PARAMETERS, *FRESHNESS_PARAMETERS)
-_PUT_PARAMETERS = ("ttl", *writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
-_DELETE_PARAMETERS = (*writes.COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
+_PUT_PARAMETERS = ("ttl", *REPLICA_PARAMETERS)
 
 ACKS_PENDING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
 WATCH_RESPONSE = raw_response(
@@ -85,9 +84,12 @@ def _range_routes(
             DataAdapter(prefix_delete.delete, TargetScope.PREFIX, kind),
             WRITE,
             f"Delete {noun} by prefix",
-            (deleted_response("keys"),),
+            (
+                deleted_response("keys"),
+                ResponseSpec(202, ACKS_PENDING, ("Kv-Missing", "Kv-Hint"), schema="Deleted"),
+            ),
             (*WRITE_PROBLEMS, Problem.BAD_PARAMETER),
-            query=(*prefix_delete.PARAMETERS, MAX_WAIT_PARAMETER),
+            query=(*prefix_delete.PARAMETERS, *REPLICA_PARAMETERS),
             headers=(SESSION_HEADER,),
         ),
     )
@@ -134,7 +136,7 @@ KEY_ROUTES: tuple[Route, ...] = (
             ResponseSpec(204, "The key was deleted, or did not exist", WRITE_HEADERS),
         ),
         WRITE_PROBLEMS,
-        query=_DELETE_PARAMETERS,
+        query=REPLICA_PARAMETERS,
         headers=REQUEST_HEADERS,
     ),
     Route(
@@ -204,7 +206,7 @@ KEY_ROUTES: tuple[Route, ...] = (
             ResponseSpec(204, "The values were deleted", _MV_WRITE_HEADERS),
         ),
         MV_WRITE_PROBLEMS,
-        query=_DELETE_PARAMETERS,
+        query=REPLICA_PARAMETERS,
         headers=_MV_REQUEST_HEADERS,
     ),
     *_range_routes("/v1/kv", Kind.KV, "last-write-wins keys"),
@@ -222,7 +224,7 @@ KEY_ROUTES: tuple[Route, ...] = (
             Problem.INCOMPLETE,
             Problem.ROW_UNREADABLE,
         ),
-        query=key_browser.PARAMETERS,
+        query=(*key_browser.PARAMETERS, *REPLICA_PARAMETERS),
     ),
     Route(
         "POST",
@@ -237,7 +239,7 @@ KEY_ROUTES: tuple[Route, ...] = (
             ),
         ),
         (*BODY_PROBLEMS, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),
-        query=(MAX_WAIT_PARAMETER,),
+        query=REPLICA_PARAMETERS,
         headers=(SESSION_HEADER, kv.IDEMPOTENCY_HEADER),
         body=(JSON_LINES_TYPE, "Lines"),
     ),

@@ -45,6 +45,8 @@ _COMMON_PROBLEMS = (
 )
 """Problems that any endpoint can return."""
 _AUTH_PROBLEMS = (Problem.UNKNOWN_ACCOUNT, Problem.NOT_READY, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
+_REPLICA_PROBLEMS = (Problem.TOO_FEW_REPLICAS, Problem.BEHIND_REPLICAS)
+"""Problems of a read with ``copies``."""
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _DATA_PATH = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
 _RANGE_VERBS = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}
@@ -124,11 +126,16 @@ def _responses(route: Route) -> Json:
         access_problems += _AUTH_PROBLEMS
     if route.permissions:
         access_problems.append(Problem.MISSING_RIGHT)
-    for problem in (*_COMMON_PROBLEMS, *access_problems, *route.problems):
+    accepts_copies = "copies" in route.query
+    replica_problems = _REPLICA_PROBLEMS if accepts_copies and route.method in SAFE_METHODS else ()
+    for problem in (*_COMMON_PROBLEMS, *access_problems, *route.problems, *replica_problems):
         descriptions.setdefault(problem.status, []).append(problem.type)
         headers.setdefault(problem.status, set()).update(_PROBLEM_HEADERS)
         if route.method != "HEAD":
             content.setdefault(problem.status, {})["application/problem+json"] = _schema("Problem")
+    for status, names in headers.items():
+        if accepts_copies and (status < 400 or (route.method in SAFE_METHODS and status < 500)):
+            names.add("Kv-Copies")
     common_headers = (
         {*_COMMON_HEADERS, SESSION_HEADER, "Set-Cookie"}
         if SESSION_HEADER in route.headers

@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 
 from kvgossip.api.admin.faults import FOR_S_MAX
-from kvgossip.api.http.query import MAX_WAIT_S_MAX
 from kvgossip.api.http.response import Json
 from kvgossip.api.keys.key_browser import KINDS
 from kvgossip.api.keys.listing import LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX
@@ -15,7 +14,7 @@ from kvgossip.model.history.record import Source
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
 from kvgossip.node.history.reader import VersionState
 from kvgossip.node.interface.status import LagReason, StallCause
-from kvgossip.service.caller import STALENESS_S_MAX
+from kvgossip.service.caller import MAX_WAIT_S_MAX, STALENESS_S_MAX
 from kvgossip.service.history.revert_plan import RevertAction
 from kvgossip.service.key_browser import FOLDER
 from kvgossip.service.validation import TTL_S_MAX
@@ -44,7 +43,10 @@ HEADERS: Mapping[str, Json] = {
     ),
     "Kv-Context": _header("The causal context. Send it with your next request for this key"),
     "Kv-Session": _header("The session token. Send it with your next request"),
-    "Kv-Copies": _header("The number of nodes that have the write, and the cluster size", "^[0-9]+/[0-9]+$"),
+    "Kv-Copies": _header(
+        "The number of nodes that have the write or that the read reflects, and the number of members",
+        "^[0-9]+/[0-9]+$",
+    ),
     "Kv-Missing": _header("With status 202, the nodes that lack the write and the remedy, percent-encoded"),
     "Kv-Hint": _header("A warning that the write succeeded, but probably did not do what was intended"),
     "Kv-Siblings": _header("The number of values that the mv key has after the write", "^[0-9]+$"),
@@ -220,7 +222,9 @@ PARAMETERS: Mapping[str, Json] = {
     ),
     "copies": _query(
         "copies",
-        "Wait until this many nodes have stored the write: a number, `majority`, `all` or `zone:NAME`",
+        "A number of nodes, `majority`, `all` or `zone:NAME`. A write waits until they have stored it. A read"
+        " reflects every write that they had stored when it began, or fails. A delete first catches up as a"
+        " read does",
         _COPIES,
     ),
     "replicas": _query("replicas", "A synonym of `copies`", _COPIES),

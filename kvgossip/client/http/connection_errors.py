@@ -67,6 +67,11 @@ def check_response_origin(
     A proxy's 404 must not look like a missing key, nor its maintenance page like a value.
     """
     status = response.status
+    if "copies=" in request.target and _has_ignored_copies(request, response):
+        reason = (
+            "the response lacks Kv-Copies, so other nodes were not asked; upgrade the node, or fix the proxy"
+        )
+        raise rejection_error(f"{url.redacted}: {reason}", status=503, problem="too-few-replicas")
     if status < 300 and "\nKv-" in response.headers.text and request.target.startswith("/v1/kv/"):
         return  # the usual case, which none of the checks below can reject
     if status in _REDIRECTS:
@@ -113,6 +118,22 @@ def check_response_origin(
     raise ForeignResponse(f"{url.redacted}: {reason}", maybe_applied=not is_peer_port, status=status)
 
 
+def _has_ignored_copies(request: Request, response: HttpResponse) -> bool:
+    """Whether a request with ``copies`` got a result that only reflects one node, and may be sent again.
+
+    A proxy may drop the query or respond from its cache, and release 0.7.0 returns at once from the delete of
+    an element that it does not have.
+    """
+    headers = response.headers
+    if not request.has_copies or "Kv-Copies" in headers or not _is_from_node(request, response):
+        return False
+    if request.method == "DELETE":
+        return response.status == 204 and "Kv-Dot" not in headers
+    is_read = request.method in ("GET", "HEAD") or (request.is_batch and request.may_retry)
+    is_missing = response.status == 404 and response.problem != "unknown-path"
+    return is_read and (response.status in (200, 204, 300, 304) or is_missing)
+
+
 def _is_from_node(request: Request, response: HttpResponse) -> bool:
     """Whether a successful response looks like a node's.
 
@@ -128,7 +149,7 @@ def _is_from_node(request: Request, response: HttpResponse) -> bool:
         return response.body.startswith(b"ok\n")
     if _targets_stored_value(request):
         return False  # a value may have any type
-    if request.is_streamed or request.target == "/v1/batch":
+    if request.is_streamed or request.is_batch:
         return headers.media_type == "application/x-ndjson"
     # In a session, a node would have sent Kv-Session, which the first check would have found.
     return headers.media_type == "application/json" and not request.session

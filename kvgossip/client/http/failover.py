@@ -21,7 +21,7 @@ PUT was sent, the caller gets an error that says that the write may have been ap
 
 import re
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -47,8 +47,11 @@ node may never return.
 """
 PINS_MAX = 4_096
 _DISK_PROBLEMS = ("disk-stalled", "outcome-unknown")
-_FAILED_LINE = re.compile(rb'"problem":\{"type":"/problems/(?:incomplete|disk-stalled|outcome-unknown)"')
-"""Marks a batch result that another node may be able to serve, because this one lacks data or a disk."""
+_FAILED_LINE = re.compile(
+    rb'"problem":\{"type":"/problems/'
+    rb'(?:incomplete|disk-stalled|outcome-unknown|too-few-replicas|behind-replicas)"'
+)
+"""Marks a batch result that another node may be able to serve, as this one lacks data, a disk or peers."""
 
 
 # -- the order of the nodes
@@ -229,7 +232,7 @@ def send_in_order(
                 node_order.prefer(url)
             return outcome
         # If all nodes fail, the caller must not be told that nothing was stored.
-        if rejection is None or rejection.problem != "outcome-unknown":
+        if rejection is None or not (rejection.problem == "outcome-unknown" or outcome.rejects_copies):
             rejection = outcome
     if fallbacks:
         url, response = min(fallbacks, key=lambda fallback: _is_restricted(fallback[1]))
@@ -242,10 +245,12 @@ def send_in_order(
 
 def _is_final(response: HttpResponse, request: Request) -> bool:
     """Whether failover stops here, because a retry would be unsafe or would get the same response."""
-    if request.target == "/v1/batch" and request.is_retryable and _FAILED_LINE.search(response.body):
+    if request.is_batch and request.is_retryable and _FAILED_LINE.search(response.body):
         return False
     if response.status == 503 and response.problem == "incomplete":  # nothing was stored, not even a part
         return False
+    if response.rejects_copies:  # nothing was stored, but an iterator cannot be sent again
+        return isinstance(request.body_chunks, Iterator)
     if response.status not in (500, 503) or response.is_behind:
         return True
     # A server error: try the next node, unless that could apply all or part of a write twice.

@@ -12,6 +12,7 @@ Default = TypeVar("Default")
 PROBLEM_TYPE = "application/problem+json"
 QUICK_BYTES_MAX = 64 << 10
 _QUICK_PATHS = ("/v1/kv/", "/v1/mv/", "/v1/set/", "/v1/map/", "/readyz")
+_COPIES_REJECTIONS = ("'copies' is not supported", "copies applies only to", "copies does not apply to")
 _WHITESPACE = " \t\r"
 
 
@@ -62,10 +63,12 @@ class ClientOperation(NamedTuple):
     is_optional: bool = False
     """If the precondition fails, the result is None and not an error."""
     replicas: int | str | None = None
-    """How many replicas must acknowledge a write: a number, or a goal such as ``majority``."""
+    """How many replicas must acknowledge a write or respond to a read: a number, or ``majority``."""
     parts: Sequence["ClientOperation"] = ()
     parameters: Mapping[str, Any] = {}
     """For a ``HistoryAction``, the query parameters of its endpoint that are given."""
+    max_wait: str | None = None
+    """How many seconds the node may wait for the session and for ``replicas``."""
 
 
 class Request(NamedTuple):
@@ -130,6 +133,15 @@ class Request(NamedTuple):
         return None if self.headers is None else self.headers.get("Idempotency-Key")
 
     @property
+    def is_batch(self) -> bool:
+        return self.target.startswith("/v1/batch")
+
+    @property
+    def has_copies(self) -> bool:
+        """Whether the request involves other nodes. The first test is the cheap one."""
+        return "copies=" in self.target and "&copies=" in "&" + self.target.partition("?")[2]
+
+    @property
     def is_quick(self) -> bool:
         """Whether a healthy node responds immediately, and the request can be retried on another node.
 
@@ -137,7 +149,7 @@ class Request(NamedTuple):
         """
         if not self.is_retryable or self.body_chunks is not None or len(self.body or b"") > QUICK_BYTES_MAX:
             return False
-        return self.target == "/v1/batch" or (self.target.startswith(_QUICK_PATHS) and not self.is_multi_key)
+        return self.is_batch or (self.target.startswith(_QUICK_PATHS) and not self.is_multi_key)
 
     @property
     def is_retryable(self) -> bool:
@@ -149,8 +161,8 @@ class Request(NamedTuple):
         """Whether this is a batch or a range delete, which may be partly applied even if it is rejected."""
         is_range = self.target.startswith(("/v1/kv?", "/v1/mv?"))
         if self.target.startswith(("/v1/set/", "/v1/map/")):
-            is_range = "?" not in self.target  # else it names one member or field
-        return self.target == "/v1/batch" or (self.method == "DELETE" and is_range)
+            is_range = not self.target.partition("?")[2].startswith(("member=", "field="))
+        return self.is_batch or (self.method == "DELETE" and is_range)
 
 
 # -- responses
@@ -259,6 +271,11 @@ class HttpResponse(NamedTuple):
         return self.status == 503 and self.problem == "behind"
 
     @property
+    def rejects_copies(self) -> bool:
+        """Whether the node runs release 0.7.0 or older, which accepts ``copies`` only on single writes."""
+        return self.status == 400 and self.detail.startswith(_COPIES_REJECTIONS)
+
+    @property
     def maybe_applied(self) -> bool:
         """False if the node reports that it is unavailable and has certainly stored nothing."""
         return self.status != 503 or self.problem == "outcome-unknown"
@@ -280,6 +297,8 @@ class HttpResponse(NamedTuple):
             message = describe_problem(self.json())
             if self.problem == "unknown-path":
                 message = "the node runs an older release that does not support this request; upgrade it"
+            elif self.rejects_copies:
+                message = "the node runs an older release that cannot ask other nodes for this; upgrade it"
         except (ValueError, KeyError, RequestError):
             message = f"the node sent an unexpected response (HTTP status {self.status})"
         return rejection_error(message, status=self.status, problem=self.problem)

@@ -185,10 +185,8 @@ def test_inapplicable_input_is_rejected_rather_than_ignored(server: RunningServe
         ("/v1/set/all?ttl=60", b'{"add": ["b"]}', {}),
         ("/v1/kv/all?add=1", b"7", {}),
         ("/v1/map/all?ttl=60", b"", {"If_Match": "*"}),
-        ("/v1/set/all?copies=2", b'{"add": ["b"]}', {}),
     ):
         assert post(server, target, body, **headers).status == 400
-    assert delete(server, "/v1/set/all?copies=2").status == 400
     assert server.get("/v1/map/all?keys").status == 400
     assert members(server, "all") == ["a"]
 

@@ -23,7 +23,7 @@ def test_unknown_parameter_without_close_match_lists_valid_ones(server: RunningS
     assert "accepts ttl, copies, replicas, max-wait." in str(
         server.put("/v1/kv/q?x=1", b"x").json()["detail"]
     )
-    assert "accepts watch, wait, token, only-new, keys, max-staleness, max-wait." in str(
+    assert "accepts watch, wait, token, only-new, keys, max-staleness, copies, replicas, max-wait." in str(
         server.get("/v1/kv/q?x=1").json()["detail"]
     )
 

@@ -14,7 +14,6 @@ from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.errors import TooFewReplicasError
-from kvgossip.embedded import operations
 from tests.cli.cluster.test_leave import ON_FREE_PORTS, url_in, wait_for
 from tests.cli.processes import command, read_until, signal_and_wait
 from tests.waiting import DEADLINE_S
@@ -94,7 +93,7 @@ def test_other_departures_are_not_counted(kind: str, tmp_path: Path) -> None:
         assert put(url, "copies=all") == (201, "1/1", "")
 
 
-def test_a_closed_embedded_node_is_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_embedded_node_is_counted(tmp_path: Path) -> None:
     first_peer, second_peer = free_addresses(2)
 
     async def scenario() -> None:
@@ -104,8 +103,7 @@ def test_a_closed_embedded_node_is_counted(tmp_path: Path, monkeypatch: pytest.M
                 node="n2", peer_listen=second_peer, seeds=first_peer, data_dir=tmp_path
             ) as second:
                 await second.set("k", 1, replicas=2)
-            monkeypatch.setattr(operations, "DEFAULT_WAIT_S", 0.5)
             with pytest.raises(TooFewReplicasError, match=r"1 of 2 .* missing on n2 \(stopped\)"):
-                await first.set("k", 2, replicas="majority")
+                await first.with_replicas("majority", max_wait=0.5).set("k", 2)
 
     asyncio.run(scenario())

@@ -1,0 +1,94 @@
+"""Reads and deletes with ``replicas``, in both clients."""
+
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+
+from kvgossip import RequestError, TooFewReplicasError, Unavailable
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.routes import adapters
+from tests.service.three_nodes import three_nodes, url_of
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with three_nodes() as nodes:
+        yield nodes
+
+
+def test_a_client_with_replicas_reads_and_deletes_what_its_node_has_missed(connect, nodes):
+    writer = connect(url_of(nodes.a)).with_replicas("majority", max_wait=30)
+    reader = connect(url_of(nodes.c)).with_replicas("majority", max_wait=30)
+    with nodes.cutting_off_c():
+        assert writer.set("missed", 1).replicas == 2
+        assert writer.counter("missed-count").add(2) == 2
+        writer.batch().set("missed-too", 3).run()
+    assert reader.get("missed") == reader.get("missed", replicas=3) == 1
+    assert list(reader.items("missed")) == [("missed", 1), ("missed-count", "2"), ("missed-too", 3)]
+    assert reader.batch().get("missed-too").get("other", 0).run() == [3, 0]
+    assert reader.delete_prefix("missed") == 3
+    assert writer.count("missed") == 0
+
+
+def test_a_node_that_is_cut_off_fails_only_the_calls_with_replicas(connect, nodes):
+    kv = connect(url_of(nodes.c))
+    majority = kv.with_replicas("majority", max_wait=0.05)
+    with nodes.cutting_off_c():
+        kv.set("cut", 1)
+        for read in (
+            lambda: majority.get("cut"),
+            lambda: majority.mv.get("cut"),
+            lambda: list(majority.list()),
+            lambda: majority.counter("cut").get(),
+            lambda: majority.batch().get("cut").run(),
+            lambda: majority.history.versions("cut"),
+            lambda: kv.get_entry("cut", replicas=4),
+            lambda: kv.mv.get("cut", replicas=4),
+        ):
+            with pytest.raises(Unavailable) as caught:
+                read()
+            assert caught.value.problem == "too-few-replicas"
+        assert kv.get("cut") == 1
+        for write in (
+            lambda: majority.counter("cut").add(),
+            lambda: majority.batch().set("cut", 5).run(),
+            lambda: majority.delete_prefix("cut"),
+        ):
+            with pytest.raises(TooFewReplicasError):
+                write()
+        assert kv.get("cut") is None
+
+
+def test_a_read_fails_over_from_a_node_that_is_cut_off(connect, nodes):
+    with nodes.cutting_off_c():
+        connect(url_of(nodes.a)).with_replicas(2, max_wait=30).set("failover", 1)
+        urls = [url_of(nodes.c), url_of(nodes.b)]
+        assert connect(urls).get("failover", replicas="majority") == 1
+        assert connect(urls).with_replicas("majority").batch().get("failover").run() == [1]
+
+
+@contextmanager
+def mishandling_copies(server, *, rejects):
+    """Make a node reject the parameter, as release 0.7.0 does, or ignore it, as a cache may."""
+    wait_until_servable = adapters._wait_until_servable
+
+    async def mishandle(caller, request, query):
+        if caller.node is not server.node:
+            await wait_until_servable(caller, request, query)
+        elif rejects:
+            raise ProblemError(Problem.UNKNOWN_PARAMETER, "'copies' is not supported; this endpoint accepts")
+
+    with patch.object(adapters, "_wait_until_servable", mishandle):
+        yield
+
+
+@pytest.mark.parametrize("rejects", [True, False])
+def test_a_local_result_never_passes_for_a_majority_read(connect, nodes, rejects):
+    with nodes.cutting_off_c():
+        connect(url_of(nodes.a)).with_replicas(2, max_wait=30).set(f"old-{rejects}", 1)
+        with mishandling_copies(nodes.c, rejects=rejects):
+            with pytest.raises(RequestError, match="upgrade"):
+                connect(url_of(nodes.c)).get(f"old-{rejects}", replicas="majority")
+            kv = connect([url_of(nodes.c), url_of(nodes.b)]).with_replicas("majority", max_wait=30)
+            assert kv.get(f"old-{rejects}") == 1

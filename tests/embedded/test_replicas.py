@@ -1,0 +1,60 @@
+"""Reads and deletes with ``replicas`` on an embedded node."""
+
+import asyncio
+
+import pytest
+
+from kvgossip import Node, TooFewReplicasError, Unavailable
+from tests.api.server import memory_node, serving
+from tests.service.three_nodes import peer_address
+from tests.waiting import until_async
+
+
+def test_reads_and_deletes_involve_the_other_node():
+    async def main(server):
+        async with Node(node="e", peer_listen="127.0.0.1:0", seeds=peer_address(server)) as node:
+            await until_async(lambda: node.members.get("n1") == "alive")
+            both = node.with_replicas(2, max_wait=30)
+            for number in range(20):
+                server.put("/v1/kv/k", b"%d" % number)
+                assert await both.get("k") == b"%d" % number
+                server.put(f"/v1/set/s?member={number}", b"")
+                await both.sets["s"].discard(str(number))
+                assert server.get(f"/v1/set/s?member={number}").status == 404
+            server.put("/v1/map/m?field=f", b"1")
+            await both.maps.delete("m")
+            assert server.get("/v1/map/m?field=f").status == 404
+            assert (await both.batch().delete("k").get("k", 0).run())[1] == 0
+            assert server.get("/v1/kv/k").status == 404
+
+    with serving(memory_node()) as server:
+        asyncio.run(main(server))
+
+
+def test_a_missed_goal_raises_as_it_does_in_a_client():
+    async def main():
+        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+            both = node.with_replicas(2)
+            await node.set("k", 1)
+            for read in (
+                lambda: node.get("k", replicas=2),
+                lambda: both.get("k"),
+                lambda: both.count(),
+                lambda: both.sets["s"].has("m"),
+                lambda: both.batch().get("k").run(),
+                lambda: both.history.versions("k"),
+            ):
+                with pytest.raises(Unavailable) as caught:
+                    await read()
+                assert (caught.value.status, caught.value.problem) == (503, "too-few-replicas")
+            assert await node.get("k", replicas="majority") == 1
+            for write in (
+                lambda: both.sets["s"].discard("m"),
+                lambda: both.batch().set("k", 2).run(),
+                lambda: both.delete_prefix("k"),
+            ):
+                with pytest.raises(TooFewReplicasError):
+                    await write()
+            assert await node.get("k") is None
+
+    asyncio.run(main())
