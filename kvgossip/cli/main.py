@@ -236,6 +236,8 @@ def _connection_settings(
         first_only=first_only,
         credentials=read_credentials(),
         read_credentials=read_credentials,
+        read_replicas=getattr(arguments, "read_replicas", None),
+        write_replicas=getattr(arguments, "write_replicas", None),
     )
 
 

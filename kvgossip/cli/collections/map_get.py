@@ -4,6 +4,7 @@ import argparse
 import json
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_json, print_rows, write_value
 from kvgossip.formats.text import value_json
@@ -25,6 +26,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("field", metavar="FIELD", nargs="?", help="the field to read (default: all fields)")
     parser.add_argument("--sum", action="store_true", help="print the sum of all integer fields")
     add_format(parser, "the output format (default: json for a whole map, otherwise plain)")
+    add_read_replicas(parser)
     add_url(parser)
 
 

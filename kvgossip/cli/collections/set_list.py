@@ -3,6 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -19,6 +20,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("name", metavar="SET", nargs="?", help="the name of the set (default: list all sets)")
     parser.add_argument("--count", action="store_true", help="print only the number of members")
     add_format(parser, "json prints an array (default: plain)")
+    add_read_replicas(parser)
     add_url(parser)
 
 

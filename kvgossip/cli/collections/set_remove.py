@@ -3,6 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
+from kvgossip.cli.flags.replicas import add_delete_replicas, report_replication
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -17,6 +18,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("name", metavar="SET", help="the name of the set")
     parser.add_argument("members", metavar="MEMBER", nargs="*", help="the members to remove")
     parser.add_argument("--all", action="store_true", help="delete the whole set")
+    add_delete_replicas(parser)
     add_url(parser)
 
 
@@ -35,4 +37,4 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         from kvgossip.cli.keys.hints import print_wrong_type_hint
 
         print_wrong_type_hint(arguments.url, arguments.name, "set", "delete" if arguments.all else "remove")
-    return ExitCode.OK
+    return report_replication(arguments)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from io import FileIO
 
 from kvgossip.cli.flags.arguments import Commands, add_url
+from kvgossip.cli.flags.replicas import add_replicas
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.nodes.text_encoding import HEAD_BYTES, utf8_start_offset
 
@@ -28,6 +29,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument(
         "file", metavar="FILE", nargs="?", default="-", help="the file of operations; - is stdin, the default"
     )
+    add_replicas(parser, "write_replicas", "read from this many nodes, and wait until they have each write")
     add_url(parser)
 
 
@@ -46,7 +48,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             sys.stdout.buffer.write(line)
             sys.stdout.buffer.flush()
             if code is ExitCode.OK:
-                code = exit_code_of(loads(line)["status"])
+                status = loads(line)["status"]
+                code = ExitCode.UNDER_REPLICATED if status == 202 else exit_code_of(status)
     return code
 
 

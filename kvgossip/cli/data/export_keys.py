@@ -13,6 +13,7 @@ from itertools import product
 from kvgossip.cli.cluster.readiness import prefer_ready_node, read_warnings
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_url
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.remote.client import Client
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX
@@ -49,6 +50,7 @@ def add_command(commands: Commands) -> None:
         help="write to FILE, which is replaced only once the export is complete (default: -, stdout)",
     )
     parser.add_argument("--allow-partial", action="store_true", help="export even if the node may lack data")
+    add_read_replicas(parser)
     add_url(parser)
 
 

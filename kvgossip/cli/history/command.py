@@ -4,6 +4,7 @@ import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind, milliseconds, positive_count
 from kvgossip.cli.flags.key_selection import add_key_or_prefix
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.history.times import FORMS, selected_keys, since_text
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.duration import lacks_unit
@@ -61,6 +62,7 @@ def add_command(commands: Commands) -> None:
         help="erase all values in the history of KEY, on every node; the current value is not changed",
     )
     add_output(parser, "table")
+    add_read_replicas(parser)
     add_url(parser)
 
 
@@ -84,6 +86,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     _check_flags(
         arguments, change_flags, listing_flags, has_key=key is not None, has_prefix=prefix is not None
     )
+    if change_flags and arguments.read_replicas is not None:
+        arguments.parser.error("--replicas applies only to reading the history")
     from kvgossip.cli.history import policies, versions
     from kvgossip.cli.history.client import HistoryClient
 

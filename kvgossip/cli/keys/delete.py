@@ -12,6 +12,7 @@ from collections import Counter
 from kvgossip.cli.flags.arguments import Commands, add_context, add_format, add_url, check_context, key_kind
 from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.flags.replicas import add_delete_replicas, report_replication
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import print_names
 from kvgossip.cli.terminal.output import confirm, is_interactive, print_note
@@ -38,6 +39,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("--yes", "-y", action="store_true", help="with --prefix, do not ask for confirmation")
     add_format(parser, "with --dry-run, json prints the keys as an array (default: plain)")
     add_context(parser)
+    add_delete_replicas(parser)
     add_url(parser)
 
 
@@ -71,7 +73,8 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
     if arguments.context is not None and len(names) > 1:
         arguments.parser.error("--context applies to a single key")
     headers = {} if arguments.context is None else {"Kv-Context": arguments.context}
-    lookups_left = LOOKUPS_MAX
+    # A failed precondition would make the node wait for its peers twice.
+    lookups_left = LOOKUPS_MAX if arguments.write_replicas is None else 0
     for count, key in enumerate(names):
         target = key_target(kind, key)
         reply = client.request(
@@ -102,7 +105,7 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
             print_note(hint)
         if reply.context is not None:
             print(reply.context)
-    return ExitCode.OK
+    return report_replication(arguments)
 
 
 def _warn_of_unrecorded(keys: str) -> None:
@@ -126,6 +129,10 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     from kvgossip.client import listings
     from kvgossip.model.database_names import RESERVED_PREFIX
 
+    # The delete then also covers keys that this node does not have yet, and so cannot count.
+    may_find_more = arguments.write_replicas is not None
+    if arguments.dry_run:
+        arguments.url.read_replicas = arguments.write_replicas
     client, kind = Client(arguments.url), key_kind(arguments)
     prefixes = stored_prefixes(arguments.url, prefix)
     if arguments.dry_run:
@@ -138,14 +145,16 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
         return ExitCode.OK
     counts = {stored: client.call(listings.count(kind, raw(stored))) for stored in prefixes}
     count = sum(counts.values())
-    question = f"delete {pluralize(count, 'key')} under the prefix {escape_fully(prefix)}?"
-    if count and sys.stdin.isatty() and not arguments.yes and not confirm(question):
+    amount = f"at least {pluralize(count, 'key')}" if may_find_more else pluralize(count, "key")
+    question = f"delete {amount} under the prefix {escape_fully(prefix)}?"
+    if (count or may_find_more) and sys.stdin.isatty() and not arguments.yes and not confirm(question):
         raise CommandError("nothing was deleted")
     nodes = arguments.url.with_timeout(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
     totals = _delete_ranges(
-        nodes, kind, [stored for stored in prefixes if stored == prefix or counts[stored]]
+        nodes, kind, [stored for stored in prefixes if stored == prefix or counts[stored] or may_find_more]
     )
     deleted, kept = totals["deleted"], totals["kept"]
+    count = max(count, deleted)
     kept_note = f"; kept {pluralize(kept, 'key')} written after the deletion started" if kept else ""
     print(f"deleted {pluralize(deleted, 'key')}{kept_note}")
     if totals["unrecorded"]:
@@ -156,7 +165,7 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
         from kvgossip.cli.keys.hints import print_other_types_hint
 
         print_other_types_hint(arguments.url, prefix, kind, "deleted by this command")
-    return ExitCode.OK
+    return report_replication(arguments)
 
 
 def _delete_ranges(nodes: Nodes, kind: str, prefixes: list[str]) -> Counter[str]:

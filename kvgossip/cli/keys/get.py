@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind
 from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.keys.list_keys import TYPE_WIDTH, print_listing_hints
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_array
@@ -83,6 +84,7 @@ def add_command(commands: Commands) -> None:
         " code 6 if there was another concurrent write",
     )
     add_output(parser, "plain")
+    add_read_replicas(parser)
     add_url(parser)
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.flags.arguments import Commands, add_mv, add_output, add_url, key_kind, positive_count
+from kvgossip.cli.flags.replicas import add_read_replicas
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import is_interactive, print_array
 
@@ -51,6 +52,7 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("--count", action="store_true", help="print only the number of keys")
     add_output(parser, "plain")
+    add_read_replicas(parser)
     add_url(parser)
 
 

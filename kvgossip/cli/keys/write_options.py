@@ -12,16 +12,13 @@ from kvgossip.cli.flags.arguments import (
     key_kind,
     milliseconds,
 )
+from kvgossip.cli.flags.replicas import COPIES_WAIT_S, replicas_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import is_interactive
 
 if TYPE_CHECKING:
     from kvgossip.cli.keys.values import TypedValue
     from kvgossip.cli.remote.client import Reply
-
-
-COPIES_WAIT_S = 5
-"""The longest time that a write with ``--replicas`` waits for acknowledgments from other replicas."""
 
 
 def add_ttl(parser: argparse.ArgumentParser, text: str) -> None:
@@ -34,7 +31,7 @@ def add_write_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--replicas",
         dest="copies",
-        type=_copies,
+        type=replicas_text,
         metavar="NUMBER",
         help="wait until this many nodes have stored the write; also accepts majority, all or"
         f" zone:NAME. After {COPIES_WAIT_S} seconds, report the count so far and exit with code 7",
@@ -118,14 +115,6 @@ def write(
         rejection = reply.to_command_error()
         raise CommandError(str(rejection).replace("send If-None-Match: *", "use --if-absent"), rejection.code)
     return reply
-
-
-def _copies(text: str) -> str:
-    """Validate the argument of ``--replicas``. Raises ``ArgumentTypeError``."""
-    is_count = text.isascii() and text.isdigit() and 0 < int(text) < 1_000_000
-    if not (is_count or text in ("majority", "all") or (text.startswith("zone:") and len(text) > 5)):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer, majority, all or zone:NAME")
-    return header_text(text)
 
 
 def _print_missing(reply: "Reply") -> None:

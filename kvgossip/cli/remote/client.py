@@ -107,7 +107,11 @@ class Client:
         self.pool.close()
 
     def _send(self, request: Request) -> Reply:
+        is_read = request.method in ("GET", "HEAD")
+        replicas = self._nodes.read_replicas if is_read else self._nodes.write_replicas
         try:
+            if replicas is not None:
+                return self._send_with_replicas(request, replicas)
             return Reply(*self.pool.send(request))
         except RequestError as error:
             # Suggest other nodes only if it is safe to send the request again: it is idempotent, or no node
@@ -117,6 +121,24 @@ class Client:
             )
             hint = self._nodes.untried_nodes_hint() if is_final else ""
             raise command_error(error, hint) from None
+
+    def _send_with_replicas(self, request: Request, replicas: str) -> Reply:
+        """Return a 202 as a success, so that the command applies its other changes before it reports that."""
+        from urllib.parse import unquote
+
+        from kvgossip.cli.flags.replicas import COPIES_WAIT_S
+        from kvgossip.client.replicas import ReplicaGoal
+
+        goal = ReplicaGoal(replicas, min(COPIES_WAIT_S, self._nodes.timeout_s / 2))
+        reply = Reply(*self.pool.send(goal.apply_to_request(request)))
+        if reply.status != 202:
+            return reply
+        count, _, member_count = reply.headers.get("Kv-Copies", "1/1").partition("/")
+        missing = unquote(reply.headers.get("Kv-Missing", ""))
+        hint = f"missing on {missing}" if missing else reply.headers.get("Kv-Hint")
+        text = f"deleted, and confirmed by {count} of {member_count} nodes so far"
+        self._nodes.unconfirmed_writes.append(f"{text}; {hint}" if hint else text)
+        return reply._replace(status=200 if reply.body else 204)
 
     def _open_stream(self, request: Request) -> Stream:
         reply = self._send(request)

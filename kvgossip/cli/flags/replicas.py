@@ -1,0 +1,50 @@
+"""The ``--replicas`` flag of the commands that read or delete.
+
+Unlike that of ``set`` and ``put``, it is not a setting, so that a ``KVGOSSIP_REPLICAS`` that is meant for
+writes does not make reads fail during a partition. ``main`` stores it in ``arguments.url``, from where every
+client of the command applies it (``cli/remote/client.py``).
+"""
+
+import argparse
+import sys
+
+from kvgossip.cli.flags.arguments import header_text
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.output import escape
+
+COPIES_WAIT_S = 5
+"""The longest time that a request with ``--replicas`` waits for other nodes."""
+_VALUES = "NUMBER may also be majority, all or zone:NAME"
+
+
+def add_read_replicas(parser: argparse.ArgumentParser) -> None:
+    text = "see every write that this many nodes have stored, or exit with code 5"
+    add_replicas(parser, "read_replicas", text)
+
+
+def add_delete_replicas(parser: argparse.ArgumentParser) -> None:
+    text = "also delete what this many nodes have stored, and wait until they have the delete"
+    add_replicas(parser, "write_replicas", f"{text}, or else exit with code 7")
+
+
+def add_replicas(parser: argparse.ArgumentParser, destination: str, text: str) -> None:
+    action = parser.add_argument(
+        "--replicas", dest=destination, type=replicas_text, metavar="NUMBER", help=f"{text}; {_VALUES}"
+    )
+    parser._option_string_actions["--copies"] = action  # the name in the HTTP API, which help omits
+
+
+def report_replication(arguments: argparse.Namespace) -> ExitCode:
+    """Return the exit code of a command whose deletes have succeeded, and explain one that is not 0."""
+    if not arguments.url.unconfirmed_writes:
+        return ExitCode.OK
+    print(escape(arguments.url.unconfirmed_writes[0]), file=sys.stderr)
+    return ExitCode.UNDER_REPLICATED
+
+
+def replicas_text(text: str) -> str:
+    """Validate the argument of ``--replicas``. Raises ``ArgumentTypeError``."""
+    is_count = text.isascii() and text.isdigit() and 0 < int(text) < 1_000_000
+    if not (is_count or text in ("majority", "all") or (text.startswith("zone:") and len(text) > 5)):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer, majority, all or zone:NAME")
+    return header_text(text)

@@ -1,0 +1,67 @@
+"""``--replicas`` on the commands that read and delete."""
+
+import pytest
+
+from tests.cli.in_process import run_in_process
+from tests.service.three_nodes import three_nodes, url_of
+
+READS = [
+    *("get k", "get k k", "get --prefix k", "list k", "list k --count", "set-list k", "map-get k"),
+    *("map-get k f", "export k", "delete --prefix k --dry-run"),
+]
+DELETES = [
+    *("delete d1 d2", "delete --prefix d --yes", "set-remove d m", "set-remove d --all"),
+    *("map-remove d f", "map-remove d --all"),
+]
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with three_nodes() as nodes:
+        yield nodes
+
+
+def run(server, command, **options):
+    return run_in_process(*command.split(), "--url", url_of(server), **options)
+
+
+def test_reads_see_what_the_node_has_missed(nodes):
+    nodes.write_without_c(
+        ("PUT", "/v1/kv/k", b"1"), ("PUT", "/v1/set/k?member=m", b""), ("PUT", "/v1/map/k?field=f", b"2")
+    )
+    for command in READS:
+        if command != "export k":  # it writes to the file descriptor
+            read = run(nodes.c, f"{command} --replicas majority")
+            assert (read.returncode, read.stdout) == (0, run(nodes.a, command).stdout), command
+    assert run(nodes.c, "get missing --copies all").returncode == 3
+
+
+def test_reads_fail_on_a_node_that_is_cut_off(nodes):
+    with nodes.cutting_off_c():
+        for command in (*READS, "history k"):
+            read = run(nodes.c, f"{command} --replicas 4")
+            assert (read.returncode, read.stdout) == (5, ""), command
+            assert "needs 4 nodes" in read.stderr
+        assert run(nodes.c, "list", env={"KVGOSSIP_REPLICAS": "4"}).returncode == 0
+
+
+@pytest.mark.parametrize("command", DELETES)
+def test_a_delete_reports_too_few_replicas(nodes, command):
+    assert run(nodes.c, f"{command} --replicas all").returncode == 0
+    deleted = run(nodes.c, f"{command} --replicas 4")
+    assert deleted.returncode == 7
+    assert "of 3 nodes so far" in deleted.stderr
+
+
+def test_a_delete_continues_after_too_few_replicas(nodes):
+    nodes.c.put("/v1/kv/second", b"1")
+    assert run(nodes.c, "delete first second --replicas 4").returncode == 7
+    assert nodes.c.get("/v1/kv/second").status == 404
+
+
+@pytest.mark.parametrize(
+    ("line", "code"), [('{"op": "get", "key": "b"}', 5), ('{"op": "delete", "key": "b"}', 7)]
+)
+def test_a_batch_exits_with_the_code_of_its_line(nodes, tmp_path, line, code):
+    (tmp_path / "batch").write_text(line + "\n")
+    assert run(nodes.c, f"batch {tmp_path / 'batch'} --replicas 4").returncode == code
