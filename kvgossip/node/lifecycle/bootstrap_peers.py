@@ -383,7 +383,7 @@ class SeedWait:
     def _describe_cause(self) -> str:
         unresponsive = self._unresponsive_seeds() or self._unresponsive_connecting()
         if not unresponsive:
-            return "all seeds point to this node"
+            return "all seeds point to this node, and no other has appeared"
         return f"no response from {', '.join(self._discovery.seeds.describe(unresponsive)[:3])}"
 
     def _describe_timeout(self) -> str:

@@ -89,7 +89,7 @@ class SeedDiscovery:
         if self.is_settled or not self.has_ever_had_data or not self._table.peers:
             return
         if self._waiting_since_ms is None:
-            if self._has_untimed_wait and self.seeds.has_reached(self._member_addresses()):
+            if self._has_untimed_wait and self.seeds.names_a_member():
                 self._start_wait(min(cluster_created_ms, wall_ms))
             elif self.seeds.has_reached(self._responded):
                 self._start_wait(wall_ms)
@@ -126,6 +126,3 @@ class SeedDiscovery:
     def _start_wait(self, since_ms: int) -> None:
         self._waiting_since_ms = since_ms
         self.stage()
-
-    def _member_addresses(self) -> set[Address]:
-        return {peer.member.peer for peer in self._table.peers.values()}

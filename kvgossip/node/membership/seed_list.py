@@ -59,6 +59,13 @@ class SeedList:
         """Return True if some seed leads to one of ``responders``, or to this node."""
         return any(self._find_nodes(addresses, responders) for addresses in self._names.values())
 
+    def names_a_member(self) -> bool:
+        """Return True if a seed has the address or the host name of a member, even of one that is down."""
+        members = [peer.member for peer in self._table.peers.values()]
+        hosts = {_short_host(member.peer) for member in members} | {member.name for member in members}
+        has_address = self.has_reached({member.peer for member in members})
+        return has_address or any(_short_host(name) in hosts for name in self._names)
+
     def silent(self, responders: Collection[Address] = ()) -> list[Address]:
         """Return the addresses from which a response is still needed, now that ``responders`` have responded.
 
@@ -159,6 +166,12 @@ def missing_addresses(addresses: Sequence[Address], reached: Collection[Address]
         for is_ipv6 in sorted(set(map(_is_ipv6, reached)))
     )
     return min(missing_by_version, key=len)
+
+
+def _short_host(address: Address) -> str:
+    """Return a host name without its domain, or an IP address with its port."""
+    host = address.rpartition(":")[0]
+    return address if _is_ipv6(address) or host.rpartition(".")[2].isdigit() else host.partition(".")[0]
 
 
 def _is_ipv6(address: Address) -> bool:

@@ -202,7 +202,9 @@ def seed_statuses(
         if by_name.state is SeedState.ITSELF:
             return by_name
         own = [address for address in addresses if result_of(address).state is SeedState.ITSELF]
-        others = [address for address in addresses if address not in own and _has_node(result_of(address))]
+        others = [
+            address for address in addresses if address not in own and _has_node(address, result_of(address))
+        ]
         if own and not others and all(map(_is_on_this_host, missing_addresses(addresses, own))):
             return DialResult(SeedState.ITSELF)  # whatever became of dialing the name, if it was ever dialed
         if not addresses and by_name.state is SeedState.UNTRIED:
@@ -215,8 +217,9 @@ def seed_statuses(
     ]
 
 
-def _has_node(result: DialResult) -> bool:
-    return result.was_reached or result.state is SeedState.REFUSED
+def _has_node(address: Address, result: DialResult) -> bool:
+    """A node without a secret refuses even itself at a public address, so that shows no other node."""
+    return result.was_reached or (result.state is SeedState.REFUSED and not _is_on_this_host(address))
 
 
 def _is_on_this_host(address: Address) -> bool:

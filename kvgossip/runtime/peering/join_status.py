@@ -1,6 +1,7 @@
 """Tracks whether a node has joined its cluster, from the DNS and dial results of its seeds."""
 
 from collections.abc import Callable
+from shlex import quote
 
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
@@ -96,7 +97,7 @@ class JoinTracker:
         result = self._transport.last_dial_result(address)
         # The transport can connect to a node that this node then rejects for its cluster ID.
         if result.state is SeedState.REACHED and self._is_foreign(address):
-            return DialResult(SeedState.REFUSED, OTHER_CLUSTER)
+            return DialResult(SeedState.REFUSED, f"{OTHER_CLUSTER} {quote(address)}")
         return result
 
     def _on_member_alive(self, event: MemberEvent) -> None:

@@ -6,10 +6,11 @@ But a load balancer picks another node for each connection, and hosts can swap a
 
 The delay between rechecks is proportional to the age of the finding. A new node thus makes several attempts
 in the second for which it waits for its seeds anyway, and a node that really is its own seed soon dials
-itself only once per ``DELAY_S_MAX``.
+itself only about once per ``DELAY_S_MAX``.
 """
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable
 
 from kvgossip.model.ids import Address
@@ -20,6 +21,8 @@ ALIAS_DELAY_S_MIN = 1.0
 """Longer, because the node has already found a peer through the address."""
 DELAY_S_MAX = 15.0
 DELAY_PER_AGE = 0.25
+JITTER = 0.8
+"""Without it, nodes that start together stay in step, and a round-robin balancer sends each to itself."""
 FULL_RATE_ADDRESSES_MAX = 4
 """With more addresses to recheck, the delays grow so that the total rate stays the same."""
 FAILURES_TO_EXPIRE = 3
@@ -79,7 +82,7 @@ class AddressRechecker:
                     is_alias=address in self._peers.aliases,
                     address_count=len(self._tasks),
                 )
-                await asyncio.sleep(delay_s)
+                await asyncio.sleep(delay_s * random.uniform(1 - JITTER, 1 + JITTER))
                 if not self._peers.is_redirected(address):
                     return
                 if await self._dial(address):

@@ -82,6 +82,19 @@ def test_silent_seed_is_given_up_only_by_a_node_that_has_reached_a_seed(seeds, s
     assert is_settled(n1) == settles
 
 
+@pytest.mark.parametrize(("name", "settles"), [("n2:1", True), ("n2.example:1", True), ("n9:1", False)])
+def test_old_directory_of_the_last_release_settles_before_it_meets_the_member_at_its_seed(
+    name, settles
+) -> None:
+    n1, n2 = ManualReplica("n1", seeds=("n2", "dead")), ManualReplica("n2", seeds=("n1",), start=2)
+    n1.write(kv("k"), b"1")
+    run([n1, n2], 3_000)
+    del n1.store._meta[META_WAITING_SINCE]
+    names = {name: ["10.0.0.2:1"], "dead:1": ["dead:1"]}
+    n1 = start("n1", names, store=n1.store.reopen(), start=3, wall_ms=n1.wall_ms + 2 * SILENT_SEED_MS)
+    assert is_settled(n1) == settles
+
+
 def test_time_before_the_first_seed_responded_does_not_count() -> None:
     seeds = ("late", "dead")
     n1, n2 = ManualReplica("n1", seeds=seeds), ManualReplica("n2", seeds=("n1",), start=2)
