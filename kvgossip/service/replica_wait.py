@@ -187,6 +187,7 @@ def _explain_too_few(report: ReadQuorumReport, goal: AckGoal) -> str:
         names += f" and {len(report.silent) - SILENT_NAMES_MAX} more"
     return (
         f"{report.required_count} of {report.member_count} nodes must respond, but only"
-        f" {report.response_count} did, and not {names}; try another node, wait longer with max-wait, start"
-        " the missing nodes, or remove those that are gone for good with `kvgossip forget`"
+        f" {report.response_count} did (no response from {names}); try another node, wait longer with"
+        " max-wait, start the missing nodes, or remove those that are gone for good with"
+        " `kvgossip forget`"
     )
