@@ -6,7 +6,11 @@ earliest, and then the lowest replica ID. A standby that comes first *takes over
 comes first becomes a standby. No wall clock is used.
 
 * Nodes that see the same members choose the same master, even before it has taken over.
-* A node that has restarted, was paused or was unfit returns as the last standby.
+* A node that has restarted returns as the first standby. Its term is an exception: it is the number of
+  members that have started since. In a rolling restart, the successor has thus had its turn, unless the
+  master went first, so the role moves at most twice in any order. Release 0.7.0 compares terms in the same
+  way, and therefore agrees.
+* A node that was paused, was unfit or has yielded the role returns as the last standby.
 * A takeover is *provisional* until the node has heard from most of its zone. The minority of a partition
   therefore has a master too, but that one yields when the partition heals. A master that was cut off yields
   to its successor's later term.
@@ -16,10 +20,10 @@ comes first becomes a standby. No wall clock is used.
 Terms are borrowed from Raft (Ongaro, Ousterhout 2014), without its votes.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from kvgossip.model.ids import ReplicaId
+from kvgossip.model.ids import Generation, ReplicaId
 from kvgossip.model.redis_offer import TERM_MAX, RedisRole
 
 LISTEN_MS = 2_000
@@ -47,6 +51,8 @@ class ZoneView(NamedTuple):
     """The members that are down, and have not left."""
     highest_term: int
     """It includes the terms of absent members."""
+    generations: Mapping[ReplicaId, Generation]
+    """Those of all members, including the absent ones."""
 
 
 def choose_master(candidates: Iterable[Candidate]) -> Candidate | None:
@@ -67,10 +73,15 @@ class MasterElection:
         self._known: set[ReplicaId] = set()
         self._took_over_ms = 0
         self._cut_off_until_ms = 0
+        self._elders: Mapping[ReplicaId, Generation] | None = None
+        """The members that had started when this node first became a standby."""
+        self._juniors: set[ReplicaId] = set()
+        self._is_first_role = True
 
     def handle_pause(self) -> None:
         """Give up the role, because another member may have taken over unnoticed."""
         self.role, self.is_informed, self._fit_since_ms = RedisRole.UNFIT, False, None
+        self._is_first_role = self._elders is None
 
     def update(
         self, replica: ReplicaId, preference: tuple[bool, ...], view: ZoneView, now_ms: int, *, is_fit: bool
@@ -83,7 +94,10 @@ class MasterElection:
         if not self.is_informed:
             return None
         if not is_fit:
-            self.role = RedisRole.UNFIT
+            self.role, self._is_first_role = RedisRole.UNFIT, self._elders is None
+        elif self._is_first_role and any(candidate.role.is_master for candidate in view.candidates):
+            # Without a master, a change of the order would compete with a takeover that is under way.
+            self._queue_by_start(view)
         elif self.role is RedisRole.UNFIT or self._has_jumped_queue(view, now_ms):
             self._assume(RedisRole.STANDBY)
         self._known = {candidate.replica for candidate in view.candidates}
@@ -94,6 +108,7 @@ class MasterElection:
         elif self.role is RedisRole.STANDBY:
             self._assume(RedisRole.PROVISIONAL_MASTER)
             self._took_over_ms = now_ms
+            self._elders, self._is_first_role = view.generations, False
         elif self.role is RedisRole.PROVISIONAL_MASTER and now_ms >= self._cut_off_until_ms:
             heard_count = sum(silence_ms < now_ms - self._took_over_ms for silence_ms in view.silences_ms)
             if heard_count and _is_majority(heard_count, view):
@@ -104,8 +119,20 @@ class MasterElection:
         self.role = role
         self.term = self._highest_term = min(self._highest_term + 1, TERM_MAX)
 
+    def _queue_by_start(self, view: ZoneView) -> None:
+        """Stand behind the members that have started later, and ahead of all others."""
+        if self._elders is None:
+            self._elders = view.generations
+        for replica, role, *_ in view.candidates:
+            if role is not RedisRole.UNFIT and view.generations[replica] != self._elders.get(replica):
+                self._juniors.add(replica)
+        self._juniors.intersection_update(view.generations)
+        self.role, self.term = RedisRole.STANDBY, len(self._juniors)
+
     def _has_jumped_queue(self, view: ZoneView, now_ms: int) -> bool:
         """Return True if this standby is new, and took its term before it had heard of an earlier one."""
+        if self._is_first_role and self._elders is not None:
+            return False
         is_new = self._fit_since_ms is not None and now_ms < self._fit_since_ms + LISTEN_MS
         unknown = (candidate for candidate in view.candidates if candidate.replica not in self._known)
         return is_new and self.role is RedisRole.STANDBY and any(other.term >= self.term for other in unknown)

@@ -47,7 +47,7 @@ class RedisOffer(NamedTuple):
     """The version of the record in which this value first appeared."""
     role: RedisRole
     term: int
-    """The logical time at which the member last became a standby or a master, or 0."""
+    """Orders the members that have the same role."""
     is_shared: bool
     """True with ``--redis-master shared``."""
     listener: Address

@@ -1,5 +1,6 @@
 """The nodes of a zone agree on a master, and a node that returns does not take the role back."""
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -19,11 +20,13 @@ class Zone:
         self.ids = rng.sample(range(1, 100), size)
         self.timeouts_ms = {(a, b): rng.randrange(6_000, 9_000) for a in self.ids for b in self.ids}
         self.elections, self.records, self.heard_ms, self.named = {}, {}, {}, {}
+        self.generations = dict.fromkeys(self.ids, 0)
         self.stopped, self.unfit, self.cut_off = set(), set(), set()
         for node in self.ids:
             self.start(node)
 
     def start(self, node):
+        self.generations[node] += 1
         self.elections[node], self.records[node] = MasterElection(expects_peers=True), {}
         self.heard_ms[node] = {peer: self.now_ms for peer in self.ids if peer != node}
         self.named[node] = None
@@ -65,6 +68,7 @@ class Zone:
             [self.now_ms - heard_ms[peer] for peer in live],
             absent_count=len(heard_ms) - len(live),
             highest_term=max((record.term for record in records.values()), default=0),
+            generations={peer: self.generations[peer] for peer in heard_ms},
         )
         election = self.elections[node]
         self.named[node] = election.update(node, (), view, self.now_ms, is_fit=node not in self.unfit)
@@ -100,17 +104,34 @@ def test_nodes_agree_and_a_returning_node_leaves_the_master_alone(fault, seed):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_node_that_has_just_returned_is_the_last_successor(seed):
+def test_a_node_that_was_paused_is_the_last_successor(seed):
     zone = Zone(Random(seed), 3)
     zone.settle()
     master = zone.master_of(zone.ids)
     returning, senior = sorted(set(zone.ids) - {master})
-    zone.start(returning)
+    zone.thaw(returning)
     zone.settle()
     zone.unfit.add(master)
     history = zone.settle()
     assert history[returning] | history[senior] <= {master, senior}
     assert zone.master_of(zone.ids) == senior
+
+
+@pytest.mark.parametrize("size", [2, 3, 5])
+@pytest.mark.parametrize("is_shuffled", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_rolling_restart_moves_the_master_at_most_twice(size, is_shuffled, seed):
+    zone = Zone(Random(seed), size)
+    zone.settle()
+    for _ in range(4):
+        masters = [zone.master_of(zone.ids)]
+        for node in zone.rng.sample(zone.ids, size) if is_shuffled else zone.ids:
+            zone.stopped.add(node)
+            zone.settle()
+            zone.start(node)
+            zone.settle()
+            masters.append(zone.master_of(zone.ids))
+        assert sum(old != new for old, new in pairwise(masters)) <= 2
 
 
 def test_a_zone_without_a_fit_member_has_no_master():

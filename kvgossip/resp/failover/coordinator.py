@@ -213,6 +213,7 @@ class FailoverCoordinator:
             [inf if status.heard_ms_ago is None else status.heard_ms_ago for status in live],
             absent_count=sum(status.state != "left" and not self._is_live(status) for status in zone),
             highest_term=max((status.member.redis.term for status in zone if status.member.redis), default=0),
+            generations={status.member.replica: status.member.generation for status in zone},
         )
         # A stopping master keeps its clients until it has handed its writes over, but a standby withdraws.
         is_fit = is_fit and (election.role.is_master or STOPPING not in local.troubles)
