@@ -215,6 +215,8 @@ class ReadQuorumReport:
     """The number of responders whose writes this node has."""
     silent: tuple[str, ...] = ()
     """The names of the eligible members that have not responded."""
+    synced: tuple[ReplicaId, ...] = ()
+    """The members that ``synced_count`` counts."""
 
     @property
     def is_behind(self) -> bool:

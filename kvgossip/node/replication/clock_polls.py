@@ -168,7 +168,10 @@ class ClockPolls:
         if target is None:
             return False
         clock, gc_horizon_id = target
-        return gc_horizon_id <= self._horizon_state.effective_id and self.covers(clock)
+        return self.has_reached_horizon(gc_horizon_id) and self.covers(clock)
+
+    def has_reached_horizon(self, gc_horizon_id: int) -> bool:
+        return gc_horizon_id <= self._horizon_state.effective_id
 
     def covers(self, clock: NodeClock) -> bool:
         return self._group_commit.committed_clock.includes(clock)

@@ -60,12 +60,13 @@ class _Round:
 
     def responders(self) -> list[ReplicaId]:
         """Return the eligible peers that have responded, in that order, except those that are stopping."""
-        reporting = [replica for replica, report in self.poll.reports.items() if report.stays]
         return [
-            replica for replica in dict.fromkeys([*reporting, *self.poll.targets]) if replica in self.eligible
+            replica
+            for replica, report in self.poll.reports.items()
+            if replica in self.eligible and (report.stays or replica in self.poll.targets)
         ]
 
-    def report(self) -> ReadQuorumReport:
+    def report(self, local: ReplicaId) -> ReadQuorumReport:
         responders = set(self.responders())
         return ReadQuorumReport(
             is_goal_reached=self.is_reached,
@@ -74,6 +75,7 @@ class _Round:
             response_count=self.local_count + len(responders),
             synced_count=self.local_count + len(self.synced),
             silent=tuple(sorted(m.name for replica, m in self.eligible.items() if replica not in responders)),
+            synced=(local,) * self.local_count + tuple(sorted(self.synced)),
         )
 
 
@@ -179,7 +181,7 @@ class ReadQuorum:
         """Finish the reads that are due, and ask or sync if that is. Return False if the round is over."""
         poll = round_.poll
         unsynced = [r for r in poll.targets if r in round_.eligible and r not in round_.synced]
-        round_.synced.update(replica for replica in unsynced if self._polls.has_writes_of(poll, replica))
+        round_.synced.update(replica for replica in unsynced if self._is_synced(poll, replica))
         is_unreachable = round_.required_count > round_.local_count + len(round_.eligible)
         if round_.is_reached or is_unreachable:
             self._finish(round_, round_.reads)
@@ -196,8 +198,19 @@ class ReadQuorum:
         self._sync_if_due(round_, now_ms)
         return True
 
+    def _is_synced(self, poll: ClockPoll, replica: ReplicaId) -> bool:
+        """Require the peer's GC horizon even after a complete exchange.
+
+        A peer that is dropping stale rows knows of deletes that it cannot pass on. In an exchange it takes
+        this node's copies of those rows back, as if it had missed them.
+        """
+        report = poll.reports.get(replica)
+        if report is None or not self._polls.has_reached_horizon(report.gc_horizon_id):
+            return False
+        return self._polls.has_writes_of(poll, replica)
+
     def _finish(self, round_: _Round, reads: list[_Read]) -> None:
-        report = round_.report()
+        report = round_.report(self._table.local_member.replica)
         for read in reads:
             self._effects.add(Done(read.ticket, report))
 

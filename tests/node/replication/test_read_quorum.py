@@ -135,8 +135,12 @@ def test_rounds_do_not_pile_up_in_a_partition_and_short_waits_still_end_on_time(
     assert ticket in n1.results
 
 
-@pytest.mark.parametrize("change", [{"is_vouched": False}, {"gc_horizon_id": 9 << 32}])
-def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_reached(change) -> None:
+@pytest.mark.parametrize(
+    ("change", "is_exchange_enough"), [({"is_vouched": False}, True), ({"gc_horizon_id": 9 << 32}, False)]
+)
+def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_reached(
+    change, is_exchange_enough: bool
+) -> None:
     n1, n2 = cluster(2)
     n1.sends = []
     ticket = begin(n1)
@@ -144,7 +148,18 @@ def test_covered_clock_is_no_proof_unless_it_is_vouched_for_and_the_horizon_is_r
     (response,) = [m for m in n2.take_messages() if isinstance(m, messages.HandoverTold)]
     n1.receive(n2, replace(response, **change))
     assert ticket not in n1.results
-    assert run_until_done([n1, n2], n1, ticket).is_goal_reached, "through an exchange"
+    assert run_until_done([n1, n2], n1, ticket).is_goal_reached == is_exchange_enough
+
+
+def test_exchange_is_no_proof_without_the_response_that_names_the_horizon() -> None:
+    n1, n2 = cluster(2)
+    ticket = begin(n1)
+    n1.advance(1)
+    n1.replica.request_anti_entropy(n1.now)
+    n1.pump()
+    run([n1, n2], 100, drops=is_a(messages.HandoverTold))
+    assert ticket not in n1.results
+    assert run_until_done([n1, n2], n1, ticket).is_goal_reached, "the request is repeated"
 
 
 def test_exchange_that_began_before_the_read_does_not_count() -> None:
