@@ -22,6 +22,8 @@ class Case:
     zones: int | None = None
     """How many zones the run starts with; 0 for none."""
     has_history: bool = False
+    is_pinned: bool = False
+    """True omits the reads with ``copies``, as when the seeds of mutants and regressions were recorded."""
 
 
 @dataclass(frozen=True, slots=True)

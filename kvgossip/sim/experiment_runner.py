@@ -15,6 +15,7 @@ from kvgossip.sim import (
     history_scenarios,
     join_scenarios,
     progress,
+    read_scenarios,
     replication_scenarios,
 )
 from kvgossip.sim.datatypes import (
@@ -73,6 +74,11 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "rewritten_rumor": replication_scenarios.rewritten_rumor,
     "roaming_session": replication_scenarios.roaming_session,
     "collected_delete": replication_scenarios.collected_delete,
+    "missed_write": read_scenarios.missed_write,
+    "overlapping_reads": read_scenarios.overlapping_reads,
+    "cut_clock": read_scenarios.cut_clock,
+    "rebuilt_clock": read_scenarios.rebuilt_clock,
+    "dropped_row": read_scenarios.dropped_row,
     "isolated_writer": fault_scenarios.isolated_writer,
     "cloned_node": fault_scenarios.cloned_node,
     "restored_writer": fault_scenarios.restored_writer,

@@ -75,7 +75,7 @@ def search_seeds(experiment: str | None, seeds: int, first: int) -> None:
     """Run seeds until the first violation, and print it as JSON. Runs in the mutant's subprocess."""
     for seed in range(first, first + seeds):
         if experiment is None or experiment == HISTORY:
-            violation = run_case(Case(seed, has_history=experiment == HISTORY)).violation
+            violation = run_case(Case(seed, has_history=experiment == HISTORY, is_pinned=True)).violation
         else:
             violation = run_experiment(experiment, seed).violation
         if violation is not None:
@@ -131,10 +131,11 @@ def table(results: list[MutantResult]) -> str:
         f"the package. The simulator then runs up to {SEEDS_MAX} seeds against it, until a checker reports a",
         "violation. `kvgossip sim mutants` generates this page.",
         "",
-        "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1`. If the row names",
-        "an experiment in parentheses, pass it to `sim members`, `sim datatypes`, `sim bootstrap` or",
-        "`sim progress` instead of `sim check`, and for `history` add `--history`. `kvgossip/sim/mutants.py`",
-        "and the modules that it imports show the exact change of each mutant.",
+        "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1 --pinned`. If the",
+        "row names an experiment in parentheses, pass it to `sim members`, `sim datatypes`,",
+        "`sim bootstrap` or `sim progress` instead of `sim check --pinned`, and for `history` add",
+        "`--history`. `kvgossip/sim/mutants.py` and the modules that it imports show the exact change of",
+        "each mutant.",
         "",
         "| mutant | file | caught by | seed | seconds |",
         "|---|---|---|---|---|",

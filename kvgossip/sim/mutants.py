@@ -7,6 +7,7 @@ When you change a quoted line, update its mutant: a test checks that each text o
 from kvgossip.sim.datatypes.mutants import DATATYPE_MUTANTS
 from kvgossip.sim.expiry.mutants import EXPIRY_MUTANTS
 from kvgossip.sim.history.mutants import HISTORY_MUTANTS
+from kvgossip.sim.read_mutants import READ_MUTANTS
 from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
 from kvgossip.sim.swim.mutants import MEMBER_MUTANTS
 from kvgossip.sim.world.mutant import Mutant, MutantError
@@ -657,6 +658,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *DATATYPE_MUTANTS,
     *EXPIRY_MUTANTS,
     *HISTORY_MUTANTS,
+    *READ_MUTANTS,
     *SPREAD_MUTANTS,
     *MEMBER_MUTANTS,
 )

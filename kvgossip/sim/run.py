@@ -44,6 +44,7 @@ from kvgossip.sim.checkers.durability import (
 )
 from kvgossip.sim.checkers.identity import ClustersStayApart, OneIdentityEach
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
+from kvgossip.sim.checkers.quorum_reads import ReadsReflectCopies
 from kvgossip.sim.checkers.sessions import MonotonicReads, ReadYourWrites, WatchersSeeAll
 from kvgossip.sim.checkers.writes import NoUnseenLoss, PreconditionsHold, WritesSupersede
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
@@ -51,6 +52,7 @@ from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorre
 from kvgossip.sim.clients.counter_clients import CounterClients
 from kvgossip.sim.clients.hub_writes import HubConnectsBranches
 from kvgossip.sim.clients.idle_key_clients import IdleKeyClients
+from kvgossip.sim.clients.quorum_clients import QuorumClients
 from kvgossip.sim.clients.read_agreement import do_reads_agree
 from kvgossip.sim.clients.session_clients import SessionClients
 from kvgossip.sim.clients.steady_writes import write_steadily
@@ -98,6 +100,7 @@ CHECKERS: tuple[type[Checker], ...] = (
     ReadYourWrites,
     MonotonicReads,
     CopiesAreReal,
+    ReadsReflectCopies,
     WholeBeforeServing,
     LeavingHandsOver,
     ChangesAddUp,
@@ -276,6 +279,8 @@ class Simulation:
         self._watchers.start()
         self._session_clients.start()
         self._counter_clients.start()
+        if not self._case.is_pinned:
+            QuorumClients(self.cluster, self._rng("quorum clients"), self._keys, self._bursts).start()
         if self._history_workload is not None:
             self._history_workload.start()
         # These clients test the return of a removed member, so they run only if a removal is scheduled.
@@ -342,7 +347,9 @@ class Simulation:
         if self._rng("space").random() < FULL_GC_SHARE:
             self._wait_for_gc()
         # A case that was reduced on purpose, for example by shrinking, need not meet the minimums.
-        is_full_case = self._case == Case(self._case.seed, has_history=self._case.has_history)
+        is_full_case = self._case == Case(
+            self._case.seed, has_history=self._case.has_history, is_pinned=self._case.is_pinned
+        )
         if is_full_case:
             self._check_coverage()
 

@@ -64,6 +64,8 @@ def command(case: Case) -> str:
     parts = [f"kvgossip sim check --first {case.seed} --seeds 1"]
     if case.has_history:
         parts.append("--history")
+    if case.is_pinned:
+        parts.append("--pinned")
     if case.windows is not None:
         parts.append(f"--windows {_numbers(case.windows)}")
     if case.clients is not None:

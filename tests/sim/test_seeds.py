@@ -6,6 +6,7 @@ A run takes seconds, so the cases that once failed also serve as the witnesses o
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -78,8 +79,9 @@ def case_id(case: Case) -> str:
     ids=case_id,
 )
 def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None:
-    report = run_once(case)
-    replay_hint = f"again: {command(case)}"
+    ran = replace(case, is_pinned=case in LONG)
+    report = run_once(ran)
+    replay_hint = f"again: {command(ran)}"
     assert report.violation is None, f"{report.violation}\n{replay_hint}"
     assert 3 <= report.node_count <= 15
     assert report.key_count <= 50

@@ -57,6 +57,11 @@ def add_command(commands: Commands) -> None:
         "--history", action="store_true", help="switch history on in each run, and check its guarantees too"
     )
     check.add_argument(
+        "--pinned",
+        action="store_true",
+        help="omit reads with copies, to replay the seed of a mutant or a regression",
+    )
+    check.add_argument(
         "--report", action="store_true", help=f"write the totals to {REPORT} and {RESULTS} during the run"
     )
     check.add_argument(
@@ -101,7 +106,7 @@ def add_command(commands: Commands) -> None:
 
 def run_check(arguments: argparse.Namespace) -> ExitCode:
     if arguments.mutant is not None:
-        return jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history")
+        return jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history", "pinned")
     from kvgossip.sim.sweeps import Totals
 
     totals, elapsed_s, commits = Totals(), 0.0, dict[str, None]()
@@ -204,6 +209,7 @@ def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator
             clients=arguments.clients,
             writes_each=arguments.writes,
             has_history=arguments.history,
+            is_pinned=arguments.pinned,
         )
         for seed in seeds
     ]

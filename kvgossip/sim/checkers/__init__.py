@@ -43,6 +43,13 @@ cannot determine:
   writes below the session's GC horizon, and whose own horizon was agreed in another cluster. Nodes whose
   disks were replaced can found such a cluster. A session is valid in one cluster only, and this also applies
   while two clusters are being merged.
+* ``ReadsReflectCopies`` does not compare keys with the TTLs of ``sim/expiry``, or the version history. A read
+  may show a value with a TTL whose tombstone has been collected. It also skips:
+  * a counted member whose disk was replaced or damaged during the read. Of a node and its clone, which share
+    an ID for a while, the read need reflect only one;
+  * a majority write if every member in both majorities has since been restored, damaged or cloned, or if
+    there is no such member and the two nodes counted different members, after a join, leave, wipe or
+    ``forget``. It is judged again once so many members have it that every majority includes one.
 * ``WritesCrossOnce`` counts copies only in steady state, after the last heal. During faults, a push is
   repeated until it is acknowledged, so the checker verifies only who sends it. It allows two copies of a
   write that an anti-entropy round meets on its way.

@@ -14,6 +14,7 @@ from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.oracle.clock_difference import newly_covered_dots
 from kvgossip.sim.world.oracle.disk_oracle import DurableBatch
 from kvgossip.sim.world.oracle.disk_view import writes_in
+from kvgossip.sim.world.quorum_reads import QuorumRead, decode_row
 from kvgossip.sim.world.registers import contains_or_supersedes
 
 
@@ -36,6 +37,13 @@ class NodeClockIsHonest(Checker):
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r}, but its clock does not"
                     )
+
+    def on_quorum_read(self, read: QuorumRead) -> None:
+        """Check that each node that vouches for its clock covers all its rows, of any type."""
+        for node, state in read.before.items():
+            for key, data in state.rows.items() if state.is_vouched else ():
+                if not state.clock.covers_all(decode_row(key, data).known_dots()):
+                    raise self.fail(f"{node} vouches for its clock, which omits a write of {key!r}")
 
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:

@@ -19,6 +19,7 @@ from kvgossip.sim.expiry.operations import draw_change, owner_of, recording
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.history import COUNTER_PREFIX, CounterOperation, Op
 from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.requests import OnChanged
 from kvgossip.sim.world.scheduler import MS
 
 ENABLED_PROBABILITY = 0.4
@@ -82,7 +83,14 @@ class CounterClients:
 
 
 def submit_recorded(
-    cluster: Cluster, node: SimNode, key: Key, op: Op, value: int, replica: Replica, now: Now
+    cluster: Cluster,
+    node: SimNode,
+    key: Key,
+    op: Op,
+    value: int,
+    replica: Replica,
+    now: Now,
+    on_changed: OnChanged | None = None,
 ) -> None:
     """Submit an operation, and record it in the history with its dot and the current node clock.
 
@@ -93,7 +101,7 @@ def submit_recorded(
     operation = CounterOperation(key, op, value, group_commit.writer.next_dot(), group_commit.clock)
     cluster.history.counter_operations.append(operation)
     change = _to_change(key, op, value)
-    cluster.requests.begin_change(node, change, partial(_record_outcome, operation), replica, now)
+    cluster.requests.begin_change(node, change, partial(_record_outcome, operation, on_changed), replica, now)
 
 
 def _to_change(key: Key, op: Op, value: int) -> Change:
@@ -109,7 +117,11 @@ def _to_change(key: Key, op: Op, value: int) -> Change:
             return Write(key, Value(body))
 
 
-def _record_outcome(operation: CounterOperation, outcome: Written | NoChange | Rejected) -> None:
+def _record_outcome(
+    operation: CounterOperation, on_changed: OnChanged | None, outcome: Written | NoChange | Rejected
+) -> None:
     operation.was_noop = isinstance(outcome, NoChange)
     if isinstance(outcome, Rejected):
         operation.rejection = outcome.reason
+    if on_changed is not None:
+        on_changed(outcome)

@@ -27,6 +27,7 @@ from kvgossip.node.watches.target import WatchTarget
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import ClientWrite, History, WriteOutcome, content_of
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
+from kvgossip.sim.world.quorum_reads import QuorumRead
 from kvgossip.sim.world.registers import Register
 from kvgossip.wire.messages import DeliveryConfirmation
 
@@ -204,6 +205,9 @@ class Checker:
 
     def on_session_read(self, read: SessionRead) -> None:
         """A client with a session has read a key."""
+
+    def on_quorum_read(self, read: QuorumRead) -> None:
+        """A read with ``copies`` has succeeded or failed."""
 
     def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
         """A client has read the version history of a key. ``is_final`` is True after convergence."""

@@ -14,7 +14,7 @@ from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Done, Now
 from kvgossip.node.interface.results import LeaveResult, NoChange, Rejected, Ticket, WriteOutcomes, Written
-from kvgossip.node.interface.status import ConvergenceReport, MemberStatus, WriteAckReport
+from kvgossip.node.interface.status import ConvergenceReport, MemberStatus, ReadQuorumReport, WriteAckReport
 from kvgossip.node.read_path.view import View, read_view
 from kvgossip.node.replica import Replica
 from kvgossip.node.replication.write_acks import AckGoal
@@ -152,6 +152,12 @@ class Requests:
             on_copies(copies)
 
         self._request(node, begin, finish)
+
+    def catch_up_with(
+        self, node: SimNode, goal: AckGoal, wait_ms: int, on_report: Callable[[ReadQuorumReport], None]
+    ) -> None:
+        """Begin the wait that precedes a read with ``copies``."""
+        self._request(node, lambda replica, now: replica.catch_up_with(goal, now, wait_ms=wait_ms), on_report)
 
     def leave(self, node: SimNode, on_left: OnLeft, *, will_return: bool = False) -> None:
 

@@ -1,0 +1,65 @@
+"""Mutants of reads with ``copies``. ``read_scenarios.py`` has their experiments."""
+
+from kvgossip.sim.world.mutant import Mutant
+
+_POLLS = "node/replication/clock_polls.py"
+_QUORUM = "node/replication/read_quorum.py"
+_COMMIT = "node/write_path/group_commit.py"
+_CHECKER = "ReadsReflectCopies"
+
+READ_MUTANTS = (
+    # A read counts a member as soon as it has responded, without waiting for its writes.
+    Mutant(
+        "read-does-not-wait-for-the-clock", _POLLS, " and self.covers(clock)", "", _CHECKER, "missed_write"
+    ),
+    # A read is content with one member less than a majority, which need not have acknowledged the write.
+    Mutant(
+        "read-majority-is-one-short",
+        _QUORUM,
+        "goal.required_count(local_count + len(eligible))",
+        "goal.required_count(local_count + len(eligible)) - 1",
+        _CHECKER,
+        "missed_write",
+    ),
+    # A read joins an open round, whose responses may be older than the read.
+    Mutant(
+        "read-joins-an-earlier-round",
+        _QUORUM,
+        "            if queue.waiting and now_ms >= queue.next_round_ms():\n",
+        "            if queue.rounds:\n"
+        "                queue.rounds[-1].reads += queue.waiting\n"
+        "                queue.waiting = []\n"
+        "            if queue.waiting:\n",
+        _CHECKER,
+        "overlapping_reads",
+    ),
+    # A node vouches for a clock that has dropped the dots of stored writes for lack of room.
+    Mutant("cut-clock-is-vouched-for", _COMMIT, "not self._omissions.ranges and ", "", _CHECKER, "cut_clock"),
+    # A node vouches for its clock while it is rebuilding that from its rows.
+    Mutant(
+        "half-rebuilt-clock-is-vouched-for",
+        _COMMIT,
+        " and self.gc_index.is_durably_complete",
+        "",
+        _CHECKER,
+        "rebuilt_clock",
+    ),
+    # A read ignores the responder's GC horizon, and so misses the deletes that are not in its clock.
+    Mutant(
+        "read-ignores-the-gc-horizon",
+        _POLLS,
+        "return gc_horizon_id <= self._horizon_state.effective_id",
+        "return True",
+        _CHECKER,
+        "dropped_row",
+    ),
+    # A complete exchange is proof enough, even with a peer that is dropping stale rows.
+    Mutant(
+        "exchange-stands-in-for-the-gc-horizon",
+        _QUORUM,
+        " or not self._polls.has_reached_horizon(report.gc_horizon_id)",
+        "",
+        _CHECKER,
+        "dropped_row",
+    ),
+)
