@@ -192,7 +192,7 @@ def _parse_result(
         return rejection_error(describe_problem(problem), status=status, problem=name)
     if status == 202:
         replicas, members = map(int, item.get("copies", "1/1").split("/"))
-        return too_few_replicas(replicas, members)
+        return too_few_replicas(replicas, members, item.get("missing", ""))
     if operation.action != "get":
         return WriteResult(status == 201, item.get("etag", ""), is_unrecorded=item.get("unrecorded", False))
     return None if status == 404 else Entry.of_json(item.get("field", operation.key), item)

@@ -234,10 +234,10 @@ def read_simple_put(response: HttpResponse) -> WriteResult:
 
 
 def too_few_replicas(replicas: int, members: int, missing: str = "") -> TooFewReplicasError:
-    """``missing`` names the nodes that lack the write, and the remedy. Release 0.7.0 does not send it."""
+    """``missing`` is the node's explanation, with the remedy. Release 0.7.0 does not send it."""
     return TooFewReplicasError(
         f"too few nodes acknowledged the write in time ({replicas} of {members} in the cluster);"
-        f" it is stored, and replication continues{f'; missing on {missing}' if missing else ''}",
+        f" it is stored, and replication continues{f'; {missing}' if missing else ''}",
         replicas=replicas,
         members=members,
     )

@@ -45,7 +45,6 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason, classify
 from kvgossip.service.history import policies, revert, versions
 from kvgossip.service.history.parsing import format_time
-from kvgossip.service.missing_copies import describe_missing
 from kvgossip.service.pipeline import Pipeline, Unconfirmed
 from kvgossip.service.replica_wait import Confirmation, ReplicaWait
 from kvgossip.service.validation import parse_condition
@@ -103,8 +102,7 @@ async def _confirm(replicas: ReplicaWait | None) -> int | None:
 
 def _too_few_replicas(confirmation: Confirmation) -> TooFewReplicasError:
     count, member_count = confirmation.counts or (1, 1)
-    missing = "" if confirmation.acks is None else describe_missing(confirmation.acks)
-    return too_few_replicas(count, member_count, missing)
+    return too_few_replicas(count, member_count, confirmation.failure)
 
 
 async def _run_batch(caller: Caller, batch: ClientOperation, replicas: ReplicaWait | None) -> list[Any]:

@@ -124,7 +124,13 @@ async def write_each(
     outcomes = await future
     if replicas is not None:
         replicas.record_outcomes(changes, outcomes)
+        if replicas.has_failed_to_catch_up:  # the state that failed a precondition may be out of date
+            return [replicas.catch_up_error() if _is_failed_precondition(o) else o for o in outcomes]
     return outcomes
+
+
+def _is_failed_precondition(outcome: WriteOutcome) -> bool:
+    return isinstance(outcome, OperationError) and outcome.reason is Reason.PRECONDITION_FAILED
 
 
 async def write(caller: Caller, change: Change, replicas: ReplicaWait | None = None) -> Written | None:

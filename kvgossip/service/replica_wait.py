@@ -29,6 +29,7 @@ from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.service.caller import ANTI_ENTROPY_AFTER_S, Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.missing_copies import describe_missing
 
 SILENT_NAMES_MAX = 10
 """An error names at most this many of the nodes that did not respond."""
@@ -80,7 +81,7 @@ class ReplicaWait:
             return OperationError(
                 Reason.BEHIND_REPLICAS,
                 "enough nodes responded, but this node has not received all of their writes yet; retry, try"
-                " another node, or wait longer with max-wait",
+                " another node, or wait longer",
             )
         return OperationError(Reason.TOO_FEW_REPLICAS, _explain_too_few(report, self.goal))
 
@@ -113,7 +114,13 @@ class ReplicaWait:
         """Wait until enough nodes have the dependencies that were recorded since the previous call."""
         reports = await self._find_copies()
         acks = min(reports, key=lambda report: (report.is_goal_reached, report.count), default=None)
-        return Confirmation(acks, self.catch_up_report)
+        if self.has_failed_to_catch_up:
+            failure = (
+                f"the delete may have missed writes on other nodes, so repeat it: {self.catch_up_error()}"
+            )
+        else:
+            failure = "" if acks is None or acks.is_goal_reached else describe_missing(acks)
+        return Confirmation(acks, self.catch_up_report, failure)
 
     async def _find_copies(self) -> list[WriteAckReport]:
         node = self._caller.node
@@ -153,10 +160,12 @@ class Confirmation(NamedTuple):
     """The report of the least replicated dependency, or None if there was none."""
     catch_up: ReadQuorumReport | None
     """None if the request did not have to catch up."""
+    failure: str
+    """Why the goal was missed, and the remedy. Empty if it was reached."""
 
     @property
     def is_goal_reached(self) -> bool:
-        return all(report.is_goal_reached for report in self if report is not None)
+        return not self.failure
 
     @property
     def counts(self) -> tuple[int, int] | None:
@@ -164,7 +173,7 @@ class Confirmation(NamedTuple):
         if self.acks is not None:
             return (self.acks.count, len(self.acks.members)) if self.acks.members else None
         if self.catch_up is not None:  # this node has the state that it has found, whatever else is unknown
-            return self.catch_up.synced_count, max(self.catch_up.member_count, 1)
+            return max(self.catch_up.synced_count, 1), max(self.catch_up.member_count, 1)
         return None
 
 
@@ -187,7 +196,7 @@ def _explain_too_few(report: ReadQuorumReport, goal: AckGoal) -> str:
         names += f" and {len(report.silent) - SILENT_NAMES_MAX} more"
     return (
         f"{report.required_count} of {report.member_count} nodes must respond, but only"
-        f" {report.response_count} did (no response from {names}); try another node, wait longer with"
-        " max-wait, start the missing nodes, or remove those that are gone for good with"
+        f" {report.response_count} did (no response from {names}); try another node, wait longer,"
+        " start the missing nodes, or remove those that are gone for good with"
         " `kvgossip forget`"
     )

@@ -79,7 +79,7 @@ def test_a_node_that_is_cut_off_refuses_even_reads_that_it_has_cached(nodes):
             assert (refused.status, refused.problem) == (503, "too-few-replicas"), target
             assert refused.headers["retry-after"] == "1"
             assert "kv-copies" not in refused.headers
-            assert "not a, b;" in refused.json()["detail"]
+            assert "no response from a, b" in refused.json()["detail"]
 
 
 @pytest.mark.parametrize(("copies", "detail"), [("2", "has only 1"), ("zone:far", "zone 'far'")])
@@ -99,7 +99,7 @@ def test_a_node_that_stays_behind_refuses_reads_and_accepts_deletes(alone, monke
     assert (refused.status, refused.problem, refused.headers["retry-after"]) == (503, "behind-replicas", "1")
     deleted = alone.call("DELETE", "/v1/kv/behind?copies=majority")
     assert deleted.status == 202
-    assert "may have missed writes" in deleted.headers["kv-hint"]
+    assert "may have missed writes" in deleted.headers["kv-missing"]
     assert alone.get("/v1/kv/behind").status == 404
 
 
@@ -159,6 +159,29 @@ def test_a_delete_of_what_never_existed_depends_only_on_catching_up(nodes):
     assert (deleted.status, deleted.headers["kv-copies"]) == (202, "1/3")
 
 
+@pytest.mark.parametrize("case", DELETES)
+def test_a_delete_that_could_not_catch_up_says_that_it_must_be_repeated(nodes, case):
+    (create_method, create_target, _), _, method, target, body = delete_case(case, "partly")
+    with nodes.cutting_off_c():
+        nodes.c.call(create_method, create_target)
+        deleted = nodes.c.call(method, with_query(target, NO_WAIT), body)
+    assert deleted.status == 202
+    assert "so repeat it" in deleted.headers["kv-missing"]
+
+
+def test_a_delete_that_could_not_catch_up_does_not_report_a_failed_precondition(nodes):
+    target, condition = "/v1/map/unknown?field=f", {"If-Match": "*"}
+    assert nodes.c.call("DELETE", with_query(target, MAJORITY), headers=condition).status == 412
+    with nodes.cutting_off_c():
+        assert nodes.c.call("DELETE", with_query(target, NO_WAIT), headers=condition).status == 503
+
+
+@pytest.mark.parametrize("copies", ["4", "zone:nowhere"])
+def test_a_write_with_an_impossible_goal_says_so(nodes, copies):
+    written = nodes.a.call("PUT", f"/v1/kv/impossible?copies={copies}", b"1")
+    assert (written.status, "too few members" in written.headers["kv-missing"]) == (202, True)
+
+
 def test_each_line_of_a_batch_has_the_status_of_a_single_request(nodes):
     nodes.write_without_c(("PUT", "/v1/kv/line", b"1"), ("PUT", "/v1/set/line?member=m", b""))
     lines = (
@@ -174,3 +197,4 @@ def test_each_line_of_a_batch_has_the_status_of_a_single_request(nodes):
     assert [result["status"] for result in results] == [503, 202, 202, 503]
     assert results[0]["problem"]["type"] == "/problems/too-few-replicas"
     assert results[2]["copies"] == "1/3"
+    assert "so repeat it" in results[1]["missing"]

@@ -164,7 +164,7 @@ def _encode_result_line(
             assert not isinstance(operation, bytes | Exception)
             if isinstance(outcome, Unconfirmed):
                 result = write_result(caller.node.secret, operation, outcome.outcome)
-                result.status = 202
+                result.status, result.missing = 202, outcome.confirmation.failure
                 if (counts := outcome.confirmation.counts) is not None:
                     result.copies = "{}/{}".format(*counts)
             else:

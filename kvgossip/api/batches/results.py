@@ -36,6 +36,8 @@ class LineResult(Struct, gc=False, kw_only=True):
     status: int
     copies: str | UnsetType = UNSET
     """With the status 202, the value of ``Kv-Copies``."""
+    missing: str | UnsetType = UNSET
+    """With the status 202, the text of ``Kv-Missing``."""
 
 
 class WriteLineResult(LineResult, kw_only=True, gc=False):

@@ -189,23 +189,20 @@ def read_ack_goal(query: Query) -> AckGoal | None:
 async def wait_for_acks(response: BufferedResponse, replicas: ReplicaWait) -> None:
     """Wait until the goal is reached or the time is up, and add the replica count to the response."""
     confirmation = await replicas.confirm()
-    if confirmation.acks is not None:
-        add_acks(response, confirmation.acks)
-    elif confirmation.counts is not None:
-        response.add_headers({COPIES_HEADER: "{}/{}".format(*confirmation.counts)})
-    if replicas.has_failed_to_catch_up and response.status != 202:
-        response.mark_accepted()
-        hint = f"the delete may have missed writes on other nodes: {replicas.catch_up_error()}"
-        response.add_headers({"Kv-Hint": hint.encode("unicode_escape").decode()})
+    _add_outcome(response, confirmation.counts, confirmation.failure)
 
 
 def add_acks(response: BufferedResponse, acks: WriteAckReport) -> None:
-    if acks.members:  # empty if the node stopped during the wait
-        response.add_headers({COPIES_HEADER: f"{acks.count}/{len(acks.members)}"})
-    if not acks.is_goal_reached:
+    counts = (acks.count, len(acks.members)) if acks.members else None  # None if the node has stopped
+    _add_outcome(response, counts, "" if acks.is_goal_reached else describe_missing(acks))
+
+
+def _add_outcome(response: BufferedResponse, counts: tuple[int, int] | None, failure: str) -> None:
+    if counts is not None:
+        response.add_headers({COPIES_HEADER: "{}/{}".format(*counts)})
+    if failure:
         response.mark_accepted()
-        if missing := describe_missing(acks):
-            response.add_headers({MISSING_HEADER: quote(missing, safe=_UNESCAPED)})
+        response.add_headers({MISSING_HEADER: quote(failure, safe=_UNESCAPED)})
 
 
 async def get_acks(node: Node, request: Request, name: str) -> BufferedResponse:

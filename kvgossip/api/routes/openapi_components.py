@@ -47,7 +47,7 @@ HEADERS: Mapping[str, Json] = {
         "The number of nodes that have the write or that the read reflects, and the number of members",
         "^[0-9]+/[0-9]+$",
     ),
-    "Kv-Missing": _header("With status 202, the nodes that lack the write and the remedy, percent-encoded"),
+    "Kv-Missing": _header("With status 202, why the goal was missed and the remedy, percent-encoded"),
     "Kv-Hint": _header("A warning that the write succeeded, but probably did not do what was intended"),
     "Kv-Siblings": _header("The number of values that the mv key has after the write", "^[0-9]+$"),
     "Kv-Unrecorded": _header("Present if the key has a history, but this write is missing from it", "^true$"),

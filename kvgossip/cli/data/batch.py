@@ -37,7 +37,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from json import loads
 
     from kvgossip.cli.remote.client import Client, exit_code_of
-    from kvgossip.cli.terminal.output import prompt_for_stdin
+    from kvgossip.cli.terminal.output import escape, prompt_for_stdin
 
     if arguments.file == "-":
         prompt_for_stdin("a JSON line for each operation")
@@ -48,7 +48,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             sys.stdout.buffer.write(line)
             sys.stdout.buffer.flush()
             if code is ExitCode.OK:
-                status = loads(line)["status"]
+                result = loads(line)
+                status = result["status"]
+                if status == 202:
+                    print(f"too few nodes confirmed a write: {escape(result['missing'])}", file=sys.stderr)
                 code = ExitCode.UNDER_REPLICATED if status == 202 else exit_code_of(status)
     return code
 

@@ -123,7 +123,7 @@ def _print_missing(reply: "Reply") -> None:
     from kvgossip.cli.terminal.output import escape
 
     if missing := reply.headers.get("Kv-Missing"):  # releases up to 0.7.0 do not send it
-        print(f"missing on {escape(unquote(missing))}", file=sys.stderr)
+        print(escape(unquote(missing)), file=sys.stderr)
 
 
 def _describe_replication(goal: str, copies_header: str) -> str:

@@ -134,8 +134,7 @@ class Client:
         if reply.status != 202:
             return reply
         count, _, member_count = reply.headers.get("Kv-Copies", "1/1").partition("/")
-        missing = unquote(reply.headers.get("Kv-Missing", ""))
-        hint = f"missing on {missing}" if missing else reply.headers.get("Kv-Hint")
+        hint = unquote(reply.headers.get("Kv-Missing", ""))
         text = f"deleted, and confirmed by {count} of {member_count} nodes so far"
         self._nodes.unconfirmed_writes.append(f"{text}; {hint}" if hint else text)
         return reply._replace(status=200 if reply.body else 204)

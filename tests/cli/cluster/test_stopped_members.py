@@ -30,7 +30,11 @@ def put(url: str, query: str) -> tuple[int, str, str]:
     connection.request("PUT", f"/v1/kv/k?{query}", b"1")
     response = connection.getresponse()
     connection.close()
-    return response.status, response.headers["Kv-Copies"], unquote(response.headers.get("Kv-Missing", ""))
+    return (
+        response.status,
+        response.headers["Kv-Copies"],
+        unquote(response.headers.get("Kv-Missing", "")).removeprefix("missing on "),
+    )
 
 
 def test_a_stopped_member_is_counted_and_named_until_it_is_forgotten(
