@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable
 
 from kvgossip.address import without_zone
 from kvgossip.client.http.connection_errors import connection_error
+from kvgossip.client.http.in_flight import InFlightGuard
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.response_parser import (
@@ -43,6 +44,7 @@ class AsyncConnection:
     """A keep-alive connection to one node, used by one task at a time."""
 
     _encoder: RequestEncoder
+    _guard: InFlightGuard
 
     def __init__(self, url: NodeUrl, timeout_s: float, credentials: ClientCredentials) -> None:
         self.url = url
@@ -83,9 +85,15 @@ class AsyncConnection:
         return not wait_for_socket(descriptor, 0)
 
     def close(self) -> None:
-        if self._writer is not None:
-            self._writer.close()
-            self._writer = None
+        """Close the connection, and discard what is left of a request in flight."""
+        writer, self._writer = self._writer, None
+        if writer is None:
+            return
+        if self._guard.is_in_flight:
+            self._guard.discard()
+            writer.transport.abort()  # ``close`` would first send all that the event loop has buffered
+        else:
+            writer.close()
 
     async def _connect(self, timeout_s: float, *, maybe_applied: bool) -> None:
         self.close()
@@ -102,6 +110,7 @@ class AsyncConnection:
                     ssl=context,
                     server_hostname=None if context is None else without_zone(self.url.host),
                 )
+            self._guard = InFlightGuard(transport.get_extra_info("socket"))
             self._reader, self._writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
         except (OSError, UnicodeError) as error:
             raise connection_error(self.url, self._credentials, error, maybe_applied=maybe_applied) from None
@@ -119,14 +128,13 @@ class AsyncConnection:
             deadline_s = now() + timeout_s
             async with asyncio.timeout(idle_timeout_s) as timeout:
                 body = request.body if request.body_chunks is None else b"".join(request.body_chunks)
+                self._guard.begin()
                 # Do not wait for the write to drain. Batch results or a proxy's 413 can arrive before the
                 # whole body is sent, and leaving them unread could block both sides.
                 transport.write(self._encoder.encode(request, body))
                 response = await self._read_response(
                     request, lambda: timeout.reschedule(min(now() + idle_timeout_s, deadline_s))
                 )
-            if response.stream is None and not transport.is_closing() and transport.get_write_buffer_size():
-                transport.abort()  # the next request would queue behind the rest of this one
             is_done = True
             return response
         finally:
@@ -142,12 +150,15 @@ class AsyncConnection:
         assert reader is not None
         data = await reader.read(READ_BYTES)
         if not request.is_streamed and (response := parse_simple_response(request.method, data)) is not None:
+            self._finish_request()
             return response
         parser = ResponseParser(request.method)
         body = parser.feed(data)
         while not parser.status:
             body = parser.feed(await reader.read(READ_BYTES))
         if request.is_streamed and parser.status == 200:
+            if request.body is None and request.body_chunks is None:
+                self._guard.finish()
             idle_timeout_s = stream_timeout_s(request, self._timeout_s)
             stream = AsyncStream(self, _read_body(reader, parser, body), self._credentials, idle_timeout_s)
             return HttpResponse(200, parser.headers, b"", stream)
@@ -157,9 +168,19 @@ class AsyncConnection:
                 chunks.append(chunk)
                 on_progress()
             body = b"".join(chunks)
+        self._finish_request()
         if not parser.is_reusable:
             self.close()
         return HttpResponse(parser.status, parser.headers, body)
+
+    def _finish_request(self) -> None:
+        """End the request whose response is complete."""
+        assert self._writer is not None
+        transport = self._writer.transport
+        if not transport.is_closing() and transport.get_write_buffer_size():
+            self.close()  # the next request would queue behind the rest of this one
+        else:
+            self._guard.finish()
 
 
 class AsyncStream:

@@ -47,7 +47,6 @@ class Connection:
         try:
             return self._round_trip(request, connect_timeout_s)
         except (OSError, ResponseError) as error:
-            self.close()
             is_broken = isinstance(error, ConnectionError | ResponseError)
             if not (is_reused and is_broken and request.is_retryable):
                 raise connection_error(self.url, self._credentials, error) from None
@@ -55,7 +54,6 @@ class Connection:
         try:
             return self._round_trip(request, connect_timeout_s)
         except (OSError, ResponseError) as error:
-            self.close()
             raise connection_error(self.url, self._credentials, error) from None
 
     def close(self) -> None:
@@ -85,8 +83,17 @@ class Connection:
             raise connection_error(self.url, self._credentials, error, maybe_applied=maybe_applied) from None
 
     def _round_trip(self, request: Request, connect_timeout_s: float) -> HttpResponse:
+        """Send a request and read its response. An error or an interruption closes the connection."""
         transport = self._transport
         assert transport is not None
+        try:
+            transport.guard.begin()
+            return self._exchange(transport, request, connect_timeout_s)
+        except BaseException:  # a traceback could keep the socket open for long
+            self.close()
+            raise
+
+    def _exchange(self, transport: Transport, request: Request, connect_timeout_s: float) -> HttpResponse:
         timeout_s = stream_timeout_s(request, self._timeout_s) if request.is_streamed else self._timeout_s
         timeout_s += request.wait_s
         transport.timeout_s, transport.deadline_s = timeout_s, inf
@@ -112,7 +119,10 @@ class Connection:
             if chunks is None and not request.is_streamed
             else None
         )
-        return response or self._read_response(transport, request, data, timeout_s)
+        if response is None:
+            return self._read_response(transport, request, data, timeout_s)
+        transport.guard.finish()
+        return response
 
     def _read_response(
         self, transport: Transport, request: Request, data: bytes, timeout_s: float
@@ -125,9 +135,15 @@ class Connection:
         chunks = _read_body(transport, parser, body)
         if request.is_streamed and parser.status == 200:
             transport.timeout_s = timeout_s
+            if request.body is None and request.body_chunks is None:
+                transport.guard.finish()
+            else:  # the results of a batch start to arrive while its later lines are still unsent
+                chunks = _finish_after(chunks, transport)
             return HttpResponse(200, parser.headers, b"", Stream(self, chunks, self._credentials))
         response = HttpResponse(parser.status, parser.headers, b"".join(chunks))
         is_still_sending = request.body_chunks is not None and parser.status != 200
+        if not is_still_sending:
+            transport.guard.finish()
         if is_still_sending or not parser.is_reusable:
             self.close()
         return response
@@ -180,6 +196,12 @@ def _read_body(transport: Transport, parser: ResponseParser, first: bytes) -> It
     yield first
     while not parser.is_complete:
         yield parser.feed(transport.receive())
+
+
+def _finish_after(body: Iterator[bytes], transport: Transport) -> Iterator[bytes]:
+    """Yield a response body, at whose end its request is no longer in flight."""
+    yield from body
+    transport.guard.finish()
 
 
 def _send_chunks(transport: Transport, chunks: Iterable[bytes]) -> None:

@@ -24,6 +24,7 @@ from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
 from kvgossip.address import without_zone
+from kvgossip.client.http.in_flight import InFlightGuard
 
 T = TypeVar("T")
 RECEIVE_BYTES = 64 << 10
@@ -44,6 +45,7 @@ class Transport:
         """How long a call waits for progress before it raises ``TimeoutError``."""
         self.deadline_s = inf
         """The monotonic time after which no call waits any more."""
+        self.guard = InFlightGuard(sock)
         self._socket = sock
         self._pid = os.getpid()
         self._lock = threading.Lock()
@@ -120,6 +122,8 @@ class Transport:
                 self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
+        """Close the connection, and discard what is left of a request in flight."""
+        self.guard.discard()
         self.shut_down()
         self._socket.close()
 

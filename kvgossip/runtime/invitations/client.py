@@ -1,12 +1,14 @@
 """The client side of the invitation protocol, with blocking I/O because it runs before the node starts."""
 
 import json
+import socket
 import ssl
+import struct
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http.client import HTTPException, HTTPSConnection
+from http.client import HTTPException, HTTPResponse, HTTPSConnection
 
 from kvgossip.errors import LocalError, connect_failure_reason, group_by_reason
 from kvgossip.model.cluster_identity import mac, mac_is_valid
@@ -100,10 +102,7 @@ class InvitationClient:
         ).encode()
         proof = mac(invitation.key, request_mac_input(invitation.id, body))
         try:
-            self._connection.request(
-                "POST", INVITATIONS_PATH + invitation.id, body, {PROOF_HEADER: proof.hex()}
-            )
-            response = self._connection.getresponse()
+            response = self._post(body, proof)
             response_body = response.read(_RESPONSE_BYTES_MAX)
         except (ssl.SSLError, ConnectionError):
             raise InviterUnreachableError(_CLOSED_MESSAGE) from None
@@ -126,6 +125,23 @@ class InvitationClient:
             " invite` again"
         )
 
+    def _post(self, body: bytes, proof: bytes) -> HTTPResponse:
+        """Send a request, so that it cannot arrive and use up the invitation after it has been given up."""
+        connection, sock = self._connection, self._connection.sock
+        if sock is None:
+            raise ConnectionResetError
+        _set_reset_on_close(sock, is_enabled=True)
+        try:
+            connection.request(
+                "POST", INVITATIONS_PATH + self._invitation.id, body, {PROOF_HEADER: proof.hex()}
+            )
+            response = connection.getresponse()
+        except BaseException:
+            self.close()
+            raise
+        _set_reset_on_close(sock, is_enabled=False)
+        return response
+
 
 def connect_to_inviter(
     invitation: Invitation, context: ssl.SSLContext, *, is_new: bool = False
@@ -145,3 +161,9 @@ def connect_to_inviter(
             reasons.append((address, str(error)))
     error_type = InviterUnreachableError if all_unreachable else InvitationError
     raise error_type(group_by_reason(reasons, separator=": "))
+
+
+def _set_reset_on_close(sock: socket.socket, *, is_enabled: bool) -> None:
+    """Choose whether a close, even by the death of the process, discards unsent data."""
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_enabled, 0))
