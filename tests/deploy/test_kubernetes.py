@@ -20,7 +20,7 @@ from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping, settings_of
 from tests.deploy.kustomization import build
-from tests.docs.markdown import read
+from tests.docs.markdown import read, section
 
 K8S = DOCKER / "k8s"
 DIRECTORIES = (K8S / "base", K8S / "overlays" / "example")
@@ -29,6 +29,8 @@ VERSIONS = ("1.30", "1.37")
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 DNS_CACHE_S = 30
+SETTLE_S = 10
+"""How long a restarted pod must have been Ready when the next one stops."""
 SERVICES = ("kvgossip", "kvgossip-redis", "kvgossip-peers")
 
 
@@ -224,6 +226,26 @@ def test_termination_grace_period_allows_a_graceful_shutdown() -> None:
     assert isinstance(pause_s, int)
     assert isinstance(grace_s, int)
     assert grace_s >= pause_s + STOP_S_MAX
+
+
+def test_a_rolling_update_pauses_between_pods_even_where_min_ready_seconds_is_ignored() -> None:
+    pause_s = at(container(), "lifecycle", "preStop", "sleep", "seconds")
+    ready_s = at(statefulset(), "spec", "minReadySeconds")
+    assert isinstance(pause_s, int)
+    assert isinstance(ready_s, int)
+    assert pause_s >= SETTLE_S, "before 1.34, Kubernetes ignores minReadySeconds with Parallel"
+    assert ready_s >= DNS_CACHE_S, "Sentinel clients must be able to resolve the next master"
+
+
+def test_the_documented_sentinels_are_the_pods_at_their_advertised_names() -> None:
+    settings = settings_of(environment())
+    host, port = Endpoint.parse(settings.api_address()).host, Endpoint.parse(str(settings.redis_listen)).port
+    documented = re.findall(
+        r"`(kvgossip-\d\.[^`]+)`", section(read("docs/operations/containers.md"), "Connecting clients")
+    )
+    assert documented == [f"{host}:{port}".replace("kvgossip-2", f"kvgossip-{index}") for index in range(3)]
+    assert at(statefulset(), "spec", "replicas") == len(documented)
+    assert settings.redis_master == "shared"
 
 
 def test_nodes_find_each_other_by_one_name_before_they_are_ready() -> None:

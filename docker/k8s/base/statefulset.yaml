@@ -9,8 +9,9 @@ spec:
   replicas: 3
   # Nodes can start in any order: each one finds its peers as they come up.
   podManagementPolicy: Parallel
-  # During a rolling update, gives a restarted node time to catch up before the next one stops.
-  minReadySeconds: 10
+  # During a rolling update, lets DNS caches learn a restarted pod's address before the next pod stops, because Sentinel
+  # clients may then need it. Kubernetes before 1.34 ignores this with Parallel, and has only the preStop delay.
+  minReadySeconds: 30
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -22,7 +23,7 @@ spec:
         app.kubernetes.io/name: kvgossip
     spec:
       # Covers the preStop delay and a graceful stop of at most ten seconds, with some margin.
-      terminationGracePeriodSeconds: 20
+      terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       # Service links would inject variables such as KVGOSSIP_PORT among the node's settings.
       enableServiceLinks: false
@@ -135,9 +136,10 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop:
-              # Gives the Service time to stop routing clients to this pod.
+              # Gives the Service time to stop routing clients to this pod, and the previous pod of a rolling update time
+              # to settle.
               sleep:
-                seconds: 3
+                seconds: 10
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
