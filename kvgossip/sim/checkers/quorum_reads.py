@@ -96,6 +96,11 @@ class ReadsReflectCopies(Checker):
         for key in keys:
             if result.rows.get(key) == member.rows.get(key):
                 continue
+            rows = [decode_row(key, state.rows[key]) for state in (result, member) if key in state.rows]
+            if any(isinstance(row, CollectionExpiry) for row in rows):  # the delete of a whole set or map
+                if key in member.rows and _lacks_collection_delete(result, key, rows):
+                    return f"lacks {rows[-1]} of {key!r}"
+                continue
             shown, stored = _entry(result, key), _entry(member, key)
             is_stale = any(member.clock.covers(dot) for dot in _removed_dots(shown, stored))
             if is_stale or (stored is not None and self._lacks_row(key, shown, stored)):
@@ -190,6 +195,12 @@ class ReadsReflectCopies(Checker):
 
 def _is_minority(part: Members, members: Members) -> bool:
     return len(part) <= len(members) // 2
+
+
+def _lacks_collection_delete(result: StoredState, key: Key, rows: list[Entry]) -> bool:
+    """``rows`` ends with the member's row. Once the reader has applied that, it may have collected it."""
+    is_merged = key in result.rows and merge_entries(rows[0], rows[-1]) == rows[0]
+    return not is_merged and not result.clock.covers_all(rows[-1].dots())
 
 
 def _entry(state: StoredState, key: Key) -> Register | CounterEntry | None:
