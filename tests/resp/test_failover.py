@@ -1,5 +1,6 @@
 """Sentinel in a cluster: whom the nodes name, at which address, and how they move their clients."""
 
+import errno
 import json
 import socket
 from contextlib import closing, contextmanager
@@ -16,6 +17,8 @@ from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.protocol.swim.dissemination import record_bytes
 from kvgossip.resp.failover import discoveries
 from kvgossip.resp.failover.addresses import find_address
+from kvgossip.resp.failover.repeats import REFUSED
+from kvgossip.runtime.transport.connector import connect_failure_reason
 from kvgossip.wire import codec, messages
 from tests.resp.port import Client, cluster, encode, redis_port
 from tests.waiting import DEADLINE_S, until
@@ -107,10 +110,11 @@ def test_shared_nodes_name_one_master_which_keeps_the_role(make_unfit):
         wait_for_roles(ports)
         assert {named_by(port) for port in ports} == {new}
         assert [client("role")[0] for client in pinned] == [b"master"] * 2
-        assert (
-            connect_from(next(port for port in others if port.port != new), "127.0.0.9")("role")[0]
-            == b"slave"
-        )
+        assert all(b"role:master" in client("info replication") for client in pinned)
+        misplaced = connect_from(next(port for port in others if port.port != new), "127.0.0.9")
+        assert misplaced("role")[:3] == [b"slave", b"127.0.0.1", new]
+        assert b"role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:%d\r\n" % new in misplaced("info")
+        assert b"replica" in misplaced("hello 2")
 
 
 @pytest.mark.long
@@ -135,6 +139,26 @@ def test_a_master_that_was_cut_off_sends_its_clients_to_its_successor():
         old.http.call("DELETE", "/v1/faults")
         assert next_switch(listener)[1] in [port.port for port in others]
         assert pooled.is_closed()
+
+
+@pytest.mark.long
+def test_an_ordinary_connection_keeps_its_master_role_when_its_host_asks_a_sentinel(monkeypatch):
+    monkeypatch.setattr(discoveries, "DISCOVERY_WINDOW_S", -1)
+    with cluster(2, redis_master="shared") as ports:
+        wait_for_roles(ports)
+        standby = next(port for port in ports if not failover_of(port).is_serving)
+        earlier = connect_from(standby, "127.0.0.9")
+        assert earlier("ping") == "PONG"
+        assert named_by(standby) != standby.port
+        monkeypatch.setattr(discoveries, "ROLE_WINDOW_S", -1)
+        for client in (earlier, connect_from(standby, "127.0.0.9")):
+            assert client("role")[0] == b"master"
+            assert b"role:master" in client("info")
+
+
+def test_the_repeats_recognize_a_refused_connection():
+    error = ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed")
+    assert REFUSED in connect_failure_reason(error, hint_if_running="").lower()
 
 
 @pytest.mark.long

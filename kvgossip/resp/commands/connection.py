@@ -96,7 +96,7 @@ async def hello(client: RedisClient, version: bytes | None = None, *arguments: b
         b"proto": protocol,
         b"id": client.id,
         b"mode": b"standalone",
-        b"role": b"master",
+        b"role": b"replica" if client.server.failover.is_misplaced(client) else b"master",
         b"modules": [],
         **({b"availability_zone": client.server.zone} if client.server.zone else {}),
     }

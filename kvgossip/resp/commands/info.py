@@ -1,7 +1,7 @@
 """INFO and ROLE, with the fields that monitoring tools such as redis_exporter and ``redis-cli --stat`` read.
 
-Every node accepts writes, so each calls itself a master without replicas. Memory and CPU are those of the
-whole process.
+Every node accepts writes, so each calls itself a master without replicas, except to a Sentinel client that
+belongs elsewhere. Memory and CPU are those of the whole process.
 """
 
 import os
@@ -12,6 +12,7 @@ from contextlib import suppress
 from kvgossip.model.pubsub import TopicKind
 from kvgossip.resp.client_state import CommandMode, CommandTable, RedisClient
 from kvgossip.resp.replies import Reply, verbatim
+from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.listeners.listener import CONNECTIONS_MAX
 from kvgossip.runtime.telemetry.resource_usage import resident_bytes
 from kvgossip.service.completeness import can_report_absence
@@ -29,11 +30,10 @@ _MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1_024
 @COMMANDS.add("role", 1, CommandMode.NO_DATA)
 def role(client: RedisClient) -> Reply:
     """Claim to be a replica if that makes a Sentinel client discover again, and a master otherwise."""
-    failover = client.server.failover
-    if not failover.is_misplaced(client):
+    if not client.server.failover.is_misplaced(client):
         return [b"master", 0, []]  # the replication offset and the replicas
-    master = failover.named and failover.address_of(failover.named, client, b"")
-    if not master:
+    master = _master_address(client)
+    if master is None:
         return [b"slave", b"", 0, b"connect", -1]
     return [b"slave", master.host.encode(), master.port, b"connected", 0]
 
@@ -61,7 +61,7 @@ def info(client: RedisClient, *section_names: bytes) -> Steps[Reply]:
             "rdb_bgsave_in_progress": 0,
         },
         "Stats": _stats(client),
-        "Replication": {"role": "master", "connected_slaves": 0, "master_repl_offset": 0},
+        "Replication": {**_role(client), "connected_slaves": 0, "master_repl_offset": 0},
         "CPU": {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"},
         "Errorstats": {
             f"errorstat_{code}": f"count={count}" for code, count in node.measures.redis_errors.items()
@@ -79,6 +79,23 @@ def info(client: RedisClient, *section_names: bytes) -> Steps[Reply]:
         if is_all or title.lower().encode() in requested
     ]
     return verbatim("\r\n".join(texts))
+
+
+def _master_address(client: RedisClient) -> Endpoint | None:
+    failover = client.server.failover
+    return None if failover.named is None else failover.address_of(failover.named, client, b"")
+
+
+def _role(client: RedisClient) -> Fields:
+    if not client.server.failover.is_misplaced(client):
+        return {"role": "master"}
+    master = _master_address(client)
+    return {
+        "role": "slave",
+        "master_host": "" if master is None else master.host,
+        "master_port": 0 if master is None else master.port,
+        "master_link_status": "down" if master is None else "up",
+    }
 
 
 def _server(client: RedisClient) -> Fields:

@@ -5,8 +5,9 @@ an address. The node *names* a member in response, or *declines*. A *sentinel co
 client discovers, or listens for *announcements* such as ``+switch-master``. Its data uses other connections.
 
 ``coordinator`` decides whom the node names, ``addresses`` at which address, ``discoveries`` remembers who
-has asked, and ``announcements`` tells the subscribers. ``client`` classifies connections, and the commands
-are in ``commands/sentinel.py``.
+has asked, and ``announcements`` tells the subscribers. ``repeats`` wins back the clients that a minority has
+misled, and ``reminders`` and ``first_clients`` those that wait at a former master. ``client`` classifies
+connections, and the commands are in ``commands/sentinel.py``.
 
 Source: https://redis.io/docs/latest/develop/reference/sentinel-clients/
 """

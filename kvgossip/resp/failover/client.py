@@ -13,7 +13,11 @@ class SentinelUse:
     follows_discovery: bool = False
     """True if the connection was opened right after its host was sent to this node."""
     came_to_master: bool = False
-    """True if it was opened while this node was the shared master, whose address any pool may keep."""
+    """True if it was opened while this node was the shared master, or may have been taken for it."""
+    has_sentinel_host: bool = False
+    """True if it was opened soon after its host asked any node for the master."""
+    has_waited: bool = False
+    """True if it was accepted right after the node's start or a pause."""
     is_undecided: bool = False
     """True if it was opened while this node named another, and may yet turn out to be for discovery."""
     is_sentinel_connection: bool = False
@@ -39,6 +43,7 @@ class Client(Protocol):
     topics: dict[TopicKind, dict[bytes, None]]
     patterns: dict[bytes, Callable[[bytes], object]]
     subscription_count: int
+    labels: dict[str, bytes]
 
     def send_messages(self, messages: Sequence[bytes]) -> bool: ...
 

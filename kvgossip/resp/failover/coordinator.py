@@ -19,14 +19,17 @@ from time import monotonic
 
 from kvgossip.model.health import Reaction
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.master_election import Candidate, MasterElection, ZoneView
+from kvgossip.model.master_election import Candidate, MasterElection, ZoneView, choose_master
 from kvgossip.model.member import STOPPING, Member
 from kvgossip.model.redis_offer import RedisOffer, RedisRole
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.resp.failover.addresses import find_address, serves_other_hosts
-from kvgossip.resp.failover.announcements import announce
+from kvgossip.resp.failover.announcements import announce, repeat, wants_repeats
 from kvgossip.resp.failover.client import Client
 from kvgossip.resp.failover.discoveries import HOSTS_MAX, Discoveries, LastSeen, is_announceable
+from kvgossip.resp.failover.first_clients import BACKLOG_S, FirstClients
+from kvgossip.resp.failover.reminders import REMINDER_SERVICE, Reminders
+from kvgossip.resp.failover.repeats import RepeatSchedule
 from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.addresses.address_discovery import normalize_ip
 from kvgossip.runtime.addresses.endpoint import Endpoint
@@ -44,6 +47,8 @@ BROADCAST_INTERVAL_S = 10.0
 """The same for the other members, which need the service name for their announcements."""
 HANDSHAKE_S = 1.0
 """How long a new connection may take to show that it is a sentinel connection, and so should stay open."""
+TAKEOVER_S = 2.0
+"""How long before a takeover the peers may already name the successor."""
 _HANDSHAKE_COMMANDS = frozenset(b"hello auth client ping sentinel subscribe psubscribe".split())
 _COMMAND_NAME = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)")
 _HANDSHAKE_BYTES_MAX = 4_096
@@ -74,6 +79,17 @@ class FailoverCoordinator:
         self._failed: dict[ReplicaId, Member] = {}
         """The members whose clients wait for a successor."""
         self._referrals = LastSeen[tuple[ReplicaId, str, bytes]](HOSTS_MAX)
+        self._zone: list[MemberStatus] = []
+        self._repeats = RepeatSchedule(node.links)
+        self._reminders = Reminders()
+        self._first_clients = FirstClients(monotonic())
+        self._resumed_s = monotonic()
+        """When this node started, or its last pause ended."""
+        self._was_paused_as_master = False
+        self._serving_since_s = -inf
+        """When it last began to name itself."""
+        self._next_in_line_s = -inf
+        """When it was last the successor of the member that it named."""
         self._has_changed = asyncio.Event()
 
     def start(self) -> None:
@@ -88,6 +104,12 @@ class FailoverCoordinator:
     def update(self) -> None:
         """Choose whom to name, and move the clients that this affects. No command may be running."""
         self._announce_changes(self._choose())
+        if self.is_shared:
+            self._repeat_announcement()
+            self._send_reminders()
+            self._classify_first_clients()
+            if self._is_next_in_line():
+                self._next_in_line_s = monotonic()
         if not self.is_serving and (self.is_shared or self.discoveries.hosts_sent_here.times_s):
             self._close_sentinel_clients()
 
@@ -111,8 +133,12 @@ class FailoverCoordinator:
     # -- clients
 
     def admit(self, client: Client) -> None:
-        client.sentinel.follows_discovery = self.discoveries.follows_discovery(_host_of(client))
-        client.sentinel.came_to_master = self.is_shared and self.is_serving
+        host = _host_of(client)
+        client.sentinel.has_waited = client.connected_s < self._resumed_s + BACKLOG_S
+        has_waited_for_master = client.sentinel.has_waited and self._was_paused_as_master
+        client.sentinel.follows_discovery = self.discoveries.follows_discovery(host)
+        client.sentinel.has_sentinel_host = self.discoveries.has_asked_recently(host)
+        client.sentinel.came_to_master = self.is_shared and (self.is_serving or has_waited_for_master)
         client.sentinel.is_undecided = not self.is_serving
 
     def address_of(self, member: Member, client: Client, service: bytes) -> Endpoint | None:
@@ -139,6 +165,7 @@ class FailoverCoordinator:
         if found is not None:
             self._record_discovery(_host_of(client), service, found[0])
             client.sentinel.last_discovery = (service, found[1])
+            client.sentinel.has_sentinel_host = True
         return found
 
     def handle_subscription(self, client: Client) -> None:
@@ -150,8 +177,8 @@ class FailoverCoordinator:
                 announce(client, {service: (old, found[1])})
 
     def is_misplaced(self, client: Client) -> bool:
-        """Return True if the client's host uses Sentinel, and this node does not name itself."""
-        if _host_of(client) not in self.discoveries.hosts.times_s:
+        """Return True if the connection may be a Sentinel client's, and this node does not name itself."""
+        if not (client.sentinel.has_sentinel_host or client.sentinel.follows_discovery):
             return False
         self.refresh()
         return not self.is_serving
@@ -163,6 +190,38 @@ class FailoverCoordinator:
             if (address := self.address_of(each, client, service)) is not None:
                 return each, address
         return None
+
+    def _classify_first_clients(self) -> None:
+        is_in_doubt = self._first_clients.take_doubt(self.named, self._zone, monotonic())
+        if is_in_doubt and self._local.generation > 1:  # nobody can have named a new node
+            self._mark_clients(since_s=-inf)
+
+    def _is_next_in_line(self) -> bool:
+        if self.named is None or self.is_serving or self._local.redis is None:
+            return False
+        others = (peer for peer in self.peers.values() if peer.replica != self.named.replica)
+        successor = choose_master(map(_as_candidate, (self._local, *others)))
+        return successor is not None and successor.replica == self._local.replica
+
+    def _handle_lost_master(self, old: Member) -> None:
+        """A master that was cut off may have sent its clients here, taking this node for its successor."""
+        for status in self._zone:
+            if status.member.replica == old.replica and status.heard_ms_ago and not self._is_live(status):
+                heard_s = monotonic() - status.heard_ms_ago / 1_000
+                if status.state != "left" and self._next_in_line_s >= heard_s:
+                    self._mark_clients(since_s=heard_s)
+
+    def _mark_clients(self, *, since_s: float) -> None:
+        for client in list(self._clients):
+            if client.connected_s >= since_s and not client.sentinel.is_sentinel_connection:
+                client.sentinel.came_to_master = True
+
+    def _begin_serving(self) -> None:
+        """Adopt the connections that may have come for the master while their referrals were lost."""
+        self._serving_since_s = monotonic()
+        for client in list(self._clients) if self.is_shared else ():
+            if client.sentinel.has_waited and not client.sentinel.is_sentinel_connection:
+                client.sentinel.came_to_master = True
 
     def _close_sentinel_clients(self) -> None:
         recent_s = monotonic() - HANDSHAKE_S
@@ -185,6 +244,7 @@ class FailoverCoordinator:
 
     def _handle_pause(self) -> None:
         self._election.handle_pause()
+        self._resumed_s, self._was_paused_as_master = monotonic(), self.is_serving
         self.is_serving = False
         self._publish()  # before the node handles a frame, and so tells its peers that it is alive
         self._has_changed.set()
@@ -195,9 +255,11 @@ class FailoverCoordinator:
         finding = assess(node).find(Reaction.DECLINES_SENTINEL)
         local, *others = node.replica.members(node.now())
         self._local = local.member
-        zone = [status for status in others if status.member.zone == local.member.zone]
-        master = self._elect(zone, is_fit=finding is None)
+        self._zone = [status for status in others if status.member.zone == local.member.zone]
+        master = self._elect(self._zone, is_fit=finding is None)
         self.named = self._local if finding is None and not self.is_shared else master
+        if self.named is self._local and not self.is_serving:
+            self._begin_serving()
         self.is_serving = self.named is self._local
         self.why_declining = "knows no master of its zone" if finding is None else finding.detail
         return master
@@ -255,6 +317,7 @@ class FailoverCoordinator:
             if old is not None and old.replica != new.replica:
                 if self.is_shared:
                     self._node.log_event("redis-master-changed", member=new.name, previous=old.name)
+                    self._handle_lost_master(old)
                 self._failed.pop(old.replica, None)
                 self._announce(old, new)
         if master is not None:
@@ -263,16 +326,34 @@ class FailoverCoordinator:
                 self._announce(member, master)
 
     def _announce(self, old: Member, new: Member) -> None:
-        known = (DEFAULT_SERVICE, *self.advertised, *self.discoveries.services.times_s)
         for client in [client for client in self._clients if self._wants_announcements(client)]:
             switches = {}
-            asked = () if client.sentinel.last_discovery is None else client.sentinel.last_discovery[:1]
-            for service in filter(is_announceable, dict.fromkeys((*asked, *known))):
+            for service in self._services_for(client):
                 if found := self._reachable(new, client, service):
                     switches[service] = (self.address_of(old, client, service) or found[1], found[1])
                     if client.sentinel.is_sentinel_connection and len(switches) == 1:
                         self._record_discovery(_host_of(client), service, found[0])
             announce(client, switches)
+
+    def _repeat_announcement(self) -> None:
+        live = [status for status in self._zone if self._is_live(status)]
+        expected = (status for status in self._zone if status.state != "left" or status.is_stopped)
+        absent = [status for status in expected if not self._is_live(status)]
+        master = self.named
+        if not self._repeats.take_due(live, absent, master, monotonic()) or master is None:
+            return
+        for client in list(self._clients):
+            if wants_repeats(client, self._repeats.lost_member_s):
+                addresses = {
+                    name: self.address_of(master, client, name) for name in self._services_for(client)
+                }
+                repeat(client, {name: address for name, address in addresses.items() if address})
+
+    def _services_for(self, client: Client) -> list[bytes]:
+        """Return the services to announce, beginning with the one that the connection has asked for."""
+        asked = () if client.sentinel.last_discovery is None else client.sentinel.last_discovery[:1]
+        known = (DEFAULT_SERVICE, *self.advertised, *self.discoveries.services.times_s)
+        return list(filter(is_announceable, dict.fromkeys((*asked, *known))))
 
     def _wants_announcements(self, client: Client) -> bool:
         """A pattern such as ``*`` may be Lettuce's, or that of an application which expects only its own."""
@@ -293,6 +374,11 @@ class FailoverCoordinator:
                 self._referrals.record(key)
                 self._node.refer(peer.peer, self._as_seen_by(peer, host), service, is_named=is_named)
 
+    def _send_reminders(self) -> None:
+        self._reminders.note_named(self.named, {status.member.replica for status in self._zone})
+        for peer, host in self._reminders.take_due(self.peers, self.discoveries.hosts.times_s, monotonic()):
+            self._node.refer(peer.peer, self._as_seen_by(peer, host), REMINDER_SERVICE, is_named=False)
+
     def _as_seen_by(self, peer: Member, host: str) -> str:
         """A loopback client reaches another host from this host's address."""
         if Endpoint(host, 0).is_loopback and serves_other_hosts(peer):
@@ -304,14 +390,17 @@ class FailoverCoordinator:
         """Record a discovery at another node. The client may have arrived before the referral."""
         now_s = monotonic()
         self.discoveries.record(host, service, is_sent_here=is_named)
-        if is_named:
-            for client in reversed(self._clients):  # the newest first
-                if not self.discoveries.follows_discovery(host, now_s - client.connected_s):
-                    break
-                if _host_of(client) == host and not client.sentinel.is_sentinel_connection:
+        is_reminder = service == REMINDER_SERVICE and self.is_shared
+        since_s = self._serving_since_s - TAKEOVER_S if is_reminder else now_s - self.discoveries.window_s
+        for client in reversed(self._clients):  # the newest first
+            if client.connected_s < since_s:
+                break
+            if _host_of(client) == host:
+                client.sentinel.has_sentinel_host = True
+                if (is_named or is_reminder) and not client.sentinel.is_sentinel_connection:
                     client.sentinel.follows_discovery = True
-            if not self.is_serving:
-                self._has_changed.set()
+        if (is_named or is_reminder) and not self.is_serving:
+            self._has_changed.set()
 
 
 def _host_of(client: Client) -> str:

@@ -12,6 +12,8 @@ DISCOVERY_WINDOW_S = 2.0
 
 Nothing else tells such a connection from an ordinary one, because discovery uses a separate connection.
 """
+ROLE_WINDOW_S = 60.0
+"""A connection is told that a standby is a replica if its host has asked for the master this recently."""
 HOSTS_MAX = 10_000
 SERVICES_MAX = 64
 
@@ -41,6 +43,10 @@ class Discoveries:
         self.hosts_sent_here = LastSeen[str](HOSTS_MAX)
         self.services = LastSeen[bytes](SERVICES_MAX)
 
+    @property
+    def window_s(self) -> float:
+        return DISCOVERY_WINDOW_S
+
     def record(self, host: str, service: bytes, *, is_sent_here: bool) -> None:
         self.hosts.record(host)
         if is_sent_here:
@@ -48,9 +54,12 @@ class Discoveries:
         if is_announceable(service):
             self.services.record(service)
 
-    def follows_discovery(self, host: str, age_s: float = 0.0) -> bool:
-        """Return True if a connection of this age probably results from the host's latest discovery."""
-        return max(self.hosts_sent_here.age_s(host), age_s) <= DISCOVERY_WINDOW_S
+    def has_asked_recently(self, host: str) -> bool:
+        return self.hosts.age_s(host) <= ROLE_WINDOW_S
+
+    def follows_discovery(self, host: str) -> bool:
+        """Return True if a new connection probably results from the host's latest discovery."""
+        return self.hosts_sent_here.age_s(host) <= self.window_s
 
 
 def is_announceable(service: bytes) -> bool:
