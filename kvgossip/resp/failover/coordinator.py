@@ -47,8 +47,6 @@ BROADCAST_INTERVAL_S = 10.0
 """The same for the other members, which need the service name for their announcements."""
 HANDSHAKE_S = 1.0
 """How long a new connection may take to show that it is a sentinel connection, and so should stay open."""
-TAKEOVER_S = 2.0
-"""How long before a takeover the peers may already name the successor."""
 _HANDSHAKE_COMMANDS = frozenset(b"hello auth client ping sentinel subscribe psubscribe".split())
 _COMMAND_NAME = re.compile(rb"\*\d+\r\n\$\d+\r\n(\w+)")
 _HANDSHAKE_BYTES_MAX = 4_096
@@ -86,10 +84,8 @@ class FailoverCoordinator:
         self._resumed_s = monotonic()
         """When this node started, or its last pause ended."""
         self._was_paused_as_master = False
-        self._serving_since_s = -inf
-        """When it last began to name itself."""
         self._next_in_line_s = -inf
-        """When it was last the successor of the member that it named."""
+        """When this node was last the successor of the member that it named."""
         self._has_changed = asyncio.Event()
 
     def start(self) -> None:
@@ -218,7 +214,6 @@ class FailoverCoordinator:
 
     def _begin_serving(self) -> None:
         """Adopt the connections that may have come for the master while their referrals were lost."""
-        self._serving_since_s = monotonic()
         for client in list(self._clients) if self.is_shared else ():
             if client.sentinel.has_waited and not client.sentinel.is_sentinel_connection:
                 client.sentinel.came_to_master = True
@@ -391,7 +386,7 @@ class FailoverCoordinator:
         now_s = monotonic()
         self.discoveries.record(host, service, is_sent_here=is_named)
         is_reminder = service == REMINDER_SERVICE and self.is_shared
-        since_s = self._serving_since_s - TAKEOVER_S if is_reminder else now_s - self.discoveries.window_s
+        since_s = -inf if is_reminder else now_s - self.discoveries.window_s
         for client in reversed(self._clients):  # the newest first
             if client.connected_s < since_s:
                 break

@@ -77,7 +77,7 @@ def inject_fault(zone):
     return fault, node
 
 
-@pytest.mark.parametrize("seed", [*range(100), 122, 209])
+@pytest.mark.parametrize("seed", [*range(100), 122, 209, 503])
 def test_clients_follow_the_master_through_any_sequence_of_faults(make_zone, seed):
     zone = make_zone([2, 3, 3, 4, 5][seed % 5], seed)
     clients = add_clients(zone)
