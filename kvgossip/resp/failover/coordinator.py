@@ -84,8 +84,8 @@ class FailoverCoordinator:
         self._resumed_s = monotonic()
         """When this node started, or its last pause ended."""
         self._was_paused_as_master = False
-        self._next_in_line_s = -inf
-        """When this node was last the successor of the member that it named."""
+        self._served_s = self._next_in_line_s = -inf
+        """When this node last named itself, and when it was last first among the standbys."""
         self._has_changed = asyncio.Event()
 
     def start(self) -> None:
@@ -199,12 +199,15 @@ class FailoverCoordinator:
         successor = choose_master(map(_as_candidate, (self._local, *others)))
         return successor is not None and successor.replica == self._local.replica
 
-    def _handle_lost_master(self, old: Member) -> None:
-        """A master that was cut off may have sent its clients here, taking this node for its successor."""
+    def _mark_strays(self, lost: ReplicaId, *, nameable_s: float) -> None:
+        """Mark the clients that a member may have sent here after it was cut off.
+
+        ``nameable_s`` is the last time at which it had a reason to name this node.
+        """
         for status in self._zone:
-            if status.member.replica == old.replica and status.heard_ms_ago and not self._is_live(status):
+            if status.member.replica == lost and status.heard_ms_ago and not self._is_live(status):
                 heard_s = monotonic() - status.heard_ms_ago / 1_000
-                if status.state != "left" and self._next_in_line_s >= heard_s:
+                if status.state != "left" and nameable_s >= heard_s:
                     self._mark_clients(since_s=heard_s)
 
     def _mark_clients(self, *, since_s: float) -> None:
@@ -265,6 +268,11 @@ class FailoverCoordinator:
         previous = self.peers
         self.peers = {status.member.replica: status.member for status in live if status.member.redis}
         self._note_failures(previous)
+        if self.is_shared and self.is_serving:
+            self._served_s = monotonic()
+        elif self.is_shared:
+            for replica in previous.keys() - self.peers.keys():
+                self._mark_strays(replica, nameable_s=self._served_s)
         view = ZoneView(
             [_as_candidate(member) for member in self.peers.values()],
             [inf if status.heard_ms_ago is None else status.heard_ms_ago for status in live],
@@ -312,7 +320,7 @@ class FailoverCoordinator:
             if old is not None and old.replica != new.replica:
                 if self.is_shared:
                     self._node.log_event("redis-master-changed", member=new.name, previous=old.name)
-                    self._handle_lost_master(old)
+                    self._mark_strays(old.replica, nameable_s=self._next_in_line_s)
                 self._failed.pop(old.replica, None)
                 self._announce(old, new)
         if master is not None:
