@@ -107,7 +107,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
         c.tombstone_collector, _is_pausing_exchanges=True
     ),
     "clock probe has outlasted a pause": lambda c: set_fields(
-        c.freshness, _probes={UNKNOWN_PEER: _Probe(1, -9)}
+        c.freshness, _probes={UNKNOWN_PEER: _Probe(c.clock_polls.open(-9))}
     ),
     "has the wrong GC deadline": lambda c: c.store._gc_deadlines.clear(),  # type: ignore[attr-defined]
     "is not covered by the node clock": lambda c: set_fields(c.group_commit, committed_clock=NodeClock()),
@@ -197,7 +197,7 @@ VIOLATIONS: dict[str, Callable[[Components], object]] = {
     ),
     "time of the last backup is negative": lambda c: set_fields(c.last_backup, taken_ms=-1),
     "leaving node reports that it is staying": lambda c: set_fields(
-        c.graceful_leave, _leave=_LeaveState(Ticket(1), NodeClock(), 0, 1, 1, set())
+        c.graceful_leave, _leave=_LeaveState(Ticket(1), c.clock_polls.open(0), NodeClock(), 0, 1, 1, set())
     ),
     "tickets do not match the running checks": lambda c: set_fields(
         c.convergence_checks, tickets={1: Ticket(1)}

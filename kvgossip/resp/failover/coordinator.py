@@ -188,9 +188,9 @@ class FailoverCoordinator:
         return None
 
     def _classify_first_clients(self) -> None:
-        is_in_doubt = self._first_clients.take_doubt(self.named, self._zone, monotonic())
-        if is_in_doubt and self._local.generation > 1:  # nobody can have named a new node
-            self._mark_clients(since_s=-inf)
+        until_s = self._first_clients.take_doubt(self.named, self._zone, monotonic())
+        if until_s is not None and self._local.generation > 1:  # nobody can have named a new node
+            self._mark_clients(since_s=-inf, until_s=until_s)
 
     def _is_next_in_line(self) -> bool:
         if self.named is None or self.is_serving or self._local.redis is None:
@@ -210,9 +210,9 @@ class FailoverCoordinator:
                 if status.state != "left" and nameable_s >= heard_s:
                     self._mark_clients(since_s=heard_s)
 
-    def _mark_clients(self, *, since_s: float) -> None:
+    def _mark_clients(self, *, since_s: float, until_s: float = inf) -> None:
         for client in list(self._clients):
-            if client.connected_s >= since_s and not client.sentinel.is_sentinel_connection:
+            if since_s <= client.connected_s <= until_s and not client.sentinel.is_sentinel_connection:
                 client.sentinel.came_to_master = True
 
     def _begin_serving(self) -> None:

@@ -48,6 +48,10 @@ class ClientsFollowTheMaster:
                     assert client.node is master, f"{type(client).__name__} after {self.faults}"
 
 
+def has_heard_all(node):
+    return node.is_running and all(peer.heard_s is not None for peer in node.peers.values())
+
+
 def inject_fault(zone):
     rng = zone.rng
     node = zone.master if zone.master and rng.random() < 0.5 else rng.choice(zone.nodes)
@@ -77,7 +81,7 @@ def inject_fault(zone):
     return fault, node
 
 
-@pytest.mark.parametrize("seed", [*range(100), 122, 209, 503])
+@pytest.mark.parametrize("seed", [*range(100), 122, 209, 305, 503])
 def test_clients_follow_the_master_through_any_sequence_of_faults(make_zone, seed):
     zone = make_zone([2, 3, 3, 4, 5][seed % 5], seed)
     clients = add_clients(zone)
@@ -130,6 +134,26 @@ def test_a_standby_keeps_the_ordinary_connections_that_it_accepts_while_it_start
     connection = standby.connect(jedis.host)
     zone.run(SETTLE_S)
     assert (plain.connect_count, connection.is_closed) == (1, False)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(("size", "restarts_all"), [(2, False), (3, True)])
+def test_ordinary_connections_survive_a_start_without_an_established_master(
+    make_zone, size, restarts_all, seed
+):
+    zone = make_zone(size, seed)
+    restarted = zone.nodes if restarts_all else [zone.master]
+    for node in restarted:
+        node.crash()
+    for node in restarted:
+        node.start()
+    while restarts_all and not all(map(has_heard_all, restarted)):
+        zone.run(0.1)
+    zone.run(0.6 if restarts_all else 0)
+    # A node that has named itself meanwhile closes all connections if it yields, as it always has.
+    clients = [PlainClient(zone, node) for node in restarted if not node.is_running or node.named is not node]
+    zone.run(SETTLE_S)
+    assert [client.connect_count for client in clients] == [1] * len(clients)
 
 
 @pytest.mark.parametrize(("size", "cut_count"), [(2, 1), (3, 1), (4, 2), (5, 2)])
