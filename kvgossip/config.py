@@ -76,6 +76,8 @@ GROUPS_SINCE = 11
 """A node with at least this feature level uses the replication log in any zone, and acts as a relay."""
 REMINDERS_SINCE = 11
 """A node with at least this feature level tells a former Redis master which hosts were sent to it."""
+SNAPSHOTS_SINCE = 11
+"""A node with at least this feature level responds to a request for a snapshot transfer."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

@@ -120,6 +120,13 @@ def build_registry(node: Components) -> ComponentRegistry:
             handle_committed=lambda _: node.write_acks.handle_committed(),
         ),
         ComponentHooks(
+            node.snapshot_source,
+            next_deadline_ms=node.snapshot_source.next_deadline_ms,
+            handle_timer=_with_monotonic_ms(node.snapshot_source.handle_timer),
+            has_work=lambda: node.snapshot_source.has_work,
+            react=lambda _: node.snapshot_source.send_blocks(),
+        ),
+        ComponentHooks(
             scheduler,
             has_work=lambda: scheduler.has_next,
             react=_with_monotonic_ms(scheduler.handle_progress),
@@ -130,6 +137,12 @@ def build_registry(node: Components) -> ComponentRegistry:
             next_deadline_ms=node.bootstrap.next_deadline_ms,
             react=_with_monotonic_ms(node.bootstrap.advance),
             stage=node.bootstrap.stage_metadata,
+        ),
+        ComponentHooks(
+            node.snapshot_receiver,
+            next_deadline_ms=node.snapshot_receiver.next_deadline_ms,
+            has_work=lambda: node.snapshot_receiver.has_work,
+            react=_with_monotonic_ms(node.snapshot_receiver.advance),
         ),
         ComponentHooks(
             node.catch_up,

@@ -14,6 +14,7 @@ from random import Random
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
+from kvgossip.model.member import AccountMode
 from kvgossip.node.clocks.cluster_time import ClusterTime
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.component_registry import ComponentRegistry
@@ -33,6 +34,8 @@ from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.lifecycle.bootstrap import Bootstrap, BootstrapPhase
 from kvgossip.node.lifecycle.catch_up import CatchUp
 from kvgossip.node.lifecycle.graceful_leave import GracefulLeave
+from kvgossip.node.lifecycle.snapshot_receiver import SnapshotReceiver
+from kvgossip.node.lifecycle.snapshot_source import SnapshotSource
 from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
 from kvgossip.node.membership.handshake import LocalMember
 from kvgossip.node.membership.member_views import as_zone_member
@@ -78,6 +81,8 @@ class Components:
         rng: Random,
         lost_rows: bool,
         build_registry: Callable[["Components"], ComponentRegistry],
+        effects: EffectQueue,
+        traffic: TrafficStats,
         now: Now,
     ) -> None:
         """Load the state in ``store``. Raises ``StoreError`` or ``EncodingError`` if it is unreadable.
@@ -89,8 +94,8 @@ class Components:
         self._identity, self._rng = identity, rng
         self.profile, self.store = profile, store
         self.outbox = Outbox()
-        self.effects = EffectQueue()
-        self.traffic = TrafficStats()
+        self.effects = effects
+        self.traffic = traffic
         self._create_write_path(lost_rows)
         self._create_membership(cluster, now)
         self._create_gossip(now)
@@ -99,6 +104,7 @@ class Components:
         self._create_anti_entropy(now)
         self._create_background_services(now)
         self._create_peer_coordination()
+        self._create_snapshot_transfer()
         self.registry = build_registry(self)
 
     def has_found_cluster(self) -> bool:
@@ -258,7 +264,7 @@ class Components:
             self.merger,
             self.horizon_state,
             tombstone_collector=self.tombstone_collector,
-            is_replaying_log=self.disseminator.is_replaying_log,
+            is_replaying_log=self._is_receiving_otherwise,
             is_delivering=self.disseminator.is_delivering,
             has_missed_writes=self._has_missed_writes,
             has_full_disk=lambda address: has_full_disk(self.peers, address),
@@ -427,7 +433,48 @@ class Components:
             effects=self.effects,
         )
 
+    def _create_snapshot_transfer(self) -> None:
+        self.snapshot_source = SnapshotSource(
+            self.store,
+            self.group_commit,
+            self.outbox,
+            self.effects,
+            profile=self.profile,
+            is_complete=self._can_be_copied,
+            is_limited=self.repair_limits.is_limited,
+        )
+        self.snapshot_receiver: SnapshotReceiver = SnapshotReceiver(
+            self.store,
+            self.group_commit,
+            self.outbox,
+            self.effects,
+            profile=self.profile,
+            start_number=self._identity.start_number,
+            cluster=self.peers.local_cluster,
+            horizon_state=self.horizon_state,
+            admission=self.admission,
+            lag=self.lag,
+            is_unused=self._is_unused,
+        )
+
     # -- callbacks between components
+
+    def _is_receiving_otherwise(self, now_ms: int) -> bool:
+        """Return True if anti-entropy must wait for a replay of the log, or for a snapshot transfer."""
+        return self.disseminator.is_replaying_log(now_ms) or self.snapshot_receiver.is_holding
+
+    def _can_be_copied(self) -> bool:
+        is_bootstrapping = self.bootstrap.is_incomplete or self.bootstrap.is_unready
+        return not (is_bootstrapping or self.peers.local_cluster.is_changing or self.admission.is_closed)
+
+    def _is_unused(self) -> bool:
+        """Return True if this node is copying, and neither serves clients nor vouches for accounts."""
+        is_waiting = self.bootstrap.phase is BootstrapPhase.COPYING and self.bootstrap.is_unready
+        return (
+            is_waiting
+            and not self.watches.count
+            and self.local_member.account_mode is not AccountMode.CLUSTER
+        )
 
     def _has_missed_writes(self, now_ms: int) -> bool:
         return self.read_quorum.is_behind or bool(self.freshness.find_peers_ahead(now_ms))

@@ -119,6 +119,7 @@ class InboundDispatcher:
             # The sender may have restarted, and its deferred messages would then be from the old process.
             self._deferred.drop_from(sender)
             self._components.repair_limits.handle_hello(sender, message)
+            self._components.snapshot_receiver.handle_hello(sender, message)
             self._peer_events.receive_hello(sender, message, now)
             self._components.lag.on_hello(sender, message)
             if self._peers.address_book.is_handshake_complete(sender):
@@ -173,6 +174,10 @@ class InboundDispatcher:
             case messages.Chunk():
                 self._components.lag.on_chunk(sender, message, now_ms)
                 self._merger.handle_chunk(sender, message, self._clock.corrected(now))
+            case messages.SnapshotAsk():
+                self._components.snapshot_source.handle_request(sender, message, now_ms)
+            case messages.SnapshotBlock():
+                self._components.snapshot_receiver.handle_block(sender, message, now_ms)
             case messages.RootAsk():
                 self._components.convergence_checks.handle_request(sender, message)
             case messages.RootAnswer():
@@ -220,8 +225,12 @@ class InboundDispatcher:
         """Merge a gossip push, or one from the sender's replication log, which has a ``confirmation``.
 
         A replay is dropped if the sender's release is too old to respect this node's bandwidth limit.
-        While this node is overloaded or closed to writes, it drops the entries, and the sender retries.
+        While this node is overloaded, closed to writes or receiving a snapshot, it drops the entries, and the
+        sender retries.
         """
+        if self._components.snapshot_receiver.is_holding:
+            self._report_dropped(push)
+            return
         is_replay = push.confirmation == messages.REPLAY_MARKER
         if is_replay and self._components.repair_limits.would_ignore_limit(sender):
             return  # without an ack, the peer falls back to anti-entropy, which this node paces
@@ -232,7 +241,11 @@ class InboundDispatcher:
         if self._components.admission.can_merge():
             origin, corrected = RumorOrigin.of(push), self._clock.corrected(now)
             self._merger.begin(sender, origin, push.entries, push.offers, corrected, push.superseded)
-        elif dropped := tuple(entry for entry in push.entries if entry.key.startswith(ROW_PREFIX)):
+        else:
+            self._report_dropped(push)
+
+    def _report_dropped(self, push: messages.RumorPush) -> None:
+        if dropped := tuple(entry for entry in push.entries if entry.key.startswith(ROW_PREFIX)):
             self._effects.notify(LedgerRowsDropped(dropped))
 
 

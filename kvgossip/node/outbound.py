@@ -10,7 +10,7 @@ from kvgossip.node.membership.peer_registry import MESSAGES_WITH_RECORDS, has_fu
 from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.wire import codec, messages
 
-_BULK = (messages.Compared, messages.Fetched, messages.Give, messages.Chunk)
+_BULK = (messages.Compared, messages.Fetched, messages.Give, messages.Chunk, messages.SnapshotBlock)
 """The anti-entropy messages that carry entries, and the chunks of offered entries."""
 _TIMESTAMPED = (messages.Ping, messages.Ack)
 _MEMBERSHIP_MESSAGES = (messages.Hello, *MEMBER_TABLE_MESSAGES)

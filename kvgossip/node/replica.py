@@ -34,7 +34,7 @@ from kvgossip.node.component_registry import Component
 from kvgossip.node.components import Components
 from kvgossip.node.health import Vitals
 from kvgossip.node.inbound import InboundDispatcher
-from kvgossip.node.interface.effects import Commit, Done, Effect, Now
+from kvgossip.node.interface.effects import Commit, Done, Effect, EffectQueue, Now
 from kvgossip.node.interface.identity import NodeProfile, next_identity
 from kvgossip.node.interface.results import (
     LeaveResult,
@@ -50,6 +50,7 @@ from kvgossip.node.membership.seed_list import SeedNames
 from kvgossip.node.outbound import OutboundSender
 from kvgossip.node.replica_queries import ReplicaQueries
 from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.node.traffic_stats import TrafficStats
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_dispatch import WriteLock, open_transaction, stage_changes
@@ -88,19 +89,33 @@ class Replica(ReplicaQueries):
         """
         self._next_ticket = 1
         self._next_refresh_ms = 0
+        self._rng = rng
+        self._cluster_name = secret.cluster
+        self._effects, self._traffic = EffectQueue(), TrafficStats()
+        self._seed_names: SeedNames | None = None
+        self._advertised: dict[Address, Address] = {}
+        """What ``handle_advertised`` was told while the store was empty, for a restart after a snapshot."""
+        self._start(profile, store, start_number, now, lost_rows=lost_rows)
+
+    def _start(
+        self, profile: NodeProfile, store: Store, start_number: StartNumber, now: Now, *, lost_rows: bool
+    ) -> None:
+        """Create all components from the content of ``store``."""
+        rng = self._rng
         components = Components(
             profile,
             next_identity(store, rng, start_number),
             store=store,
-            cluster=secret.cluster,
+            cluster=self._cluster_name,
             rng=rng,
             lost_rows=lost_rows,
             build_registry=build_registry,
+            effects=self._effects,
+            traffic=self._traffic,
             now=now,
         )
-        super().__init__(components, secret.cluster)
+        super().__init__(components, self._cluster_name)
         self._registry = components.registry
-        self._effects = components.effects
         self._outbox = components.outbox
         self._exchanges = components.exchanges
         self._announcer = CommitAnnouncer(components)
@@ -109,7 +124,7 @@ class Replica(ReplicaQueries):
         self._inbound = InboundDispatcher(components)
         self._outbound = OutboundSender(components)
         self._local_member.stage()  # this node's identity, with the new generation
-        self.handle_seeds(profile.seeds, now)
+        self.handle_seeds(profile.seeds, now, self._seed_names)
         self._bootstrap.start(now.monotonic_ms)
 
     # -- inputs: clients
@@ -189,6 +204,7 @@ class Replica(ReplicaQueries):
         if not self._admission.is_started:  # no peer has heard of this start
             self._effects.add(Done(ticket, LeaveResult(0, self.count_unconfirmed())))
             return ticket
+        self._components.snapshot_receiver.close()
         self._components.peers.membership.table.will_return = will_return
         self._components.graceful_leave.begin(ticket, now.monotonic_ms, timeout_ms)
         self._react(now)
@@ -425,6 +441,8 @@ class Replica(ReplicaQueries):
 
         Call this before ``handle_connected`` for the same connection.
         """
+        if not self._components.store.tree.root.row_count:
+            self._advertised[dialed] = advertised
         self._peers.cluster_check.seed_discovery.seeds.record_advertised(dialed, advertised)
         self._peers.membership.handle_advertised(dialed, advertised)
 
@@ -443,6 +461,7 @@ class Replica(ReplicaQueries):
         self._disseminator.handle_send_failed(to, now.monotonic_ms)
         self._exchanges.handle_send_failed(to, now.monotonic_ms)
         self._components.graceful_leave.handle_send_failed(to)
+        self._components.snapshot_receiver.handle_send_failed(to)
         self._react(now)
 
     def handle_refused(self, now: Now) -> None:
@@ -459,6 +478,7 @@ class Replica(ReplicaQueries):
         ``names`` has the addresses of each configured seed, including those that are left out of ``seeds``
         because they lead to this node.
         """
+        self._seeds, self._seed_names = tuple(seeds), names
         self._peers.set_seeds(seeds, names or {})
         self._components.writer_id_check.set_seeds(self._peers.cluster_check.seed_discovery.seeds.silent())
 
@@ -519,6 +539,44 @@ class Replica(ReplicaQueries):
         rejection = self._commit_handler.fail(error, now.monotonic_ms)
         self._write_lock.fail_holder(rejection)
         self._react(now)
+
+    # -- inputs: snapshot transfer
+
+    @property
+    def can_ingest_snapshot(self) -> bool:
+        """True if the driver should call ``ingest_snapshot``, as soon as no ticket is outstanding."""
+        # After a failed commit, some metadata is in neither the store nor a batch until it is restaged.
+        return (
+            self._components.snapshot_receiver.can_ingest and self._commit_handler.next_deadline_ms() is None
+        )
+
+    def ingest_snapshot(self, now: Now) -> bool:
+        """Ingest the snapshot that has arrived, and restart on it. Return False if it was discarded instead.
+
+        This blocks on the disk. The restart replaces every component, and begins a new generation. Only what
+        the driver has configured is kept, and the statistics. After it, the driver must load its own state
+        from the store again, as at startup.
+        """
+        assert self.can_ingest_snapshot
+        earlier = self._components
+        source = earlier.snapshot_receiver.ingest(self._clock.wall_ms(now))
+        if source is None:
+            self._react(now)
+            return False
+        earlier.admission.close("the replica has not loaded its snapshot: restart this node")
+        self._traffic.count_ingested(earlier.store.tree.root.row_count)
+        local = self._peers.membership.table.local_member
+        profile = replace(earlier.profile, peer=local.peer, api=local.api, tags=local.tags, seeds=self._seeds)
+        self._start(profile, earlier.store, StartNumber(self._rng.getrandbits(64) or 1), now, lost_rows=False)
+        self.set_problem_source(earlier.convergence_checks.read_problems)
+        if local.redis is not None:
+            self.offer_redis(local.redis)
+            self._outbox.take()  # nothing is sent before the new generation is durable
+        for dialed, advertised in self._advertised.items():
+            self.handle_advertised(dialed, advertised)
+        self._components.lag.continue_from(earlier.lag)
+        self._bootstrap.resume_after_snapshot(source, now.monotonic_ms)
+        return True
 
     # -- outputs
 

@@ -44,7 +44,7 @@ DAMAGED_REASON = "accepts no replicated account, because it cannot read a stored
 
 
 class NodeAccounts:
-    """Call ``attach`` before the node meets any peer or client."""
+    """Call ``attach`` before the node meets any peer or client, and whenever its replica restarts."""
 
     def __init__(self, settings: Settings, report: ReportEvent) -> None:
         """Raises ``SettingsError`` if the accounts file cannot be used."""

@@ -116,14 +116,14 @@ class Engine:
         self.on_ledger_message: Callable[[LedgerMessage], None] = lambda message: None
         self.on_unstored: Callable[[Collection[tuple[bytes, bytes | None]]], None] = lambda rows: None
         """Receives the keys and entries of a failed or stalled commit, and dropped rows of the ledger."""
+        self.on_restarted: Callable[[], None] = lambda: None
+        """Called when the replica has restarted on a snapshot, before it gets any other input."""
         self.internal_errors = 0
         self.nx_conflicts = NxConflicts(log.write)
-        self.replaced_collections = ReplacedCollections(
-            replica, store, drift_ms_max=tuning.clock_drift_ms_max
-        )
 
         self._replica = replica
         self._store = store
+        self._tuning = tuning
         self._log = log
         self._reporter = reporter
         self._transport: Transport | None = None
@@ -176,6 +176,16 @@ class Engine:
         """Callbacks to run as soon as no commit is in flight."""
         self._has_commit_failed = False
         self._is_read_only = False
+        self._must_greet_peers = False
+        """True from a restart of the replica until its first commit, before which it ignores its peers."""
+        self._load_state()
+
+    def _load_state(self) -> None:
+        """Load all that the engine derives from the store, at startup and after a snapshot transfer."""
+        self.replaced_collections = ReplacedCollections(
+            self._replica, self._store, drift_ms_max=self._tuning.clock_drift_ms_max
+        )
+        self._read_cache.clear()
 
     @property
     def is_idle(self) -> bool:
@@ -382,6 +392,8 @@ class Engine:
             self._feed_even_if_closing(self._replica.handle_committed, batch, read_now())
             self._feed_even_if_closing(self.on_committed, batch.changes)
             self._commit_delay.handle_committed(len(batch.changes), time.monotonic())
+            if self._must_greet_peers:
+                self._greet_peers()
             # Delete the elements that arrived for a hash or set which a Redis SET has already replaced.
             for element in self.replaced_collections.find_replaced(batch.changes):
                 self.transact(partial(self.replaced_collections.remove, element), lambda _result: None)
@@ -519,6 +531,23 @@ class Engine:
             self._answer_stalled_writes()
         if batcher.may_stage() and not self._is_closing:
             self._schedule_pump()
+        if self._replica.can_ingest_snapshot and self.is_idle:
+            self._feed(self._ingest_snapshot)
+
+    def _ingest_snapshot(self) -> None:
+        """Nothing suspends between the ingestion and the reload, so no client or peer sees a mix of both."""
+        if self._replica.ingest_snapshot(read_now()):
+            self._must_greet_peers = True
+            self._load_state()
+            self.on_restarted()
+        self._update_disk_state()
+
+    def _greet_peers(self) -> None:
+        assert self._transport is not None
+        self._must_greet_peers = False
+        self.disk_changed.set()  # the new member record needs the vitals
+        for peer in self._transport.connected_peers():
+            self.handle_connected(peer)
 
     def _set_timer(self) -> None:
         if self._is_closing:

@@ -370,7 +370,8 @@ class Node(ClientWrites):
         self.members_at_start = self.replica.members(read_now())
         engine = self._assemble(advertised)
         has_lost_rows = isinstance(self._store, RocksStore) and self._store.data_loss_reason is not None
-        self.accounts.attach(self.replica, engine, has_lost_rows=has_lost_rows)
+        self._load_state(has_lost_rows=has_lost_rows)
+        engine.on_restarted = partial(self._load_state, has_lost_rows=False)
         self._log_security_warnings()
         self.pauses.start()
         self._watchdog.start()
@@ -433,6 +434,13 @@ class Node(ClientWrites):
             )
             cleanup.pop_all()
         return sock, advertised
+
+    def _load_state(self, *, has_lost_rows: bool) -> None:
+        """Load all that the runtime derives from rows, at startup and again after a snapshot transfer.
+
+        Anything that follows the commits (``Engine.on_committed``) must get its initial state here.
+        """
+        self.accounts.attach(self.replica, self._require_engine(), has_lost_rows=has_lost_rows)
 
     async def _move_peer_port(self, sock: socket.socket) -> None:
         self.peer_bound = Endpoint.from_socket(sock)

@@ -13,6 +13,7 @@ from kvgossip.model.cluster_identity import ClusterRecord, ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import NodeProfile
+from kvgossip.node.lifecycle.snapshot_receiver import SNAPSHOT_ROWS_MIN
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.activities import Activities
@@ -197,6 +198,7 @@ def make_replica(
         serves_incomplete=settings.serve_incomplete,
         wait_for_seeds_ms=round(1_000 * (settings.wait_for_seeds or 0)) if settings.seeds else 0,
         memory_limit_bytes=read_memory_limit(),
+        snapshot_rows_min=SNAPSHOT_ROWS_MIN if isinstance(store, RocksStore) else 0,
     )
     replica = Replica(
         profile,

@@ -97,6 +97,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "foreign_seed": join_scenarios.foreign_seed,
     "reused_address": join_scenarios.reused_address,
     "lost_introducer": join_scenarios.lost_introducer,
+    "snapshot_transfer": join_scenarios.snapshot_transfer,
 }
 BOOTSTRAP_EXPERIMENTS: dict[str, Experiment] = {
     "new_site": partial(bootstrap.run, bootstrap.new_site),

@@ -1,13 +1,16 @@
-"""Scenarios in which a node meets a cluster that it must not join, or loses the one that it has just joined.
+"""Scenarios in which a node meets a cluster that it must not join, loses the one that it has just joined, or
+copies a snapshot.
 
 Few seeds of ``sim check`` produce these situations. Each scenario raises ``Violation``.
 """
 
 from collections.abc import Sequence
 
+from kvgossip.config import Tuning
 from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
 from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.identity import ClustersStayApart
+from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.fault_scenarios import make_operator
 from kvgossip.sim.replication_scenarios import SLOW_LINK_US
@@ -87,6 +90,32 @@ def lost_introducer(seed: int) -> None:
     heal()
     if harness.wait(lambda: not any(n.running.is_incomplete for n in harness.nodes), REJOIN_MS_MAX) is None:
         raise Violation("Convergence", "the new nodes did not finish their copies")
+
+
+def snapshot_transfer(seed: int) -> None:
+    """A new node receives a snapshot in many blocks, while its peers accept writes."""
+    harness = Harness(
+        2, seed, Tuning(batch_bytes_max=1 << 10), checkers=[NodeClockIsHonest, WholeBeforeServing]
+    )
+    sources = list(harness.nodes)
+    new = harness.add_node(2, [source.address for source in sources])
+    for node in harness.nodes:
+        harness.cluster.crash(node, is_power_loss=False)
+        node.snapshot_rows_min = 1
+    for source in sources:
+        harness.cluster.start(source)
+    harness.run(REPLICATION_MS)
+    keys = [harness.write(harness.rng.choice(sources), f"old {number}") for number in range(100)]
+    harness.run(REPLICATION_MS)
+    harness.cluster.start(new)
+    for number in range(50):
+        keys.append(harness.write(harness.rng.choice(sources), f"new {number}"))
+        harness.run(2)
+    harness.run_and_check(JOIN_MS)
+    if harness.count("snapshots_ingested") != 1:
+        raise Violation("Shape", "the new node did not ingest a snapshot")
+    if new.running.is_incomplete or not all(harness.has_key(new, key) for key in keys):
+        raise Violation("Convergence", "the new node did not finish its copy")
 
 
 def _start_foreign_node(harness: Harness, seeds: Sequence[SimNode]) -> SimNode:

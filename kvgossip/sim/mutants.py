@@ -655,6 +655,15 @@ MUTANTS: tuple[Mutant, ...] = (
         experiment="log",
         first_seed=15,
     ),
+    # A snapshot is ingested, with its node clock, before all its rows have arrived.
+    Mutant(
+        "snapshot-ingested-before-its-end",
+        "node/lifecycle/snapshot_receiver.py",
+        "        if transfer is None or not transfer.staged.is_complete:\n",
+        "        if transfer is None or transfer.staged.header is None:\n",
+        "NodeClockIsHonest",
+        experiment="snapshot_transfer",
+    ),
     *DATATYPE_MUTANTS,
     *EXPIRY_MUTANTS,
     *HISTORY_MUTANTS,

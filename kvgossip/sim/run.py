@@ -269,7 +269,10 @@ class Simulation:
         seeds = tuple(other for other in self._seeds if other != address)
         zone = "" if self._layout is None else self._layout.zone_of(i, self._rng(f"zone of node {i}"))
         node_rng = self._rng(f"node {i}")
-        return SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
+        node = SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
+        # In every fourth run, an empty node asks for a snapshot however few rows its peers have.
+        node.snapshot_rows_min = 1 if self._case.seed % 4 == 3 else 0
+        return node
 
     def _run_workload(self) -> None:
         rng = self._rng("start")

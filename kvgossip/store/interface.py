@@ -14,7 +14,7 @@ Reads are synchronous. Each call is bounded in rows and bytes, so a long scan co
 resuming after the last row returned.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -22,6 +22,7 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT
 from kvgossip.model.ids import Key
 from kvgossip.store.merkle_tree import Fingerprint, LeafCorrection, MerkleTree
+from kvgossip.store.snapshot_stream import SnapshotExport, SnapshotImport
 
 HASH_MAX = (1 << 64) - 1
 
@@ -199,6 +200,28 @@ class Store(Protocol):
         """All published rows and records as they are now. Called on the replica's thread.
 
         No batch may be between ``write`` and ``publish``.
+        """
+        ...
+
+    def export_snapshot(self, metadata: Mapping[str, bytes]) -> SnapshotExport:
+        """Return the rows and their indexes as a stream, with ``metadata`` in its header.
+
+        No commit may be in progress. Raises ``StoreError``.
+        """
+        ...
+
+    def import_snapshot(self) -> SnapshotImport:
+        """Return the place in which to stage another store's stream. There can be one at a time."""
+        ...
+
+    def ingest_snapshot(
+        self, staged: SnapshotImport, *, before: Mapping[str, bytes | None], after: Mapping[str, bytes | None]
+    ) -> None:
+        """Make a complete snapshot the content of this empty store. No commit may be in progress. Blocks.
+
+        The metadata ``before`` is durable before any row, and ``after`` only after all rows. A crash leaves
+        all rows or none. Raises ``CommitRefusedError`` if nothing has changed. After any other
+        ``StoreError``, the store accepts no more writes.
         """
         ...
 

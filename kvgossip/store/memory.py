@@ -5,13 +5,13 @@ It serves tests, nodes without a data directory, and the simulator, where ``reop
 exactly as a disk would.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice
 
 from sortedcontainers import SortedDict, SortedSet
 
-from kvgossip.errors import StoreError
+from kvgossip.errors import EncodingError, StoreError
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
@@ -26,6 +26,16 @@ from kvgossip.store.interface import (
     count_new_tombstones,
 )
 from kvgossip.store.merkle_tree import EMPTY, Fingerprint, MerkleTree
+from kvgossip.store.snapshot_stream import (
+    ROWS,
+    Record,
+    SnapshotExport,
+    SnapshotHeader,
+    SnapshotImport,
+    encode_snapshot,
+)
+
+_SNAPSHOT_LAYOUT = "rows"
 
 
 class MemorySnapshot:
@@ -89,6 +99,28 @@ class MemorySnapshot:
             self._replaced.setdefault(key, data)
 
 
+class MemoryImport(SnapshotImport):
+    """A snapshot of another ``MemoryStore``, which has rows only. Only the simulator transfers these."""
+
+    def __init__(self, digest_seed: int) -> None:
+        super().__init__(_SNAPSHOT_LAYOUT, digest_seed)
+        self.rows: list[Record] = []
+
+    def discard(self) -> None:
+        self.rows = []
+
+    def _begin(self, header: SnapshotHeader) -> None:
+        pass
+
+    def _stage(self, section: str, records: Sequence[Record]) -> None:
+        if section != ROWS:
+            raise EncodingError(f"the snapshot has the unknown section {section!r}")
+        self.rows += records
+
+    def _finish(self, header: SnapshotHeader) -> None:
+        pass
+
+
 class MemoryStore:
     """A ``Store`` that lives as long as its process. Its writes cannot fail."""
 
@@ -96,6 +128,8 @@ class MemoryStore:
         self.digest_seed = digest_seed
         self.full_reason: str | None = None
         """Tests set this to simulate a full disk, on which the node accepts only deletes."""
+        self.on_ingest: Callable[[Batch], None] = lambda batch: None
+        """Shows the simulated disk a snapshot as it is ingested. It may raise ``CommitRefusedError``."""
         self._rows: SortedDict[Key, bytes] = SortedDict()
         self._digests: SortedDict[tuple[int, Key], int] = SortedDict()
         """Each row's digest by (key hash, key), the order in which anti-entropy scans rows."""
@@ -185,6 +219,32 @@ class MemoryStore:
         snapshot = MemorySnapshot(self._rows, self._meta.items(), self._snapshots.remove)
         self._snapshots.append(snapshot)
         return snapshot
+
+    # -- snapshot transfer
+
+    def export_snapshot(self, metadata: Mapping[str, bytes]) -> SnapshotExport:
+        assert self._written is None, "not while a batch is written"
+        header = SnapshotHeader.describe(_SNAPSHOT_LAYOUT, self.digest_seed, self._tree.root, metadata)
+        return SnapshotExport(encode_snapshot(header, {ROWS: list(self._rows.items())}))
+
+    def import_snapshot(self) -> MemoryImport:
+        return MemoryImport(self.digest_seed)
+
+    def ingest_snapshot(
+        self, staged: SnapshotImport, *, before: Mapping[str, bytes | None], after: Mapping[str, bytes | None]
+    ) -> None:
+        assert isinstance(staged, MemoryImport)
+        assert not self._rows, "only an empty store ingests a snapshot"
+        batch = Batch([self._insertion(Key(key), data) for key, data in staged.rows], {**before, **after})
+        self.prepare(batch)
+        self.on_ingest(batch)
+        self.write(batch)
+        self.publish(batch)
+
+    def _insertion(self, key: Key, data: bytes) -> RowChange:
+        hash_, digest = key_hash(self.digest_seed, key), entry_digest(self.digest_seed, key, data)
+        deadline = gc_deadline_of(decode_entry(key, data))
+        return RowChange(key, hash_, digest, data, old_digest=None, gc_deadline=deadline)
 
     # -- commits
 

@@ -909,6 +909,32 @@ class SentinelReferral:
     is_named: bool
 
 
+# -- snapshot transfer (``node/lifecycle/snapshot_receiver.py``) -----------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotAsk:
+    """Asks for the blocks of a snapshot before ``allowed_count``, or ends the transfer if that is 0.
+
+    A ``received_count`` of 0 begins the transfer. ``zone`` is that of the sender.
+    """
+
+    session: int
+    zone: str
+    received_count: int
+    allowed_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotBlock:
+    """A part of a snapshot, or a refusal if ``data`` is empty. ``checksum`` covers all blocks so far."""
+
+    session: int
+    index: int
+    checksum: int
+    data: bytes
+
+
 # -- replicated accounts (``runtime/ledger_sync.py``) ----------------------------------------------------
 
 
@@ -974,6 +1000,8 @@ Message = (
     | AggregatePush
     | AggregateAnswer
     | ChannelMessage
+    | SnapshotAsk
+    | SnapshotBlock
     | SentinelReferral
     | LedgerAsk
     | LedgerTold

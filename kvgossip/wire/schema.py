@@ -488,6 +488,9 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     ),
     _message(91, messages.ChannelProbe, stream=_stream, next_sequence=_u64, attempt=_u64, via=_via),
     _message(92, messages.ChannelAck, stream=_stream, next_sequence=_u64, failed_attempt=_u64, via=_via),
+    # Snapshot transfer
+    _message(93, messages.SnapshotAsk, session=_u64, zone=_zone, received_count=_u32, allowed_count=_u32),
+    _message(94, messages.SnapshotBlock, session=_u64, index=_u32, checksum=_u64, data=_any_blob),
     # Redis Sentinel
     _message(95, messages.SentinelReferral, host=_address, service=blob(SERVICE_BYTES_MAX), is_named=flag),
     # Replicated accounts

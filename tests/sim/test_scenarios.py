@@ -43,6 +43,7 @@ SCENARIOS = [
     "foreign_seed",
     "reused_address",
     "lost_introducer",
+    "snapshot_transfer",
 ]
 
 pytestmark = [pytest.mark.long, pytest.mark.parametrize("name", SCENARIOS)]

@@ -49,6 +49,11 @@ class NodeProfile:
     wait_for_seeds_ms: int = 0
     """How long an empty node stays unready while a seed does not respond. 0 without configured seeds."""
     memory_limit_bytes: int | None = None
+    snapshot_rows_min: int = 0
+    """An empty node asks a peer with this many rows for a snapshot. With 0, it neither asks nor sends one.
+
+    The driver must then call ``Replica.ingest_snapshot``.
+    """
 
 
 @dataclass(frozen=True, slots=True)

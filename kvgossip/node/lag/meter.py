@@ -82,6 +82,8 @@ class LagMeter:
         self._sources = LagSources(store, group_commit, self._members)
         self._exchange_row_count = 0
         """The highest entry count that a peer reported when opening anti-entropy during the bootstrap."""
+        self._staged_count = 0
+        """The rows of a snapshot that have arrived, but are not ingested yet."""
         self._transfers_seen_ms: dict[VersionId, int] = {}
         """When ``sample`` first saw each unfinished transfer of a large value."""
         self._slow_transfers_until_ms = now_ms
@@ -130,6 +132,19 @@ class LagMeter:
         if chunk.data:
             self._progress.add(entry_count=0, byte_count=len(chunk.data), now_ms=now_ms)
 
+    def on_snapshot_block(self, staged_count: int, *, total_count: int, size: int, now_ms: int) -> None:
+        self._exchange_row_count = max(self._exchange_row_count, total_count)
+        self._progress.add(entry_count=staged_count - self._staged_count, byte_count=size, now_ms=now_ms)
+        self._staged_count = staged_count
+
+    def on_snapshot_discarded(self) -> None:
+        if self._staged_count:
+            self._staged_count, self._progress = 0, CatchUpProgress(self._progress.advanced_ms)
+
+    def continue_from(self, earlier: "LagMeter") -> None:
+        """Keep reporting the progress that was made before the replica restarted."""
+        self._progress = earlier._progress
+
     def on_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
         """Record the entries that a peer's message changed (``job.updates``, as key and digest).
 
@@ -176,7 +191,7 @@ class LagMeter:
     def read(self, now_ms: int) -> Lag | None:
         """Return the current estimate, or None if this node is not known to be behind."""
         reason = _INCOMPLETE_PHASES.get(self._read_bootstrap_phase(), LagReason.REPLICATION)
-        local_count = self._store.tree.root.row_count
+        local_count = self._store.tree.root.row_count + self._staged_count
         deficit = self._deficit.count(announced=self._announced_count(), local_count=local_count)
         transfer_bytes = list(self._chunk_fetcher.missing_bytes().values())
         sources = list(self._sources.active(now_ms).values())
@@ -194,7 +209,7 @@ class LagMeter:
             return None
         lower_bound = max(deficit, len(transfer_bytes))
         # Row counts cannot reveal outdated entries, but a node that started empty only lacks entries.
-        is_exact = reason is LagReason.BOOTSTRAP and deficit > 0
+        is_exact = reason is LagReason.BOOTSTRAP and (deficit > 0 or self._staged_count > 0)
         missing = lower_bound if is_exact else _estimate_missing(lower_bound, sources, backlogs)
         return self._progress.report(reason, missing, transfer_bytes, now_ms)
 

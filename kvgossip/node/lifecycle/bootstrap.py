@@ -247,6 +247,15 @@ class Bootstrap:
         if is_first and hello.has_data and self._must_copy():
             self._start_copying(sender, Introducer(sender, hello.sender.replica), now_ms)
 
+    def resume_after_snapshot(self, source: Address, now_ms: int) -> None:
+        """Sync with the source of the snapshot that this replica has started from.
+
+        There is no need to wait for its member record. It was complete when it took the snapshot, and its
+        next Hello reveals any copy that it has begun since.
+        """
+        self._peers.awaited_records -= {source}
+        self._scheduler.request_at(source, now_ms)
+
     def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
         """Record the seeds to which a connection is open or still being attempted."""
         self._seed_wait.connecting_seeds = seeds

@@ -88,6 +88,12 @@ class GroupCommit(StagingArea):
     def is_writing(self) -> bool:
         return self._in_flight is not None
 
+    @property
+    def is_idle(self) -> bool:
+        """True if nothing is staged, and nobody waits for a commit."""
+        pending = self._open_batch
+        return not (self.is_writing or self.is_locked or pending.has_waiters or self._has_changes(pending))
+
     def begin_commit(self) -> Batch | None:
         """Close the open batch and return it, unless it is empty or locked, or another is in flight."""
         pending = self._open_batch

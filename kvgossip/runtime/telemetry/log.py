@@ -95,6 +95,7 @@ _EVENTS_BY_LEVEL = {
         "secret-is-default",
         "seed-unresolved",
         "seeds-silent",
+        "snapshot-failed",
         "transfer-failed",
         "write-unrecorded",
         "writer-renewed",
@@ -143,6 +144,8 @@ _EVENTS_BY_LEVEL = {
         "script-log",
         "secrets-listed",
         "seed-resolved",
+        "snapshot-ingested",
+        "snapshot-started",
         "waiting-for-seeds",
     ),
 }

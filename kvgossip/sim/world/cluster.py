@@ -213,6 +213,16 @@ class Cluster:
             self.cluster_id_by_horizon[replica.gc_horizon.id] = replica.status().cluster_id
         self._report_bootstrap_state(node, replica)
         self._set_timer(node, replica)
+        if replica.can_ingest_snapshot and not node.tickets and node.replica is replica:
+            self.log(node, "ingest a snapshot")
+            node.disk.store.on_ingest = node.disk.accept_snapshot
+            self.feed(node, lambda replica, now: self._ingest_snapshot(node, replica, now))
+
+    def _ingest_snapshot(self, node: SimNode, replica: Replica, now: Now) -> None:
+        broken_count = _broken_exchanges(node)
+        if replica.can_ingest_snapshot and replica.ingest_snapshot(now):
+            node.is_started = False
+            self._broken_exchange_count += broken_count
 
     def _report_bootstrap_state(self, node: SimNode, replica: Replica) -> None:
         """``on_serving`` is called both when a node stops making clients wait and when it is complete."""

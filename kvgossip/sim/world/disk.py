@@ -105,6 +105,13 @@ class SimDisk:
         self._scheduler.after(durable_us, partial(self._sync, pending))
         self._scheduler.after(reported_us, partial(self._report, pending))
 
+    def accept_snapshot(self, batch: Batch) -> None:
+        """Make a snapshot durable at once, or raise ``StoreFullError``. No commit is in flight."""
+        assert self._pending is None, "a snapshot is ingested during a commit"
+        if self.is_full:
+            raise StoreFullError("simulated: no space is left")
+        self._on_durable(batch)
+
     def crash(self, *, is_power_loss: bool) -> None:
         """End the process, or cut the power. Afterwards ``store`` holds what a restart finds."""
         pending, self._pending = self._pending, None

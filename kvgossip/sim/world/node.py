@@ -98,6 +98,7 @@ class SimNode:
     display_name: str = ""
     """The name that the node advertises, if it differs from ``name``."""
     zone: str = ""
+    snapshot_rows_min: int = 0
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
@@ -146,6 +147,7 @@ class SimNode:
             zone=self.zone,
             # Report the keys that each commit makes readable, so that the checkers can read them at once.
             announces_visible=True,
+            snapshot_rows_min=self.snapshot_rows_min,
         )
         self.replica = Replica(
             profile,

@@ -19,7 +19,7 @@ fails anyway, its inputs remain. If writes then stall, the database is reopened 
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
@@ -27,9 +27,12 @@ from shlex import quote
 from rocksdict import (
     AccessType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
+    CompactOptions,
     DBCompressionType,
     DBRecoveryMode,
+    IngestExternalFileOptions,
     Options,
     Rdict,
     RdictIter,
@@ -141,10 +144,22 @@ class Database:
 
     def uncached_iterator(self, family: Family) -> RdictIter:
         """Return an iterator for a full scan, which does not evict other data from the block cache."""
-        options = ReadOptions()
-        options.fill_cache(False)  # type: ignore[call-arg]  # the stub of rocksdict 0.3.29 lacks the argument
-        options.set_background_purge_on_iterator_cleanup(True)  # or dropping it blocks on file deletion
-        return self._families[family].iter(options)
+        return self._families[family].iter(_full_scan_options())
+
+    def records(self, family: Family, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Like ``uncached_iterator``, and faster, but it ends silently at a corrupt block."""
+        return self._families[family].items(from_key=start, read_opt=_full_scan_options())  # type: ignore[return-value]
+
+    def ingest(self, family: Family, files: list[str]) -> None:
+        """Move SST files into ``family``, atomically and durably. This holds the GIL."""
+        # A file is placed above all that it overlaps. Under the deletes of an emptied index, every file would
+        # land in level 0 and stall writes, so those are compacted away first.
+        compaction = CompactOptions()
+        compaction.set_bottommost_level_compaction(BottommostLevelCompaction.force())
+        self._families[family].compact_range(None, None, compaction)
+        options = IngestExternalFileOptions()
+        options.set_move_files(True)
+        self._families[family].ingest_external_file(files, options)
 
     def snapshot(self, family: Family) -> Snapshot:
         return self._families[family].snapshot()
@@ -302,6 +317,13 @@ class Database:
         except Exception:  # from rocksdict: the disk has failed, or the database is closed
             return False
         return time.monotonic() - started_s < QUICK_SYNC_S
+
+
+def _full_scan_options() -> ReadOptions:
+    options = ReadOptions()
+    options.fill_cache(False)  # type: ignore[call-arg]  # the stub of rocksdict 0.3.29 lacks the argument
+    options.set_background_purge_on_iterator_cleanup(True)  # or dropping it blocks on file deletion
+    return options
 
 
 # -- opening and recovery

@@ -17,6 +17,8 @@ LOST_LOG = "LOST-LOG"
 REPAIRED = "REPAIRED"
 DAMAGED = "DAMAGED"
 """``REPAIRED`` holds the copy during a repair, and ``DAMAGED`` the old files afterward (``repair.py``)."""
+INCOMING = "INCOMING"
+"""Holds the files of a snapshot transfer until they are ingested (``snapshot_transfer.py``)."""
 RESTORING = "RESTORING"
 """Marks a restore in progress.
 
@@ -103,7 +105,7 @@ def write_current(path: Path, manifest_name: str) -> None:
 def find_foreign(names: Iterable[str]) -> str | None:
     """Return the first name that suggests that the directory has another use, or None."""
     for name in sorted(names):
-        is_ours = is_database_file(name) or name in (REPAIRED, DAMAGED, *_NODE_FILES)
+        is_ours = is_database_file(name) or name in (REPAIRED, DAMAGED, INCOMING, *_NODE_FILES)
         if not is_ours and not any(fnmatchcase(name, pattern) for pattern in _STRAY):
             return name
     return None

@@ -21,7 +21,7 @@ all derived data from *entries*.
 """
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import compress
@@ -57,10 +57,16 @@ from kvgossip.store.rocks.database import (
     open_database,
     open_for_reading,
 )
-from kvgossip.store.rocks.disk_space import DiskSpace
+from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN, DiskSpace
 from kvgossip.store.rocks.errors import is_fatal, is_no_space
 from kvgossip.store.rocks.files import RESTORING, used_bytes
-from kvgossip.store.rocks.limits import DISK_BYTES_MIN, MEMTABLE_BYTES_MAX, capacity_bytes, free_bytes
+from kvgossip.store.rocks.limits import (
+    DISK_BYTES_MIN,
+    MEMTABLE_BYTES_MAX,
+    RESERVE_BYTES,
+    capacity_bytes,
+    free_bytes,
+)
 from kvgossip.store.rocks.live_files import FileLostError
 from kvgossip.store.rocks.ownership import find_owner, hand_over
 from kvgossip.store.rocks.reads import PinnedView, ReadView, RocksSnapshot, SnapshotIterators
@@ -82,7 +88,9 @@ from kvgossip.store.rocks.schema import (
     gc_index_key,
     meta_key,
 )
+from kvgossip.store.rocks.snapshot_transfer import LAYOUT, RocksExport, RocksImport, remove_staged_files
 from kvgossip.store.rocks.wal_checks import GAP_NOTE
+from kvgossip.store.snapshot_stream import SnapshotHeader, SnapshotImport
 
 STALL_MS_MAX = 10_000
 """A batch is rejected if a write stall lasts longer than this."""
@@ -149,6 +157,7 @@ class RocksStore:
             self._database = open_database(path, cache_bytes)
         finally:
             hand_over(path, self._owner)
+        remove_staged_files(path)
         self._must_reopen = self._database.is_read_only
         self._keeps_data_loss_marker = keeps_data_loss_marker
         self.data_loss_reason = self._database.data_loss_reason
@@ -157,7 +166,7 @@ class RocksStore:
         self._space = DiskSpace(path, self._database.divisor)
         self._pinned: PinnedView | None = None
         self._in_flight: Batch | None = None
-        self._snapshots: list[RocksSnapshot] = []
+        self._snapshots: list[RocksSnapshot | RocksExport] = []
         self._compaction_bytes_needed = 0
         """The free space to wait for after a compaction has skipped a step for lack of it.
 
@@ -274,6 +283,70 @@ class RocksStore:
             snapshot = RocksSnapshot(rows, self._lock, had_free_space=self._space.full_reason is None)
             self._snapshots = [*(other for other in self._snapshots if not other.is_closed), snapshot]
         return snapshot
+
+    # -- snapshot transfer
+
+    def export_snapshot(self, metadata: Mapping[str, bytes]) -> RocksExport:
+        try:
+            disk_bytes = used_bytes(self._database.path)
+        except OSError as error:
+            raise StoreError(f"{self._database.path} cannot be listed: {error.strerror}") from None
+        header = SnapshotHeader.describe(
+            LAYOUT,
+            self.digest_seed,
+            self._tree.root,
+            metadata,
+            disk_format=self._format or b"",
+            disk_bytes=disk_bytes,
+        )
+        with self._lock:
+            if self._view() is not self._database:
+                raise StoreError("the database may hold a batch that is not durable")
+            had_free_space = self._space.full_reason is None
+            export = RocksExport(self._database, header, self._lock, had_free_space=had_free_space)
+            self._snapshots = [*(other for other in self._snapshots if not other.is_closed), export]
+        return export
+
+    def import_snapshot(self) -> RocksImport:
+        def spare_bytes() -> int:
+            return self._space.bytes_above_reserve() - (VALUES_BYTES_MIN - RESERVE_BYTES) // divisor
+
+        divisor = self._database.divisor
+        return RocksImport(self._database.path, self.digest_seed, divisor, spare_bytes)
+
+    def ingest_snapshot(
+        self, staged: SnapshotImport, *, before: Mapping[str, bytes | None], after: Mapping[str, bytes | None]
+    ) -> None:
+        """Ingest one family at a time. The tree has no header meanwhile, so a crash leads to a rebuild."""
+        assert isinstance(staged, RocksImport)
+        assert staged.is_complete
+        assert not self._tree.root.row_count, "only an empty store ingests a snapshot"
+        assert self._pinned is None, "not while a batch is written"
+        with self._write_lock:
+            self._ensure_writable(0)
+            old_tree = {
+                int.from_bytes(number): b"" for number, _ in reads.scan_meta(self._view(), TREE_PREFIX)
+            }
+            self._commit_unpublished(Batch(meta=dict(before), leaves=old_tree))
+            try:
+                for family, files in staged.files.items():
+                    if files:
+                        self._database.ingest(family, files)
+                header = {HEADER_RECORD: staged.tree_header}
+                self._commit_unpublished(
+                    Batch(meta=dict(after), leaves=header, tombstone_count=staged.tombstone_count)
+                )
+                self._gc_index_bounds = GcIndexBounds()
+                self._load()
+                self._sequence = self._database.sequence
+            except Exception as error:  # rocksdict raises plain ``Exception``
+                raise self._fail(f"a snapshot could not be ingested: {error}") from None
+            finally:
+                staged.discard()
+
+    def _commit_unpublished(self, batch: Batch) -> None:
+        self._commit(lambda: encode_batch(batch, self._format, self._database.handles))
+        self._format = format_after(self._format, batch.meta)
 
     # -- commits
 

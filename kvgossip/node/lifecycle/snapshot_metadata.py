@@ -1,0 +1,98 @@
+"""Decides which metadata travels with a snapshot, and in which order the receiver stores it.
+
+Only the records in ``PORTABLE`` travel. They describe the rows, and are read from the same state. All others,
+such as the identity, the members and the account mode, belong to one node, and the receiver keeps its own.
+
+An ingestion has several steps, so the records are stored in two parts. After a crash in between, the node has
+all rows or none, but neither their node clock nor their GC horizon. That is the state of a node that has lost
+rows, and the same scan rebuilds its clock (``GcIndex``).
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from kvgossip.errors import EncodingError
+from kvgossip.model.causality.hlc import Stamp, observe_stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import decode_clock, encode_clock
+from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.node.gc.horizon_state import META_GC_HORIZON, META_LATEST_GC_HORIZON, GcHorizonState
+from kvgossip.node.write_path.clock_omissions import META_OMISSIONS
+from kvgossip.node.write_path.group_commit import META_STAMP, GroupCommit
+from kvgossip.node.write_path.metadata import (
+    META_CLOCK,
+    META_CLOCK_BASE,
+    META_HISTORY,
+    META_TTL_HISTORY,
+    META_TYPES,
+    META_UNINDEXED,
+    read_clock,
+)
+from kvgossip.store.interface import Store
+
+_FORMAT_MARKERS = (META_TYPES, META_TTL_HISTORY, META_HISTORY)
+PORTABLE = (*_FORMAT_MARKERS, META_STAMP, META_CLOCK, META_CLOCK_BASE, META_OMISSIONS, META_GC_HORIZON)
+
+
+class IngestedMetadata(NamedTuple):
+    """The records to store before the rows of a snapshot, and after them."""
+
+    before: dict[str, bytes | None]
+    after: dict[str, bytes | None]
+
+
+def read_portable(store: Store) -> dict[str, bytes] | None:
+    """Return the committed portable records, or None if the rows must not be copied as they are.
+
+    A node that is behind on the GC horizon may hold deleted values, and one that is rebuilding its GC index
+    has neither a complete index nor a complete node clock.
+    """
+    horizon = store.get_meta(META_GC_HORIZON)
+    is_behind = horizon is None or store.get_meta(META_LATEST_GC_HORIZON) not in (None, horizon)
+    if is_behind or store.get_meta(META_UNINDEXED) is not None:
+        return None
+    return {name: data for name in PORTABLE if (data := store.get_meta(name)) is not None}
+
+
+def plan_ingestion(
+    received: Mapping[str, bytes],
+    group_commit: GroupCommit,
+    horizon_state: GcHorizonState,
+    *,
+    wall_ms: int,
+    drift_ms_max: int,
+) -> IngestedMetadata:
+    """Combine a snapshot's records with this node's own. Raises ``EncodingError`` if they do not fit."""
+    if not {META_GC_HORIZON, META_OMISSIONS} <= received.keys() <= set(PORTABLE):
+        raise EncodingError("the snapshot does not have the expected metadata")
+    clock, horizon = read_clock(received.get), GcHorizon.decode(received[META_GC_HORIZON])
+    omissions = decode_clock(received[META_OMISSIONS])
+    if not clock.includes(horizon.seen):
+        raise EncodingError("the node clock of the snapshot does not cover its GC horizon")
+    if horizon.id < horizon_state.effective_id:
+        raise EncodingError("the GC horizon of the snapshot is older than the one in effect here")
+    if any(map(group_commit.writer.is_own, clock.ranges)):
+        raise EncodingError("another node has written under the ID of this one")
+
+    # A horizon that was agreed on during the transfer leaves this node behind, like a restored backup.
+    heard = horizon_state.latest
+    is_behind = heard.id > horizon.id
+    # As in a merge, a timestamp that is too far ahead does not advance the HLC.
+    source_stamp = Stamp(int.from_bytes(received.get(META_STAMP, b"")))
+    stamp = observe_stamp(group_commit.hlc.last, source_stamp, wall_ms=wall_ms, drift_ms_max=drift_ms_max)
+    return IngestedMetadata(
+        before={
+            **{name: received[name] for name in _FORMAT_MARKERS if name in received},
+            META_STAMP: max(stamp, horizon.stable_stamp).to_bytes(8),
+            META_LATEST_GC_HORIZON: (heard if is_behind else horizon).encode(),
+            META_UNINDEXED: b"",
+        },
+        after={
+            META_CLOCK: encode_clock(NodeClock()),
+            META_CLOCK_BASE: encode_clock(clock),
+            META_OMISSIONS: encode_clock(omissions),
+            META_GC_HORIZON: horizon.encode(),
+            META_LATEST_GC_HORIZON: (heard.including(horizon) if is_behind else horizon).encode(),
+            META_UNINDEXED: None,
+        },
+    )
