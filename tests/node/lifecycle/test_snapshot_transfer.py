@@ -1,0 +1,188 @@
+"""When a new node asks for a snapshot, and how it gets all the data if that fails."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.config import SNAPSHOTS_SINCE, Tuning
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.lifecycle.snapshot_source import WINDOW_BLOCKS
+from kvgossip.node.replica import Replica
+from kvgossip.node.traffic_stats import ANTI_ENTROPY
+from kvgossip.node.write_path.metadata import META_UNINDEXED
+from kvgossip.node.write_path.operations import Write
+from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
+from kvgossip.sim.checkers.durability import DurableBeforeSeen
+from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
+from kvgossip.sim.experiments.harness import Harness
+from kvgossip.wire import codec
+from kvgossip.wire.messages import Hello, Message, SnapshotAsk, SnapshotBlock
+from tests.node.manual_replica import kv
+
+ROW_COUNT = 400
+LIMIT_MS = 60_000
+Tamper = Callable[[Message], Message | None]
+
+
+class Copy:
+    """A source with data, and a new node. ``tamper`` may change or drop each message."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, rows_min: int = 1, zone: str = "") -> None:
+        checkers = [NodeClockIsHonest, DurableBeforeSeen, WholeBeforeServing]
+        self.harness = harness = Harness(1, 0, Tuning(batch_bytes_max=2 << 10), checkers=checkers)
+        self.source = harness.nodes[0]
+        self.new = harness.add_node(1, [self.source.address], zone)
+        self.source.snapshot_rows_min = self.new.snapshot_rows_min = rows_min
+        harness.cluster.crash(self.source, is_power_loss=False)
+        harness.cluster.start(self.source)
+        harness.run(100)
+        for number in range(ROW_COUNT):
+            harness.write(self.source, str(number))
+        harness.run(100)
+        self.seen: list[Message] = []
+        self.tamper: Tamper = lambda message: message
+        receive = Replica.receive
+
+        def receive_tampered(replica: Replica, sender: Address, data: bytes, now: Now) -> None:
+            message, news = codec.decode_frame(data)
+            self.seen.append(message)
+            if (tampered := self.tamper(message)) is not None:
+                receive(replica, sender, codec.encode(tampered, news), now)
+
+        monkeypatch.setattr(Replica, "receive", receive_tampered)
+
+    def run_until(self, is_done: Callable[[], bool]) -> None:
+        self.harness.cluster.start(self.new)
+        assert self.harness.wait(is_done, LIMIT_MS, step_ms=1) is not None
+
+    def run_to_the_middle(self) -> None:
+        self.run_until(lambda: sum(isinstance(message, SnapshotBlock) for message in self.seen) >= 20)
+
+    def finish(self) -> tuple[int, int]:
+        """Wait until the new node serves. Return how many snapshots it has ingested, and how many failed."""
+        self.run_until(lambda: not self.new.running.is_bootstrapping)
+        assert not self.new.running.is_incomplete
+        assert self.new.running.status().entry_count >= ROW_COUNT
+        self.harness.run_and_check(3_000)
+        new, source = self.new.running.status(), self.source.running.status()
+        assert (new.root, new.clock) == (source.root, source.clock)
+        return new.counters.get("snapshots_ingested", 0), new.counters.get("snapshots_failed", 0)
+
+
+@pytest.fixture
+def copy(monkeypatch: pytest.MonkeyPatch) -> Copy:
+    return Copy(monkeypatch)
+
+
+def test_a_snapshot_counts_as_anti_entropy_and_restarts_the_replica(copy: Copy) -> None:
+    assert copy.finish() == (1, 0)
+    status = copy.new.running.status()
+    received = status.received[ANTI_ENTROPY]
+    assert (received.entries, status.generation) == (ROW_COUNT, 2)
+    assert received.bytes > 100 * ROW_COUNT
+    assert status.replica != copy.source.running.status().replica
+
+
+def test_progress_shows_before_any_row_is_stored(copy: Copy) -> None:
+    copy.run_to_the_middle()
+    lag = copy.new.running.lag(copy.new.now(copy.harness.scheduler.now_us))
+    assert lag is not None
+    assert 0 < lag.received_entries < ROW_COUNT
+    assert lag.missing_entries == ROW_COUNT - lag.received_entries
+    assert not copy.new.running.status().entry_count
+
+
+def test_a_node_stays_incomplete_on_disk_until_an_exchange_has_followed(copy: Copy) -> None:
+    copy.run_to_the_middle()
+    key = copy.harness.write(copy.source, "during the transfer")
+    copy.run_until(lambda: copy.new.running.status().entry_count > 0)
+    heal = copy.harness.partition([copy.new], [copy.source])
+    copy.harness.cluster.crash(copy.new, is_power_loss=True)
+    copy.harness.cluster.start(copy.new)
+    copy.harness.run(5_000)
+    assert copy.new.running.is_bootstrapping
+    assert not copy.harness.has_key(copy.new, key)
+    heal()
+    copy.finish()
+
+
+def test_the_source_sends_no_more_than_it_was_asked_for(copy: Copy) -> None:
+    copy.tamper = lambda message: None if isinstance(message, SnapshotBlock) else message
+    copy.harness.cluster.start(copy.new)
+    copy.harness.run(3_000)
+    assert sum(isinstance(message, SnapshotBlock) for message in copy.seen) == WINDOW_BLOCKS
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+@pytest.mark.parametrize(("times", "outcome"), [(1, (1, 1)), (2, (0, 2))])
+def test_a_lost_or_corrupt_block_fails_the_transfer(
+    copy: Copy, is_lost: bool, times: int, outcome: tuple[int, int]
+) -> None:
+    damaged: list[Message] = []
+
+    def damage(message: Message) -> Message | None:
+        if not isinstance(message, SnapshotBlock) or message.index != 5 or len(damaged) == times:
+            return message
+        damaged.append(message)
+        return None if is_lost else replace(message, data=message.data[::-1])
+
+    copy.tamper = damage
+    assert copy.finish() == outcome
+
+
+def test_a_dead_source_leaves_the_node_empty_and_unready(copy: Copy) -> None:
+    copy.run_to_the_middle()
+    copy.harness.cluster.crash(copy.source, is_power_loss=False)
+    copy.harness.run(10_000)
+    assert copy.new.running.is_bootstrapping
+    assert not copy.new.running.status().entry_count
+    copy.harness.cluster.start(copy.source)
+    assert copy.finish() == (1, 1)
+
+
+def test_a_full_disk_refuses_the_snapshot(copy: Copy) -> None:
+    copy.run_to_the_middle()
+    copy.new.disk.is_full = True
+    copy.run_until(lambda: copy.harness.count("snapshots_failed") == 2)
+    assert copy.new.running.is_bootstrapping
+    copy.new.disk.is_full = False
+    assert copy.finish() == (0, 2)
+
+
+def test_a_write_on_the_receiver_ends_the_transfer(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    copy.run_to_the_middle()
+    copy.harness.cluster.checkers.clear()  # they know only the writes of their own clients
+    monkeypatch.setattr(copy.harness.cluster.requests, "handle_done", lambda node, done: node.tickets.clear())
+
+    def write(replica: Replica, now: Now) -> None:
+        copy.new.tickets[replica.write([Write(kv("local"), Value(b"kept"))], now)] = []
+
+    copy.harness.cluster.feed(copy.new, write)
+    assert copy.finish() == (0, 1)
+    assert copy.harness.has_key(copy.source, kv("local"))
+
+
+def test_a_source_that_is_rebuilding_its_index_refuses(copy: Copy) -> None:
+    copy.source.disk.store._meta[META_UNINDEXED] = b"\xff"
+    assert copy.finish() == (0, 0)
+
+
+def test_another_zone_gets_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert Copy(monkeypatch, zone="branch").finish() == (0, 0)
+
+
+def test_a_small_store_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    copy = Copy(monkeypatch, rows_min=ROW_COUNT + 1)
+    copy.finish()
+    assert not any(isinstance(message, SnapshotAsk) for message in copy.seen)
+
+
+def test_an_older_release_is_not_asked(copy: Copy) -> None:
+    copy.tamper = lambda sent: (
+        replace(sent, features=SNAPSHOTS_SINCE - 1) if isinstance(sent, Hello) else sent
+    )
+    copy.finish()
+    assert not any(isinstance(message, SnapshotAsk) for message in copy.seen)

@@ -1,0 +1,53 @@
+"""A snapshot of a release's data directory gives a new node the same data as an ordinary copy."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.faults.calls import status
+from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, check_no_errors
+from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
+from tests.releases.release import CURRENT, Release
+from tests.releases.test_data_directory import check_readings, check_rows
+from tests.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.long
+
+_WITH_LOW_THRESHOLD = (
+    "import runpy, kvgossip.runtime.startup as startup; startup.SNAPSHOT_ROWS_MIN = 1;"
+    " runpy.run_module('kvgossip', run_name='__main__')"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class EagerCode(Code):
+    """The present code, except that it asks for a snapshot of any size."""
+
+    def python(self, *arguments: str) -> list[str]:
+        assert arguments[:2] == ("-m", "kvgossip")
+        return Code.python(self, "-c", _WITH_LOW_THRESHOLD, *arguments[2:])
+
+
+@pytest.mark.usefixtures("keeps_expired")
+def test_both_kinds_of_copy_have_all_the_data_of_a_release(
+    release: Release, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(GC_INTERVAL_VARIABLE, "3600000")  # the tombstones are compared too
+    contents = release.read_contents()
+    directory = contents.directories["stopped"]
+    with MixedCluster(contents.cluster, data, data / "secret") as cluster:
+        source = cluster.add("stopped", CURRENT)
+        source.wait_ready(DEADLINE_S)
+        for name, code in (("snapshot", EagerCode(CURRENT.directory)), ("ordinary", CURRENT)):
+            node = cluster.add(name, code, flags=redis_flags())
+            node.wait_ready(DEADLINE_S)
+            assert (status(node)["root"], status(node)["entries"]) == (directory.root, directory.entries)
+            check_rows(node, directory.rows)
+            check_readings(node, directory.readings)
+            if release.has_redis_port:
+                check_redis_values(node)
+            if release.has_redis_databases:
+                check_redis_databases(node)
+            assert status(node)["counters"].get("snapshots_ingested", 0) == (name == "snapshot")
+        check_no_errors(cluster.nodes)

@@ -1,0 +1,47 @@
+"""A node that restarts on a snapshot enforces the accounts in it, and keeps what it was configured with."""
+
+from pathlib import Path
+
+import pytest
+
+from kvgossip.model.member import AccountMode
+from kvgossip.runtime import startup
+from kvgossip.runtime.engine import Engine
+from tests.service.account_cluster import AccountCluster, call, login_statuses, on_loop, wait_replicating
+from tests.waiting import until
+
+
+def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup, "SNAPSHOT_ROWS_MIN", 1)
+    with AccountCluster(tmp_path) as cluster:
+        source = cluster.start("source", is_on_disk=True, accounts=cluster.file("source", replicates=True))
+        until(lambda: source.node.accounts.ledger, "the first node has opted in")
+        assert call(source, "PUT", "/v1/kv/key", b"value").status < 300
+        assert call(source, "DELETE", "/v1/accounts/app").status < 300
+        modes: list[AccountMode] = []
+        ingest = Engine._ingest_snapshot
+
+        def ingest_and_observe(engine: Engine) -> None:
+            modes.append(engine._replica.account_mode)
+            ingest(engine)
+            modes.append(engine._replica.account_mode)
+
+        monkeypatch.setattr(Engine, "_ingest_snapshot", ingest_and_observe)
+        # One has no file, and the file of the other still has the account.
+        stale = cluster.file("stale", replicates=True)
+        bare = cluster.start("bare", source, is_on_disk=True, tag=("rack=1",))
+        wait_replicating(source, bare)
+        outdated = cluster.start("outdated", source, is_on_disk=True, accounts=stale)
+        wait_replicating(source, bare, outdated)
+
+        assert modes == [AccountMode.SUSPENDED] * 4
+        assert login_statuses("app", bare, outdated) == [401, 401]
+        for port in (bare, outdated):
+            assert call(port, "GET", "/v1/kv/key").body == b"value"
+            assert port.http.call("GET", "/v1/kv/key").status == 401
+            assert call(port, "PUT", "/v1/kv/other", b"value").status < 300
+            counters = on_loop(port, port.node.counters)
+            assert (counters["snapshots_ingested"], counters["internal_errors"]) == (1, 0)
+        local = on_loop(bare, lambda: bare.node.replica.members(bare.node.now()))[0].member
+        assert (local.generation, local.tags) == (2, (("rack", "1"),))
+        assert local.redis is not None
