@@ -13,5 +13,6 @@ In reading order: ``schema`` has the key layout, ``store`` the commit, and ``rea
 ``database`` opens a data directory, with the help of ``files`` and ``errors``, and ``wal_checks`` detects
 lost writes after a crash. ``live_files`` detects files that are removed while the database is open.
 ``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
+``snapshot_transfer`` exports the records for a new node, and stages them there.
 ``repair`` has the offline repair and restore, and ``ownership`` lets root run them for another user.
 """
