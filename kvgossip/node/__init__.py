@@ -23,7 +23,7 @@ In reading order:
 * ``write_dispatch``, ``write_path/``, ``commit_handler``: a client write or transaction, up to its response.
 * ``read_path/``, ``watches/``, ``history/``: reads, change feeds and earlier versions.
 * ``inbound``, ``outbound``, ``replication/``: peer messages, gossip and anti-entropy.
-* ``membership/``, ``peer_events``, ``lifecycle/``: joining, bootstrapping and leaving.
+* ``membership/``, ``peer_events``, ``lifecycle/``, ``snapshots/``: joining, bootstrapping and leaving.
 * ``gc/``, ``clocks/``: tombstone garbage collection, expiry and clock correction.
 * ``scrubber``, ``health``, ``lag/``, ``traffic_stats``: self-monitoring.
 * ``replacement_log``: the names that Redis clients have recently replaced.

@@ -34,8 +34,6 @@ from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.lifecycle.bootstrap import Bootstrap, BootstrapPhase
 from kvgossip.node.lifecycle.catch_up import CatchUp
 from kvgossip.node.lifecycle.graceful_leave import GracefulLeave
-from kvgossip.node.lifecycle.snapshot_receiver import SnapshotReceiver
-from kvgossip.node.lifecycle.snapshot_source import SnapshotSource
 from kvgossip.node.lifecycle.writer_id_check import WriterIdCheck
 from kvgossip.node.membership.handshake import LocalMember
 from kvgossip.node.membership.member_views import as_zone_member
@@ -52,6 +50,8 @@ from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
+from kvgossip.node.snapshots.receiver import SnapshotReceiver
+from kvgossip.node.snapshots.source import SnapshotSource
 from kvgossip.node.traffic_stats import TrafficStats
 from kvgossip.node.watches.registry import WatchRegistry
 from kvgossip.node.write_path.admission import Admission

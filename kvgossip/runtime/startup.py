@@ -13,9 +13,9 @@ from kvgossip.model.cluster_identity import ClusterRecord, ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.lifecycle.snapshot_receiver import SNAPSHOT_ROWS_MIN
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.node.replica import Replica
+from kvgossip.node.snapshots.receiver import SNAPSHOT_ROWS_MIN
 from kvgossip.runtime.activities import Activities
 from kvgossip.runtime.addresses.endpoint import LOOPBACK_ONLY, Endpoint
 from kvgossip.runtime.clock import read_now

@@ -658,7 +658,7 @@ MUTANTS: tuple[Mutant, ...] = (
     # A snapshot is ingested, with its node clock, before all its rows have arrived.
     Mutant(
         "snapshot-ingested-before-its-end",
-        "node/lifecycle/snapshot_receiver.py",
+        "node/snapshots/receiver.py",
         "        if transfer is None or not transfer.staged.is_complete:\n",
         "        if transfer is None or transfer.staged.header is None:\n",
         "NodeClockIsHonest",

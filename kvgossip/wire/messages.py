@@ -909,7 +909,7 @@ class SentinelReferral:
     is_named: bool
 
 
-# -- snapshot transfer (``node/lifecycle/snapshot_receiver.py``) -----------------------------------------
+# -- snapshot transfer (``node/snapshots/receiver.py``) -----------------------------------------
 
 
 @dataclass(frozen=True, slots=True)

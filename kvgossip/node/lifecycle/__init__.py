@@ -14,7 +14,6 @@ committed. This is the *handover*.
 
 In reading order: ``bootstrap`` is the state machine of the bootstrap, ``bootstrap_peers`` tracks which peers
 can be a source, and ``copy_progress`` decides how long to wait for one and when the copy is done.
-A large first copy begins with a *snapshot transfer*: ``snapshot_receiver``, ``snapshot_source`` and
-``snapshot_metadata``. ``writer_id_check`` verifies that a restarted node can reuse its writer ID,
-``catch_up`` decides when it is current again, and ``graceful_leave`` runs the handover.
+``writer_id_check`` verifies that a restarted node can reuse its writer ID, ``catch_up`` decides when it is
+current again, and ``graceful_leave`` runs the handover.
 """

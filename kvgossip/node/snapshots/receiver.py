@@ -1,4 +1,4 @@
-"""Snapshot transfer: an empty node copies a peer's stored records instead of merging its rows one by one.
+"""The receiving side of a snapshot transfer.
 
 1. A Hello announces enough rows, so the node asks its sender for a snapshot. It *holds* replication
    meanwhile: it drops gossip and postpones anti-entropy, so that it stays empty.
@@ -21,9 +21,9 @@ from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.lag.meter import LagMeter
-from kvgossip.node.lifecycle.snapshot_metadata import plan_ingestion
-from kvgossip.node.lifecycle.snapshot_source import WINDOW_BLOCKS, chain_checksum
 from kvgossip.node.membership.local_cluster import LocalCluster
+from kvgossip.node.snapshots.metadata import plan_ingestion
+from kvgossip.node.snapshots.source import WINDOW_BLOCKS, chain_checksum
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
@@ -152,7 +152,7 @@ class SnapshotReceiver:
         if transfer is not None and transfer.source == to and not transfer.staged.is_complete:
             self._fail("its source is unreachable")
 
-    def advance(self, now_ms: int) -> None:
+    def react(self, now_ms: int) -> None:
         """Begin, retry or abandon a transfer. Call this after every input."""
         transfer = self._transfer
         if transfer is not None:

@@ -1,4 +1,4 @@
-"""The sending side of a snapshot transfer (``snapshot_receiver.py``).
+"""The sending side of a snapshot transfer (``receiver.py``).
 
 The snapshot is taken between two commits, so its rows, indexes and metadata are one durable state. The
 receiver sets the pace: each request allows a few more blocks, and nothing is read ahead or kept for a
@@ -13,7 +13,7 @@ from kvgossip.model.digest import bytes_digest
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.interface.identity import NodeProfile
-from kvgossip.node.lifecycle.snapshot_metadata import read_portable
+from kvgossip.node.snapshots.metadata import read_portable
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store

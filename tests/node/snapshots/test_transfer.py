@@ -9,8 +9,8 @@ from kvgossip.config import SNAPSHOTS_SINCE, Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.lifecycle.snapshot_source import WINDOW_BLOCKS
 from kvgossip.node.replica import Replica
+from kvgossip.node.snapshots.source import WINDOW_BLOCKS
 from kvgossip.node.traffic_stats import ANTI_ENTROPY
 from kvgossip.node.write_path.metadata import META_UNINDEXED
 from kvgossip.node.write_path.operations import Write
