@@ -71,6 +71,7 @@ def test_every_reacting_component_is_registered() -> None:
     reactions = [hooks.react for hooks in node.replica._registry._all_hooks]
     reacting = components_with(node, "react")
     assert {type(component).__name__ for component in reacting} == {
+        "SnapshotReceiver",
         "TombstoneCollector",
         "GcCoordinator",
         "PeerEventHandler",
