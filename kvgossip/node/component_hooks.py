@@ -142,7 +142,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.snapshot_receiver,
             next_deadline_ms=node.snapshot_receiver.next_deadline_ms,
             has_work=lambda: node.snapshot_receiver.has_work,
-            react=_with_monotonic_ms(node.snapshot_receiver.react),
+            react=node.snapshot_receiver.react,
         ),
         ComponentHooks(
             node.catch_up,

@@ -18,7 +18,7 @@ from kvgossip.config import SNAPSHOTS_SINCE
 from kvgossip.errors import CommitRefusedError, EncodingError, StoreError
 from kvgossip.model.ids import Address, StartNumber
 from kvgossip.node.gc.horizon_state import GcHorizonState
-from kvgossip.node.interface.effects import EffectQueue
+from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.membership.local_cluster import LocalCluster
@@ -152,9 +152,9 @@ class SnapshotReceiver:
         if transfer is not None and transfer.source == to and not transfer.staged.is_complete:
             self._fail("its source is unreachable")
 
-    def react(self, now_ms: int) -> None:
+    def react(self, now: Now) -> None:
         """Begin, retry or abandon a transfer. Call this after every input."""
-        transfer = self._transfer
+        transfer, now_ms = self._transfer, now.monotonic_ms
         if transfer is not None:
             if not self._is_safe() or not self._is_compatible(transfer.hello):
                 self._fail("this node is no longer empty and idle")
