@@ -89,6 +89,12 @@ class Batch:
     """Set by ``prepare``: the number of tombstones in the store after this batch."""
     needs_prepare: bool = False
     """True if the writer thread must call ``prepare``, which would block the replica's thread too long."""
+    digest_seed: int | None = None
+    """If set, the batch is a *rehash*: it recomputes all hashes and digests with this seed.
+
+    It has no other contents, and needs no ``prepare``. Reads use the old seed until it is published. After a
+    crash, the store can be opened with either seed.
+    """
 
 
 class Snapshot(Protocol):
@@ -129,10 +135,9 @@ class Store(Protocol):
         ...
 
     def reseed(self, digest_seed: int) -> None:
-        """Recompute all hashes and digests with a new seed. No commit may be in progress.
+        """Write and publish a rehash (``Batch.digest_seed``) at once. No commit may be in progress.
 
-        A node needs this when it adopts a cluster with another seed. This reads every row. Raises like
-        ``write``.
+        This reads every row, so the replica calls it only on a small store. Raises like ``write``.
         """
         ...
 

@@ -37,6 +37,8 @@ from kvgossip.store.snapshot_stream import (
 
 _SNAPSHOT_LAYOUT = "rows"
 
+INDEXED_ROWS_MAX = 4_096
+
 
 class MemorySnapshot:
     """A copy-on-write snapshot of a ``MemoryStore``.
@@ -141,6 +143,8 @@ class MemoryStore:
         self.tombstone_count = 0
         self._written: Batch | None = None
         """The batch between ``write`` and ``publish``. Reads do not see it, but ``reopen`` applies it."""
+        self._rehashed: MemoryStore | None = None
+        """If ``_written`` is a rehash, a store without rows that holds the new digests and tree."""
         self._snapshots: list[MemorySnapshot] = []
         self._tree = MerkleTree(digest_seed, self._read_fingerprints)
 
@@ -254,11 +258,18 @@ class MemoryStore:
 
     def write(self, batch: Batch) -> None:
         assert self._written is None, "one batch at a time"
+        if batch.digest_seed is not None:
+            batch.tombstone_count = self.tombstone_count
+            self._rehashed = self._index_rows(batch.digest_seed)
         self._written = batch
 
     def publish(self, batch: Batch) -> None:
         assert self._written is batch, "only a written batch is published"
         self._written = None
+        if self._rehashed is not None:
+            rehashed, self._rehashed = self._rehashed, None
+            self._take_indexes(rehashed)
+            return
         self._apply(batch)
         self._tree.publish(batch.changes, batch.leaves, batch.corrections)
 
@@ -267,10 +278,9 @@ class MemoryStore:
             snapshot.close()
 
     def reseed(self, digest_seed: int) -> None:
-        assert self._written is None, "not while a batch is written"
-        self.digest_seed = digest_seed
-        self._tree = MerkleTree(digest_seed, self._read_fingerprints)
-        self._recompute()
+        batch = Batch(digest_seed=digest_seed)
+        self.write(batch)
+        self.publish(batch)
 
     # -- faults
 
@@ -312,7 +322,7 @@ class MemoryStore:
         if tree is not None:
             store._tree = tree
         else:
-            store._recompute()
+            store._take_indexes(store._index_rows(store.digest_seed))
         return store
 
     def check_invariants(self) -> None:
@@ -383,17 +393,27 @@ class MemoryStore:
             fingerprints.append(Fingerprint(sum(digests) & DIGEST_MASK, len(digests)) if digests else EMPTY)
         return fingerprints
 
-    def _recompute(self) -> None:
-        """Rebuild the hashes, digests and Merkle tree from the rows, using the current seed."""
-        self._digests.clear()
-        self._leaves.clear()
-        seed = self.digest_seed
-        batch = Batch(
-            [
-                RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, old_digest=None)
-                for key, data in self._rows.items()
-            ]
-        )
-        self.prepare(batch)
-        self.write(batch)
-        self.publish(batch)
+    def _index_rows(self, seed: int) -> "MemoryStore":
+        """Compute the digests and the Merkle tree for ``seed``, without changing this store.
+
+        It works in batches, because one long call into a container would keep other threads from running.
+        """
+        indexes, rows = MemoryStore(seed), iter(self._rows.items())
+        while True:
+            changes = []
+            for key, data in islice(rows, INDEXED_ROWS_MAX):
+                hash_, digest = key_hash(seed, key), entry_digest(seed, key, data)
+                changes.append(RowChange(key, hash_, digest, data, old_digest=None))
+            leaves = indexes._tree.prepare(changes)
+            for change in changes:
+                indexes._digests[change.hash, change.key] = change.digest
+            indexes._apply(Batch(leaves=leaves))
+            indexes._tree.publish(changes, leaves)
+            if len(changes) < INDEXED_ROWS_MAX:
+                return indexes
+
+    def _take_indexes(self, indexes: "MemoryStore") -> None:
+        self.digest_seed, self._digests, self._leaves = indexes.digest_seed, indexes._digests, indexes._leaves
+        tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, self._leaves)
+        assert tree is not None
+        self._tree = tree

@@ -119,6 +119,10 @@ class MerkleTree:
         tree._sum_top_level()
         return tree if tree._node_fingerprint(0, 0) == tree.root else None
 
+    def read_from(self, read: ReadFingerprints) -> None:
+        """Switch to another source of the same rows."""
+        self._read = read
+
     # -- queries
 
     @property

@@ -457,6 +457,8 @@ class Bootstrap:
         """Return True if no node can have newer data than the backup from which this one was restored."""
         if self._rejected_ms is not None and now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS:
             return False  # a peer that rejects connections is still running
+        if self._cluster.is_adoption_planned:
+            return False  # a peer has responded, and is admitted once the store is rehashed
         others = self._peers.other_members()
         if any(peer.claim.is_present for peer in others):
             return False  # SWIM considers a member alive or suspect

@@ -5,7 +5,9 @@ An adoption has three steps:
 1. ``plan_adoption`` notes the peer's identity.
 2. ``apply_adoption`` rehashes the store, and stages the identity. This step waits until no commit is in
    flight, because such a commit has hashes under the old key. If the cluster has data, it also settles this
-   node and records a ``Join``, which starts the bootstrap.
+   node and records a ``Join``, which starts the bootstrap. A large store is rehashed beforehand, by a commit
+   (``begin_rehash_if_long``), so that the node keeps responding. After a crash, the identity on disk decides
+   which key the store is opened with.
 3. Once the identity is on disk, ``take_peers_to_notify`` returns the peers to repeat the handshake with. Each
    of them then decides whether to adopt the identity too.
 """
@@ -26,6 +28,8 @@ from kvgossip.wire.messages import DiscoveryState
 META_CLUSTER = "cluster"
 META_FORMER_CLUSTER = "former-cluster"
 """The metadata record with the cluster ID that this node gave up when it settled."""
+INLINE_REHASH_ROWS_MAX = 1_024
+"""A store up to this size is rehashed on the replica's thread, in about 10 ms."""
 
 
 class _Adoption(NamedTuple):
@@ -57,6 +61,8 @@ class LocalCluster:
         self.name = name
         self._planned: _Adoption | None = None
         """The adoption that is between steps 1 and 2."""
+        self._requested_seed: int | None = None
+        """The seed of the rehash that was left to a commit, until its outcome is examined."""
         self._peers_to_notify: set[Address] = set()
         self._introducer: Introducer | None = None
         self._former_id = store.get_meta(META_FORMER_CLUSTER)
@@ -93,7 +99,8 @@ class LocalCluster:
     def is_next_step_ready(self) -> bool:
         """True if step 2 or step 3 is outstanding, and no longer has to wait for the disk."""
         if self._planned is not None:
-            return not self._group_commit.is_writing and not self._group_commit.is_locked
+            commits = self._group_commit
+            return not (commits.is_writing or commits.is_locked or commits.is_rehashing)
         return bool(self._peers_to_notify) and not self._group_commit.is_meta_staged(META_CLUSTER)
 
     @property
@@ -134,6 +141,17 @@ class LocalCluster:
     def notify_after_adoption(self, addresses: Iterable[Address]) -> None:
         self._peers_to_notify.update(addresses)
 
+    def begin_rehash_if_long(self) -> None:
+        """Before step 2, leave the rehash of a large store to a commit. Give up if that commit has failed."""
+        assert self._planned is not None
+        requested_seed, self._requested_seed = self._requested_seed, None
+        store, seed = self._store, self._planned.identity.digest_seed
+        if requested_seed not in (None, store.digest_seed):
+            self._abandon_adoption("the digests could not be recomputed")
+        elif seed != store.digest_seed and store.tree.root.row_count > INLINE_REHASH_ROWS_MAX:
+            self._requested_seed = seed
+            self._group_commit.request_rehash(seed)
+
     def apply_adoption(self) -> None:
         """Step 2: switch to the planned identity. Abandon the adoption if the store cannot be rehashed."""
         assert self._planned is not None
@@ -143,8 +161,7 @@ class LocalCluster:
             try:
                 self._store.reseed(adopted.digest_seed)  # rehashes every row
             except StoreError as error:
-                self._effects.log("cluster-not-joined", reason=str(error))
-                self._peers_to_notify.clear()
+                self._abandon_adoption(str(error))
                 return
             self._group_commit.handle_reseeded()
         if has_data:
@@ -180,6 +197,14 @@ class LocalCluster:
     @property
     def _planned_cluster_has_data(self) -> bool:
         return self._planned is not None and self._planned.has_data
+
+    def _abandon_adoption(self, reason: str) -> None:
+        self._effects.log("cluster-not-joined", reason=reason)
+        self._planned = None
+        self._peers_to_notify.clear()
+        if self.identity.digest_seed != self._store.digest_seed:  # the plan changed after an earlier rehash
+            self.identity = ClusterIdentity(self.identity.id, self._store.digest_seed)
+            self.stage()
 
     def _record_join(self, new: ClusterIdentity) -> None:
         """Record a join for the bootstrap. Call this before the join settles the node.

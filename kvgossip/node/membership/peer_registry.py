@@ -101,6 +101,9 @@ class PeerRegistry:
         if not cluster.is_adoption_planned:  # the plan has been carried out, and the identity is on disk
             self._announce_adopted_identity()
             return False
+        cluster.begin_rehash_if_long()
+        if not cluster.is_next_step_ready:
+            return False
         drops_members = cluster.must_drop_members
         if drops_members:
             self._drop_members()

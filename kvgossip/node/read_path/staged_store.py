@@ -20,13 +20,16 @@ class StagedStore:
     """A readable store overlaid with the staged rows. Call ``track`` for each change staged later."""
 
     def __init__(self, store: Store, group_commit: GroupCommit) -> None:
-        self.digest_seed = group_commit.digest_seed
         self.get = group_commit.find
         self.find_entry = group_commit.find_entry
         self._store = store
         self._group_commit = group_commit
         self._sorted_keys: dict[int, list[Key]] = {}
         """The staged keys of each kind (a key's first byte) in order, once a scan has needed them."""
+
+    @property
+    def digest_seed(self) -> int:
+        return self._group_commit.digest_seed  # a rehash may end while a transaction is suspended
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         return [*map(self._group_commit.find, keys)]

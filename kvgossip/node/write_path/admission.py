@@ -60,6 +60,11 @@ class Admission:
             f"a commit has been waiting for the disk for more than {timeout_ms / 1_000:g} s, so this node"
             " accepts no writes until the disk responds; use another node"
         )
+        if self._group_commit.is_rehashing:
+            detail = (
+                "this node is recomputing its digests to join a cluster, and accepts no writes until that is"
+                " done; use another node"
+            )
         self.stall = Rejected(RejectReason.DISK_STALLED, detail)
 
     def close(self, reason: str) -> None:

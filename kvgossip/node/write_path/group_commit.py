@@ -12,6 +12,8 @@ the node accepts no more writes.
 The node clock may omit an applied write, but must never include one whose effect is missing, because peers
 and client sessions rely on it. A dot is therefore never committed before its row.
 
+A rehash (``request_rehash``) takes the place of one commit. The open batch keeps collecting writes meanwhile.
+
 Invariants: at most one batch is in flight. ``committed_clock`` covers only committed rows, and ``clock`` also
 covers staged rows.
 """
@@ -67,6 +69,9 @@ class GroupCommit(StagingArea):
         self._clock_hash = 0
         self._is_clock_reset = False
         """True while the disk still has the clock from before ``reset_node_clock``."""
+        self._requested_seed: int | None = None
+        self.is_rehashing = False
+        """True from ``request_rehash`` until that commit has succeeded or failed."""
         self.is_locked = False
         """True while the open batch has only a part of a transaction."""
         self.formats = FormatMarkers(store, self.stage_meta)
@@ -97,6 +102,8 @@ class GroupCommit(StagingArea):
     def begin_commit(self) -> Batch | None:
         """Close the open batch and return it, unless it is empty or locked, or another is in flight."""
         pending = self._open_batch
+        if self._requested_seed is not None:
+            return self._begin_rehash()
         if self._in_flight is not None or self.is_locked or not self._has_changes(pending):
             return None
         clock = self.clock
@@ -131,6 +138,10 @@ class GroupCommit(StagingArea):
         assert pending is not None
         self._store.publish(batch)
         self._last_read.clear()
+        if self.is_rehashing:
+            self._in_flight, self.is_rehashing = None, False
+            self.handle_reseeded()
+            return pending
         self._in_flight, self._is_clock_reset = None, False
         self.committed_clock = pending.clock
         self._omissions, self._has_omissions_record = pending.omissions, True
@@ -156,7 +167,7 @@ class GroupCommit(StagingArea):
         next one must store the whole clock.
         """
         dropped = [pending for pending in (self._in_flight, self._open_batch) if pending is not None]
-        self._in_flight = None
+        self._in_flight, self.is_rehashing = None, self._requested_seed is not None
         self._last_read.clear()
         self.savepoints.clear()
         self._clock_record.force_full_write()
@@ -291,6 +302,18 @@ class GroupCommit(StagingArea):
 
     # -- the Merkle tree
 
+    def request_rehash(self, digest_seed: int) -> None:
+        """Make the next commit a rehash of the store. No batch may be in flight."""
+        assert self._in_flight is None
+        self._requested_seed, self.is_rehashing = digest_seed, True
+
+    def _begin_rehash(self) -> Batch | None:
+        if self.is_locked:
+            return None
+        batch, self._requested_seed = Batch(digest_seed=self._requested_seed), None
+        self._in_flight = PendingBatch(self.committed_clock, self._omissions)
+        return batch
+
     def handle_reseeded(self) -> None:
         """Rehash the open batch after the store has changed its digest seed. No batch may be in flight.
 
@@ -298,7 +321,8 @@ class GroupCommit(StagingArea):
         """
         self._hashed_clock = None
         self.digest_seed = self._store.digest_seed
-        for key, row in self._open_batch.rows.items():
+        self._open_batch.leaf_corrections.clear()  # they refer to the old tree
+        for key, row in (*self._open_batch.rows.items(), *self.savepoints.overwritten_rows()):
             row.hash = self.hash_of(key)
             row.digest = None if row.data is None else self.digest_of(key, row.data)
             (summary,) = self._store.get_summaries([(row.hash, key)])

@@ -404,6 +404,13 @@ class Savepoints:
             savepoint.clock = savepoint.clock.join(peer_clock, self._get_open_batch().record_omitted)
             savepoint = savepoint.enclosing
 
+    def overwritten_rows(self) -> Iterator[tuple[Key, StagedRow]]:
+        """Yield the rows that a rollback may put back into the open batch."""
+        savepoint = self.innermost
+        while savepoint is not None:
+            yield from savepoint.overwritten.items()
+            savepoint = savepoint.enclosing
+
     def clear(self) -> None:
         """Forget all savepoints, because the open batch was discarded."""
         self.innermost = None

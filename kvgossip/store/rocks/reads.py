@@ -90,6 +90,7 @@ class PinnedView:
     def __init__(self, database: Database, batch: Batch) -> None:
         self._database = database
         self._changed = {change.key for change in batch.changes}
+        self._is_rehash = batch.digest_seed is not None
         self._snapshots = {family: database.snapshot(family) for family in _FAMILIES}
         self._iterators = {family: database.iterator(family) for family in _FAMILIES}
 
@@ -113,6 +114,8 @@ class PinnedView:
         return results
 
     def get_hash_records(self, positions: Sequence[TreePosition]) -> list[bytes | None]:
+        if self._is_rehash:
+            return [self.get(Family.HASHES, position_key(position)) for position in positions]
         results = self._database.get_hash_records(positions)
         for index, position in enumerate(positions):
             _, key = position

@@ -167,6 +167,8 @@ class RocksStore:
         self._pinned: PinnedView | None = None
         self._in_flight: Batch | None = None
         self._snapshots: list[RocksSnapshot | RocksExport] = []
+        self._rehashed_tree: MerkleTree | None = None
+        """The new tree, while a rehash is written but not published."""
         self._compaction_bytes_needed = 0
         """The free space to wait for after a compaction has skipped a step for lack of it.
 
@@ -362,6 +364,9 @@ class RocksStore:
         self._ensure_writable(batch_bytes_max(batch))
         with self._lock:
             self._pinned = PinnedView(self._database, batch)
+        if batch.digest_seed is not None:
+            self._write_rehash(batch, batch.digest_seed)
+            return
         replaced_bytes = measure_replaced(batch.changes, self._database.get_many)
         # The batch also persists how much a compaction could free, unless that has barely changed.
         garbage_record = self._compaction_policy.next_record(replaced_bytes)
@@ -378,29 +383,34 @@ class RocksStore:
             self._database.clear_data_loss_marker()
         self._in_flight = batch
 
+    def _write_rehash(self, batch: Batch, digest_seed: int) -> None:
+        """Rebuild the indexes behind the pinned view. If that fails, the view stays pinned for good."""
+        try:
+            self._rehashed_tree, batch.tombstone_count = self._rebuild_indexes(digest_seed)
+        except StoreError as error:
+            raise self._fail(f"digests could not be recomputed ({error})") from None
+        self._sequence = self._database.sequence
+        self._in_flight = batch
+
     def publish(self, batch: Batch) -> None:
         assert self._in_flight is batch, "only a written batch is published"
         self._in_flight = None
         with self._lock:
             self._pinned = None
-        self._tree.publish(batch.changes, batch.leaves, batch.corrections)
-        self._gc_index_bounds.record_commit(batch.changes)
+        if batch.digest_seed is None:
+            self._tree.publish(batch.changes, batch.leaves, batch.corrections)
+            self._gc_index_bounds.record_commit(batch.changes)
+        else:
+            assert self._rehashed_tree is not None
+            self.digest_seed, self._tree = batch.digest_seed, self._rehashed_tree
+            self._rehashed_tree, self._gc_index_bounds = None, GcIndexBounds()
         self.tombstone_count = batch.tombstone_count
 
     def reseed(self, digest_seed: int) -> None:
         assert self._pinned is None, "not while a batch is written"
-        with self._write_lock:
-            self._ensure_writable(0)
-            self.digest_seed = digest_seed
-            self._tree = MerkleTree(digest_seed, self._read_fingerprints)
-            try:
-                self._rebuild_indexes()
-            except StoreError as error:
-                self._fatal_reason = (
-                    self._fatal_reason or f"digests could not be recomputed ({error}); restart this node"
-                )
-                raise
-            self._sequence = self._database.sequence
+        batch = Batch(digest_seed=digest_seed)
+        self.write(batch)
+        self.publish(batch)
 
     # -- lost files, on any thread
 
@@ -742,7 +752,7 @@ class RocksStore:
         else:
             with suppress(StoreFullError):  # its message is for a node that keeps running
                 if not self.is_read_only:
-                    self._rebuild_indexes()
+                    self._tree, self.tombstone_count = self._rebuild_indexes(self.digest_seed)
                     return
             raise StoreFullError(f"no space in {path} to recompute its digests: free some and start again")
 
@@ -756,38 +766,41 @@ class RocksStore:
                     f" {DISK_BYTES_MIN:,}: use a larger one"
                 )
         try:
-            self._rebuild_indexes()
+            self._tree, self.tombstone_count = self._rebuild_indexes(self.digest_seed)
         except StoreFullError:
             self._format = None
 
-    def _rebuild_indexes(self) -> None:
-        """Rebuild the hashes, digests, GC index and Merkle tree from the rows.
+    def _rebuild_indexes(self, seed: int) -> tuple[MerkleTree, int]:
+        """Rebuild the hashes, digests and GC index on disk. Return the Merkle tree and the tombstone count.
 
         The tree is stored as leaf records and a header record. The header is written last, so an interrupted
         rebuild is repeated at the next start. The WAL preserves the order of writes, so one final sync makes
         them all durable.
         """
-        database = self._database
-        self._gc_index_bounds = GcIndexBounds()
         self._ensure_writable(0)
+        database = self._database
         self._write_with_retry(lambda: encode_clear_indexes(database.handles))
-        tree_records = self._tree.prepare([])  # provides a header even if there are no rows
-        self.tombstone_count = 0
+        # To split its leaves, the growing tree must read the new index, which a pinned view would hide.
+        tree = MerkleTree(seed, partial(reads.read_fingerprints, database))
+        tree_records = tree.prepare([])  # provides a header even if there are no rows
+        tombstone_count = 0
         for rows in self._all_rows():
-            changes = [self._index_change(row) for row in rows]
-            tree_records = self._tree.prepare(changes)
+            changes = [_index_change(seed, row) for row in rows]
+            tree_records = tree.prepare(changes)
             leaf_records = {number: data for number, data in tree_records.items() if number != HEADER_RECORD}
             self._ensure_writable(0)
             self._write_with_retry(partial(encode_indexes, changes, leaf_records, database.handles))
-            self._tree.publish(changes, tree_records)
-            self.tombstone_count += count_new_tombstones(changes)
+            tree.publish(changes, tree_records)
+            tombstone_count += count_new_tombstones(changes)
         self._format = format_ = format_after(self._format, ())
-        self._commit(lambda: encode_header(tree_records, self.tombstone_count, format_, database.handles))
+        self._commit(lambda: encode_header(tree_records, tombstone_count, format_, database.handles))
+        tree.read_from(self._read_fingerprints)
+        return tree, tombstone_count
 
-    def _index_change(self, row: StoredRow) -> RowChange:
-        """Describe an existing row as an insert, which adds it to the emptied indexes."""
-        key, data = row
-        hash_ = key_hash(self.digest_seed, key)
-        digest = entry_digest(self.digest_seed, key, data)
-        gc_deadline = gc_deadline_of(decode_entry(key, data))
-        return RowChange(key, hash_, digest, data, old_digest=None, gc_deadline=gc_deadline)
+
+def _index_change(seed: int, row: StoredRow) -> RowChange:
+    """Describe an existing row as an insert, which adds it to the emptied indexes."""
+    key, data = row
+    hash_, digest = key_hash(seed, key), entry_digest(seed, key, data)
+    gc_deadline = gc_deadline_of(decode_entry(key, data))
+    return RowChange(key, hash_, digest, data, old_digest=None, gc_deadline=gc_deadline)
