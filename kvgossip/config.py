@@ -78,6 +78,8 @@ REMINDERS_SINCE = 11
 """A node with at least this feature level tells a former Redis master which hosts were sent to it."""
 SNAPSHOTS_SINCE = 11
 """A node with at least this feature level responds to a request for a snapshot transfer."""
+DELTA_TRANSFER_SINCE = 11
+"""A node with at least this feature level sends a peer that is far behind what its node clock lacks."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

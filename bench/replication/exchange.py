@@ -21,6 +21,8 @@ from kvgossip.wire import codec, messages
 EXCHANGE = (
     messages.ExchangeOpen
     | messages.ExchangeOpened
+    | messages.DeltaOpen
+    | messages.DeltaOpened
     | messages.Compare
     | messages.Compared
     | messages.Fetch

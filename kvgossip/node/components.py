@@ -275,6 +275,7 @@ class Components:
             local_address=self.profile.peer,
             read_local_member=lambda: as_zone_member(self._members.local_member),
             load=lambda keys: self.chunk_server.load_many(keys, self._tuning.inline_bytes_max),
+            delta_dots_min=self.profile.delta_dots_min,
             tuning=self._tuning,
             rng=self._rng,
             outbox=self.outbox,

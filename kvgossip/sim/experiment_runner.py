@@ -68,6 +68,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "history_late_record": partial(history_scenarios.run, history_scenarios.late_record),
     "rejected_fetch": replication_scenarios.rejected_fetch,
     "refused_commit": replication_scenarios.refused_commit,
+    "delta_transfer": replication_scenarios.delta_transfer,
     "quick_overwrite": replication_scenarios.quick_overwrite,
     "two_tombstones": replication_scenarios.two_tombstones,
     "write_during_exchange": replication_scenarios.write_during_exchange,

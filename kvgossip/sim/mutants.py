@@ -91,6 +91,15 @@ MUTANTS: tuple[Mutant, ...] = (
         "NodeClockIsHonest",
         experiment="write_during_exchange",
     ),
+    # The nodes swap their clocks right after a delta transfer, although it has skipped rows.
+    Mutant(
+        "delta-transfer-not-confirmed",
+        "protocol/anti_entropy/repair_queue.py",
+        "self._to_compare = [FULL_RANGE]",
+        "self._to_compare = []",
+        "NodeClockIsHonest",
+        experiment="delta_transfer",
+    ),
     # A node sends its node clock after a failed merge, although the peer may lack its version of that key.
     Mutant(
         "clock-given-although-a-fetch-failed",

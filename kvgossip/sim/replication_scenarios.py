@@ -18,7 +18,7 @@ from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS
 from kvgossip.wire.codec import decode
-from kvgossip.wire.messages import ChunkAsk, ClockShare, RumorPush
+from kvgossip.wire.messages import ChunkAsk, ClockShare, Fetched, RumorPush
 
 NODE_COUNT = 3
 LARGE_BYTES = Tuning().inline_bytes_max + 1
@@ -56,6 +56,24 @@ def refused_commit(seed: int) -> None:
     for disk in disks.values():
         disk.rejection_rate = 0.0
     _wait_for_repair(harness)
+
+
+def delta_transfer(seed: int) -> None:
+    """A delta transfer repairs the small entries, and skips a large one. Raises ``Violation``."""
+    harness = Harness(NODE_COUNT, seed, checkers=[NodeClockIsHonest])
+    for node in harness.nodes:
+        node.delta_dots_min = 2
+    delta_messages: list[Fetched] = []
+
+    def record_delta(_source: Address, _target: Address, data: bytes, _arrival_us: int | None) -> None:
+        if isinstance(message := decode(data), Fetched) and message.delta_after and message.entries:
+            delta_messages.append(message)
+
+    _diverge(harness, {b"large": LARGE_BYTES, b"small 1": 10, b"small 2": 10, b"small 3": 10})
+    harness.network.on_frame = record_delta
+    _wait_for_repair(harness)
+    if not delta_messages:
+        raise Violation("Shape", "no delta transfer took place")
 
 
 def quick_overwrite(seed: int) -> None:

@@ -113,6 +113,9 @@ NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
 """Mostly small clusters, which find as many bugs as large ones in a fraction of the time."""
 GROUPED_SHARE = 0.7
 """Of the runs with a zone of more than three nodes, the fraction in which it has groups."""
+DELTA_SEEDS = (5, 9, 11, 15)
+"""In the runs with these seeds, modulo 20, nodes use a delta transfer for all but the smallest repairs."""
+LOW_DELTA_DOTS_MIN = 2
 SEED_NODE_COUNT = 2
 """The number of seed nodes, which are the first nodes of the cluster."""
 WRITES_MIN = 500
@@ -271,6 +274,8 @@ class Simulation:
         node_rng = self._rng(f"node {i}")
         node = SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
         node.snapshot_rows_min = 1 if uses_snapshots(self._case.seed) else 0
+        if self._case.seed % 20 in DELTA_SEEDS:
+            node.delta_dots_min = LOW_DELTA_DOTS_MIN
         return node
 
     def _run_workload(self) -> None:

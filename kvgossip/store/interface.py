@@ -164,6 +164,16 @@ class Store(Protocol):
         """
         ...
 
+    def scan_uncached(
+        self, start: Key, *, rows_max: int, bytes_max: int
+    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
+        """Like ``scan``, but faster and without evicting other data from a cache, for a pass over all rows.
+
+        Also returns the last key that it has read, or None at the end. It may omit the rows of a batch in
+        flight, and takes an unreadable row for the end.
+        """
+        ...
+
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         """Return rows with ``first <= hash <= last``, ordered by (hash, key).
 

@@ -179,6 +179,12 @@ class MemoryStore:
             bytes_read += len(data)
         return results
 
+    def scan_uncached(
+        self, start: Key, *, rows_max: int, bytes_max: int
+    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
+        rows = self.scan(start, None, rows_max=rows_max, bytes_max=bytes_max)
+        return [*rows], rows[-1].key if rows else None
+
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         results: list[HashRow] = []
         for position in self.scan_positions(first, last, rows_max=rows_max, after=after):

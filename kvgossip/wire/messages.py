@@ -407,6 +407,33 @@ class ExchangeOpened:
 
 
 @dataclass(frozen=True, slots=True)
+class DeltaOpen:
+    """Asks for a delta transfer of the rows above the key ``after`` whose dots ``clock`` lacks.
+
+    The clock may overstate, and must never be adopted. If it is empty, the sender asks for nothing.
+    """
+
+    session: int
+    sequence: int
+    clock: bytes
+    after: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class DeltaOpened:
+    """The response to ``DeltaOpen``, with the same request for the other direction.
+
+    ``entry_count`` is about how many entries the responder will send, or 0 if it declines.
+    """
+
+    session: int
+    sequence: int
+    clock: bytes
+    after: bytes
+    entry_count: int
+
+
+@dataclass(frozen=True, slots=True)
 class RangeChildren:
     """The 32-bit fingerprints of the ranges one level below a range."""
 
@@ -470,6 +497,8 @@ class Fetch:
 
     ``after`` is the key after which to resume at the first hash of the first range, and is initially empty.
     ``bytes_max`` is the target size of the response, or 0 to let the responder choose.
+
+    With ``is_delta``, it names no ranges, and requests the next entries of the session's delta transfer.
     """
 
     session: int
@@ -477,6 +506,11 @@ class Fetch:
     ranges: bytes
     after: bytes
     bytes_max: int = 0
+    is_delta: bool = False
+
+
+DELTA_END = b"\xff"
+"""The position at the end of a delta transfer. It sorts after every key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -485,6 +519,9 @@ class Fetched:
 
     If more ranges were requested, the next one is included up to the position (``next_hash``,
     ``next_after``).
+
+    In a delta transfer, ``delta_after`` is the last key that the sender has scanned, or ``DELTA_END``.
+    ``delta_remaining`` is its estimate of the entries still to come, or 0 if it has none.
     """
 
     session: int
@@ -494,6 +531,8 @@ class Fetched:
     done_count: int
     next_hash: int
     next_after: bytes
+    delta_after: bytes = b""
+    delta_remaining: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -506,6 +545,8 @@ class Give:
     For example, the initiator has key X, and the peer has an older key Y with the same hash. The two look
     like versions of one key, so only X is sent. The peer finds Y beside it and reports the hash in
     ``Given.collisions``, and the initiator then fetches Y.
+
+    ``delta_after`` and ``delta_remaining`` are as in ``Fetched``.
     """
 
     session: int
@@ -513,6 +554,8 @@ class Give:
     entries: tuple[InlineEntry, ...]
     offers: tuple[Offer, ...]
     newer_count: int = 0
+    delta_after: bytes = b""
+    delta_remaining: int = 0
 
     @property
     def newer_keys(self) -> list[Key]:
@@ -970,8 +1013,8 @@ class LedgerTold:
 MemberMessage = Ping | Ack | PingReq | Nack | MemberSyn | MemberAck | MemberAck2 | MemberNews
 ChannelMessage = ChannelPush | ChannelProbe | ChannelAck
 GcMessage = ClockAsk | ClockTold | FrontierDraft | FrontierCovered | FrontierShare
-ExchangeRequest = Compare | Fetch | Give | ClockShare
-ExchangeResponse = Compared | Fetched | Given | ClockShared
+ExchangeRequest = DeltaOpen | Compare | Fetch | Give | ClockShare
+ExchangeResponse = DeltaOpened | Compared | Fetched | Given | ClockShared
 ExchangeMessage = ExchangeOpen | ExchangeOpened | ExchangeRequest | ExchangeResponse | ExchangeOver
 Message = (
     Hello

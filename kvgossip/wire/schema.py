@@ -375,6 +375,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         ranges=_hash_bounds,
         after=_position,
         bytes_max=appended(_u32, 0),
+        is_delta=appended(flag, False),
     ),
     _message(
         45,
@@ -386,6 +387,8 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         done_count=_u32,
         next_hash=_u64,
         next_after=_position,
+        delta_after=appended(_position, b""),
+        delta_remaining=appended(_u64, 0),
     ),
     _message(
         46,
@@ -395,6 +398,8 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         entries=_entries,
         offers=_offers,
         newer_count=appended(_u32, 0),
+        delta_after=appended(_position, b""),
+        delta_remaining=appended(_u64, 0),
     ),
     _message(
         47,
@@ -505,5 +510,16 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         changes=list_of(_any_blob),
         members=list_of(_replica),
         disk_problem=text(HEALTH_PROBLEM_CHARS_MAX),
+    ),
+    # The delta transfer of anti-entropy
+    _message(98, messages.DeltaOpen, session=_u64, sequence=_u64, clock=_any_blob, after=_position),
+    _message(
+        99,
+        messages.DeltaOpened,
+        session=_u64,
+        sequence=_u64,
+        clock=_any_blob,
+        after=_position,
+        entry_count=_u64,
     ),
 )

@@ -15,6 +15,7 @@ from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.node.write_path.metadata import META_CLOCK, read_clock
 from kvgossip.node.write_path.operations import Write
+from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
@@ -51,6 +52,7 @@ class ManualReplica:
         zone: str = "",
         tags: tuple[tuple[str, str], ...] = (),
         ms: int = 0,
+        delta_dots_min: int = DELTA_DOTS_MIN,
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
         self.address = Address(f"{name}:1")
@@ -76,6 +78,7 @@ class ManualReplica:
                 tags=tags,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
+                delta_dots_min=delta_dots_min,
             ),
             store=self.store,
             secret=SECRET,

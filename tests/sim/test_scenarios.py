@@ -14,6 +14,7 @@ SCENARIOS = [
     "history_late_record",
     "rejected_fetch",
     "refused_commit",
+    "delta_transfer",
     "quick_overwrite",
     "two_tombstones",
     "write_during_exchange",

@@ -212,11 +212,13 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         packed(9),
         u32,
     ),
-    m.Fetch: st.builds(m.Fetch, u64, u64, packed(16), positions, u32),
+    m.Fetch: st.builds(m.Fetch, u64, u64, packed(16), positions, u32, st.booleans()),
+    m.DeltaOpen: st.builds(m.DeltaOpen, u64, u64, blobs, positions),
+    m.DeltaOpened: st.builds(m.DeltaOpened, u64, u64, blobs, positions, u64),
     m.Fetched: st.builds(
-        m.Fetched, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32, u64, positions
+        m.Fetched, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32, u64, positions, positions, u64
     ),
-    m.Give: st.builds(m.Give, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32),
+    m.Give: st.builds(m.Give, u64, u64, tuples_of(inline_entries), tuples_of(offers), u32, positions, u64),
     m.Given: st.builds(m.Given, u64, u64, u32, packed(8), blobs),
     m.ClockShare: st.builds(m.ClockShare, u64, u64, u32, blobs, u128),
     m.ClockShared: st.builds(m.ClockShared, u64, u64, u32, blobs, u128),

@@ -53,6 +53,24 @@ def union(intervals: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]
     return tuple(merged)
 
 
+def difference(intervals: Intervals, others: Intervals) -> Intervals:
+    """Return the members of ``intervals`` that are not in ``others``."""
+    remaining: list[tuple[int, int]] = []
+    index = 0
+    for first, last in intervals:
+        while index < len(others) and others[index][0] <= last:
+            low, high = others[index]
+            if first < low:
+                remaining.append((first, low - 1))
+            first = max(first, high + 1)
+            if high > last:
+                break  # it may overlap the next interval too
+            index += 1
+        if first <= last:
+            remaining.append((first, last))
+    return tuple(remaining)
+
+
 def check_intervals(intervals: Intervals) -> None:
     assert intervals
     assert all(1 <= first <= last for first, last in intervals)

@@ -29,7 +29,14 @@ from kvgossip.model.encoding.counters import (
     encode_collection_expiry,
     encode_counter,
 )
-from kvgossip.model.encoding.fields import is_ascending, require, require_format
+from kvgossip.model.encoding.fields import (
+    ENTRY_FORMAT,
+    EXPIRES_FLAG,
+    TOMBSTONE_FLAG,
+    is_ascending,
+    require,
+    require_format,
+)
 from kvgossip.model.encoding.mv_registers import decode_mv, encode_mv
 from kvgossip.model.encoding.registers import decode_kv, encode_kv
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, ReplicaId, is_collection_key
@@ -39,6 +46,8 @@ CLOCK_FORMAT = 1
 # Plain integers are faster than enum members. They are compared with ``key[0]``, the key's data type.
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _COUNTER_PREFIX = bytes([COUNTER_FORMAT])
+_LWW_KINDS = frozenset(int(kind) for kind in Kind if kind is not Kind.MV and kind not in COLLECTIONS)
+_UNTOUCHED_PREFIXES = frozenset(bytes([ENTRY_FORMAT, flags]) for flags in (0, TOMBSTONE_FLAG, EXPIRES_FLAG))
 _NO_STAMP = bytes(8)
 _RANGE = struct.Struct(">QQ")
 _REPLICA_RANGES = struct.Struct(">QH")
@@ -91,6 +100,14 @@ def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
         return _NO_STAMP
     # The timestamp follows the format and flags bytes.
     return data[2:10].rjust(8, b"\0")
+
+
+def peek_dot_bytes(key: Key, data: bytes) -> bytes | None:
+    """Read the only dot of an untouched LWW register, as 16 bytes that sort like the dot.
+
+    Return None for any other entry. ``data`` must be canonical, and is not validated.
+    """
+    return data[10:26] if key[0] in _LWW_KINDS and data[:2] in _UNTOUCHED_PREFIXES else None
 
 
 def encode_clock(clock: NodeClock) -> bytes:

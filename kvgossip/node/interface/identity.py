@@ -12,6 +12,7 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
+from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.store.interface import Store
 
 META_REPLICA = "replica"
@@ -54,6 +55,8 @@ class NodeProfile:
 
     The driver must then call ``Replica.ingest_snapshot``.
     """
+    delta_dots_min: int = DELTA_DOTS_MIN
+    """The threshold of a delta transfer. Only the simulator and tests lower it."""
 
 
 @dataclass(frozen=True, slots=True)

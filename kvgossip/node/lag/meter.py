@@ -176,7 +176,9 @@ class LagMeter:
             overdue_bytes=round(overdue_fraction * sum(sizes)),
             now_ms=now_ms,
         )
-        if route is Route.REPAIR:
+        if not isinstance(job.origin, RumorOrigin) and job.origin.delta_after:
+            self._sources.record_delta(job.sender, len(job.updates), job.origin.delta_remaining)
+        elif route is Route.REPAIR:
             self._sources.record_repair(job.sender, job.updates)
         elif route is Route.REPLAY:
             self._sources.record_replay(job.sender, merged)

@@ -5,7 +5,8 @@ A peer becomes a source with its first batch of overdue entries. It stops being 
 * it has left, has the same Merkle root as this node, or goes quiet without a known backlog, or
 * anti-entropy completes, either with that peer or with one that probably had its entries.
 
-``LogBacklog`` estimates the backlog of a replay, and ``HashCoverage`` that of a repair.
+``LogBacklog`` estimates the backlog of a replay, and ``HashCoverage`` that of a repair. In a delta transfer,
+the sender reports it.
 """
 
 from collections import Counter
@@ -60,11 +61,19 @@ class LagSources:
         source.overdue_bytes += overdue_bytes
 
     def record_repair(self, sender: Address, keys_and_digests: Sequence[tuple[Key, int]]) -> None:
-        self._sources[sender].is_repairing = True
         self._coverage.add(keys_and_digests)
+        self._record_repaired(sender, len(keys_and_digests), delta_backlog=None)
+
+    def record_delta(self, sender: Address, entry_count: int, remaining_count: int) -> None:
+        """Record entries of a delta transfer. They come in key order, so their hashes reveal nothing."""
+        self._record_repaired(sender, entry_count, delta_backlog=remaining_count or None)
+
+    def _record_repaired(self, sender: Address, entry_count: int, *, delta_backlog: int | None) -> None:
+        self._sources[sender].is_repairing = True
+        self._sources[sender].delta_backlog = delta_backlog
         # Anti-entropy takes over from a replay that times out, so its entries also shorten every replay.
         for source in self._sources.values():
-            source.replay_backlog.count_down(len(keys_and_digests))
+            source.replay_backlog.count_down(entry_count)
 
     def record_replay(self, sender: Address, rows: Sequence[StagedRow]) -> None:
         batch = [row.entry.dots() for row in rows if row.entry is not None]
@@ -102,7 +111,9 @@ class LagSources:
 
     def backlog_of(self, source: "LagSource") -> int | None:
         """Estimate how many entries ``source`` has yet to send. None means unknown."""
-        repairing = self._coverage.estimate_missing() if source.is_repairing else None
+        repairing = (
+            (source.delta_backlog or self._coverage.estimate_missing()) if source.is_repairing else None
+        )
         replaying = source.replay_backlog.estimate
         return max((count for count in (repairing, replaying) if count is not None), default=None)
 
@@ -301,6 +312,8 @@ class LagSource:
     overdue_bytes: int = 0
     is_repairing: bool = False
     """True if any of the entries arrived by anti-entropy."""
+    delta_backlog: int | None = None
+    """How many entries the peer expects to send, during a delta transfer."""
     replay_backlog: LogBacklog = field(default_factory=LogBacklog)
 
     @property

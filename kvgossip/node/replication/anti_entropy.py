@@ -34,6 +34,7 @@ from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.group_commit import GroupCommit
+from kvgossip.protocol.anti_entropy.delta_transfer import DeltaState
 from kvgossip.protocol.anti_entropy.full_disk_filter import IsDiskFull
 from kvgossip.protocol.anti_entropy.initiator import Exchange, ExchangeSnapshot
 from kvgossip.protocol.anti_entropy.repair_queue import ReadRows
@@ -74,6 +75,7 @@ class ExchangeManager:
         local_address: Address,
         read_local_member: Callable[[], ZoneMember],
         load: ReadRows,
+        delta_dots_min: int,
         tuning: Tuning,
         rng: Random,
         outbox: Outbox,
@@ -110,6 +112,7 @@ class ExchangeManager:
             tuning=tuning,
             outbox=outbox,
             has_full_disk=has_full_disk,
+            delta_state=DeltaState(lambda: group_commit.omissions, dots_min=delta_dots_min),
         )
         self.zone_router: ZoneRouter = ZoneRouter(
             tuning, rng, outbox, read_local_member, lambda peer, at_ms: self.scheduler.request_at(peer, at_ms)
@@ -175,7 +178,13 @@ class ExchangeManager:
         match message:
             case messages.ExchangeOpen():
                 self._handle_open(sender, message, now.monotonic_ms)
-            case messages.Compare() | messages.Fetch() | messages.Give() | messages.ClockShare():
+            case (
+                messages.Compare()
+                | messages.Fetch()
+                | messages.Give()
+                | messages.ClockShare()
+                | messages.DeltaOpen()
+            ):
                 self.merges.handle_request(sender, message, self._horizon_id, now)
             case messages.ExchangeOpened():
                 self._handle_opened(sender, message, now.monotonic_ms)
@@ -185,7 +194,13 @@ class ExchangeManager:
                     exchange.handle_closed(is_busy=message.is_busy)
                 else:
                     self._responder.sessions.handle_closed(sender, message.session)
-            case messages.Compared() | messages.Fetched() | messages.Given() | messages.ClockShared():
+            case (
+                messages.Compared()
+                | messages.Fetched()
+                | messages.Given()
+                | messages.ClockShared()
+                | messages.DeltaOpened()
+            ):
                 self.merges.handle_response(sender, message, self._horizon_id, now)
 
     def handle_peer_activity(self, sender: Address, now_ms: int) -> None:
@@ -287,6 +302,7 @@ class ExchangeManager:
             now_ms=now_ms,
             is_peer_full=partial(self._has_full_disk, peer),
             is_self_full=partial(self._has_full_disk, self._local_address),
+            delta_state=self._responder.delta_state,
         )
 
     def _is_busy(self, now_ms: int) -> bool:

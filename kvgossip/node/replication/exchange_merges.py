@@ -7,6 +7,7 @@ When all differences are repaired, the exchange delivers the peer's node clock, 
 ``admission`` refuses a merge, the exchange ends, and a later one repairs the rest.
 """
 
+from dataclasses import replace
 from math import inf
 
 from kvgossip.errors import CorruptRowError
@@ -80,6 +81,10 @@ class ExchangeMerges:
             entries, offers = received
             is_behind = exchange.is_peer_behind
             origin = FetchOrigin(response.session, response.sequence, horizon_id, is_behind)
+            if isinstance(response, messages.Fetched) and response.delta_after:
+                origin = replace(
+                    origin, delta_after=response.delta_after, delta_remaining=response.delta_remaining
+                )
             self._merger.begin(sender, origin, entries, offers, now)
 
     def finish_fetch(self, job: MergeJob, origin: FetchOrigin, now_ms: int) -> bool:
@@ -87,6 +92,7 @@ class ExchangeMerges:
 
         The initiator then pushes back the keys whose merged entry differs from the peer's.
         """
+        self._responder.delta_state.record_committed(origin.delta_after, job.update_count)
         exchange = self._scheduler.find_session(job.sender, origin.session)
         if exchange is None:  # it has ended in the meantime
             repaired_count = job.update_count
@@ -133,7 +139,15 @@ class ExchangeMerges:
         else:
             is_behind = self._responder.sessions.is_behind(sender, received.session)
             newer_keys = tuple(received.newer_keys)
-            origin = GiveOrigin(received.session, received.sequence, newer_keys, horizon_id, is_behind)
+            origin = GiveOrigin(
+                received.session,
+                received.sequence,
+                newer_keys,
+                horizon_id,
+                is_behind,
+                received.delta_after,
+                received.delta_remaining,
+            )
             self._merger.begin(sender, origin, received.entries, received.offers, now)
 
     def finish_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
@@ -141,6 +155,7 @@ class ExchangeMerges:
 
         Raises ``CorruptRowError``, which ends that exchange.
         """
+        self._responder.delta_state.record_committed(origin.delta_after, job.update_count)
         newer_positions = [(self._group_commit.hash_of(key), key) for key in origin.newer_keys]
         try:
             repaired_count = self._responder.handle_merged(

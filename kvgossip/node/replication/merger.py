@@ -326,7 +326,9 @@ class EntryStager:
         if not unknown:
             return
         group_commit, stale_filter = self._group_commit, self._stale_filter
-        summaries = group_commit.prefetch_summaries([entry.key for _, entry, _ in unknown])
+        is_delta = not isinstance(job.origin, RumorOrigin) and job.origin.delta_after
+        prefetch = group_commit.prefetch_ordered_summaries if is_delta else group_commit.prefetch_summaries
+        summaries = prefetch([entry.key for _, entry, _ in unknown])
         has_disk_space = group_commit.disk_full_reason is None
 
         # A value needs step 3 if the sender may have missed its delete, or if it has expired and may already

@@ -8,8 +8,9 @@ peers. If both nodes have a limit, the lower one applies.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
-from kvgossip.config import LEAF_RANGES_SINCE, PACING_SINCE, REPAIR_BYTES_PER_S_MIN
+from kvgossip.config import DELTA_TRANSFER_SINCE, LEAF_RANGES_SINCE, PACING_SINCE, REPAIR_BYTES_PER_S_MIN
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
@@ -42,7 +43,10 @@ class RepairLimits:
         # From ``PACING_SINCE`` on, a peer observes bandwidth limits and lets a request cap the response size
         # (``supports_size_limit``).
         self._announced[sender] = PeerLink(
-            hello.features >= PACING_SINCE, bandwidth, hello.features >= LEAF_RANGES_SINCE
+            supports_size_limit=hello.features >= PACING_SINCE,
+            bandwidth=bandwidth,
+            supports_leaf_ranges=hello.features >= LEAF_RANGES_SINCE,
+            supports_delta=hello.features >= DELTA_TRANSFER_SINCE,
         )
         if len(self._announced) > MEMBERS_MAX:
             del self._announced[next(iter(self._announced))]
@@ -51,7 +55,8 @@ class RepairLimits:
         """Return the limit for ``peer``, and what an exchange with it may use."""
         announced, bandwidth = self._announced.get(peer, UNLIMITED), self.bandwidth_to(peer)
         is_cheap = bandwidth is None and not self._is_cross_zone(peer)
-        return PeerLink(announced.supports_size_limit, bandwidth, announced.supports_leaf_ranges and is_cheap)
+        uses_leaf_ranges = announced.supports_leaf_ranges and is_cheap
+        return replace(announced, bandwidth=bandwidth, supports_leaf_ranges=uses_leaf_ranges)
 
     def bandwidth_to(self, peer: Address) -> BandwidthLimit | None:
         """The limit that applies to repair with ``peer``, if any."""

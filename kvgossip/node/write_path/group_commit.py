@@ -275,6 +275,10 @@ class GroupCommit(StagingArea):
     # -- the committed node clock
 
     @property
+    def omissions(self) -> NodeClock:
+        return self._omissions
+
+    @property
     def is_clock_complete(self) -> bool:
         """True if the committed node clock covers every stored write, which it does not during a rebuild."""
         return not self._omissions.ranges and self.gc_index.is_durably_complete

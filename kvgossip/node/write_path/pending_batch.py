@@ -221,6 +221,9 @@ class FetchOrigin:
     """
     is_sender_behind: bool = False
     """True if the sender had missed that round, so that its entries must be checked for stale rows."""
+    delta_after: bytes = b""
+    delta_remaining: int = 0
+    """The progress of a delta transfer, if the message is part of one (``messages.Fetched``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +232,7 @@ class GiveOrigin:
 
     ``newer_keys`` lists the keys to check for hash collisions (``messages.Give``).
 
-    ``horizon_id`` and ``is_sender_behind`` are as in ``FetchOrigin``.
+    The fields after it are as in ``FetchOrigin``.
     """
 
     session: int
@@ -237,6 +240,8 @@ class GiveOrigin:
     newer_keys: tuple[Key, ...] = ()
     horizon_id: int = NO_HORIZON
     is_sender_behind: bool = False
+    delta_after: bytes = b""
+    delta_remaining: int = 0
 
 
 Origin = RumorOrigin | FetchOrigin | GiveOrigin

@@ -8,6 +8,7 @@ tree and its GC index.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
@@ -21,6 +22,7 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
+from kvgossip.model.encoding.registers import peek_persistent_stamp
 from kvgossip.model.gc.deadline import NEVER, SHARED_EXPIRY_BIT, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
 from kvgossip.node.write_path.collection_filter import CollectionFilter
@@ -39,7 +41,9 @@ SCAN_ROWS_FIRST = 4
 """The size of a scan's first page. Most scans end early, so pages start small and grow to ``SCAN_ROWS``."""
 SCAN_ROWS = 256
 SCAN_BYTES = 1 << 20
+ORDERED_READ_ROWS = 64
 
+_new = tuple.__new__
 _KV = int(Kind.KV)
 _COLLECTIONS = frozenset(map(int, COLLECTIONS))
 
@@ -132,6 +136,30 @@ class StagingArea:
         except CorruptRowError:
             return {}
         return dict(zip(unstaged, summaries, strict=True))
+
+    def prefetch_ordered_summaries(self, keys: Sequence[Key]) -> RowSummaries:
+        """Like ``prefetch_summaries``, for keys that are close together, as in a delta transfer.
+
+        Their rows share blocks, while their summaries are scattered by hash. The summary of a plain value is
+        therefore computed from its row, unless the rows turn out to be large.
+        """
+        unstaged, seed, bytes_left = self._unstaged(keys), self.digest_seed, SCAN_BYTES
+        summaries: dict[Key, RowSummary | None] = {}
+        with suppress(CorruptRowError):
+            for start in range(0, len(unstaged), ORDERED_READ_ROWS):
+                part = unstaged[start : start + ORDERED_READ_ROWS]
+                for key, data in zip(part, self._store.get_many(part), strict=True):
+                    if data is None:
+                        summaries[key] = None
+                        continue
+                    bytes_left -= len(data)
+                    if key[0] == _KV and (stamp := peek_persistent_stamp(data)):
+                        summaries[key] = _new(RowSummary, (entry_digest(seed, key, data), stamp, NEVER))
+                if bytes_left < 0:
+                    break
+        if len(summaries) < len(unstaged):
+            summaries.update(self.prefetch_summaries([key for key in unstaged if key not in summaries]))
+        return summaries
 
     def scan(self, start: Key, end: Key) -> Iterator[tuple[Key, bytes]]:
         """Yield the rows with ``start <= key < end``, including staged ones, unordered and with duplicates.

@@ -5,14 +5,15 @@ One such repair is an *exchange*, also called a *session*. The *initiator* drive
 
     request        response         purpose
     ExchangeOpen   ExchangeOpened   compare the roots; if they are equal, there is nothing to repair
+    DeltaOpen      DeltaOpened      if very many rows differ, first send what each node clock lacks
     Compare        Compared         descend where the trees differ, with many ranges and levels in flight
     Fetch          Fetched          pull the entries that the initiator lacks
     Give           Given            push the entries that the responder lacks
     ClockShare     ClockShared      swap node clocks, once every difference is repaired
 
-Each request is idempotent, has exactly one response, and is retransmitted if none arrives. The responder is
-therefore almost stateless, a lost message costs only that message, and a session survives a reconnect. A
-large entry travels as an offer (``protocol/chunk_fetcher.py``).
+Each request can be repeated safely, has exactly one response, and is retransmitted if none arrives. The
+responder is therefore almost stateless, a lost message costs only that message, and a session survives a
+reconnect. A large entry travels as an offer (``protocol/chunk_fetcher.py``).
 
 The nodes take turns describing the hash ranges that still differ (``store`` defines the tree). A large range
 is described by the fingerprints of its 16 children (the root has 256), and a small one by a *listing* with
@@ -33,7 +34,8 @@ node's GC horizon, also checks for deleted values.
 
 To follow one repair, read ``initiator`` (the phases), ``hash_ranges`` (the descriptions), ``merkle_diff``
 (from responses to work), ``repair_queue`` (from work to requests), ``response_builder`` (the responses) and
-``clock_swap``. Around these, ``scheduler`` decides when to run an exchange and with whom, ``responder``
+``clock_swap``. ``delta_transfer`` and ``delta_scan`` are the shortcut for a large repair.
+Around these, ``scheduler`` decides when to run an exchange and with whom, ``responder``
 admits sessions, ``in_flight`` detects loss, ``request_window`` controls congestion, and ``full_disk_filter``
 withholds values from a full disk. ``root_check`` only compares the roots of all members.
 ``node/replication/anti_entropy.py`` connects exchanges to the replica, which merges the received entries.

@@ -34,7 +34,7 @@ DIGEST_BITS = 32
 COLLIDING_ROWS_MAX = 4_096
 """The most keys that are listed for a single hash."""
 LONG_LISTING_FACTOR = 8
-"""A *long listing* may have this many times ``rows_listed_max`` rows, which by default fits any tree leaf."""
+"""A *long listing* may have this many times ``rows_listed_max`` rows. Releases up to 0.7.0 send them."""
 _REDUCED_FAN_OUTS = {4: 2, 8: 3}
 """The numbers of children, and the bits that they add, with which a description can stop at the leaves."""
 
@@ -122,7 +122,6 @@ class RangeView:
         self._store = store
         self._salt = salt
         self._rows_listed_max = rows_listed_max
-        self.long_listing_max = LONG_LISTING_FACTOR * rows_listed_max
         [self.empty_fingerprint] = self._salted([(0, 0)])
 
     def row_count(self, hash_range: HashRange) -> int:
@@ -132,16 +131,13 @@ class RangeView:
         """The packed fingerprints of the children of a range, 4 bytes each."""
         return b"".join(self._salted(self._store.children(*hash_range, hash_range.child_bits)))
 
-    def describe(
-        self, ranges: Sequence[HashRange], *, is_large: bool = False, is_dense: bool = False
-    ) -> RangeDescriptions:
+    def describe(self, ranges: Sequence[HashRange], *, is_large: bool = False) -> RangeDescriptions:
         """Describe each range by the fingerprints of its children or by a listing of its rows.
 
-        Two options save CPU time rather than bytes, and need ``PeerLink.supports_leaf_ranges``. With
-        ``is_large``, a range has fewer children if they are then tree leaves, so that no rows are read.
-        ``is_dense`` allows long listings.
+        With ``is_large``, a range has fewer children if they are then tree leaves, so that no rows are read.
+        That saves CPU time rather than bytes, and needs ``PeerLink.supports_leaf_ranges``.
         """
-        listed_max = self.long_listing_max if is_dense else self._rows_listed_max
+        listed_max = self._rows_listed_max
         tree = self._store.tree
         # A range that is smaller than a leaf has no stored count, and must be read to be counted.
         rows_by_range = self._read([r for r in ranges if not tree.is_at_or_above_leaves(*r)], listed_max)
@@ -152,7 +148,7 @@ class RangeView:
         }
         # A listing resolves a range in this round trip. If any range exceeds the limit, another round trip is
         # needed anyway, so the others are listed only if that takes no more bytes than fingerprints.
-        if not (is_large or is_dense) and max(row_counts.values(), default=0) > listed_max:
+        if not is_large and max(row_counts.values(), default=0) > listed_max:
             listed_max = min(listed_max, BREAK_EVEN_ROW_COUNT)
         to_list = [r for r in ranges if row_counts.get(r, 0) <= listed_max]
         to_split = [r for r in ranges if row_counts.get(r, 0) > listed_max]
@@ -187,7 +183,7 @@ class RangeView:
     ) -> list[RangeComparison]:
         """Pair each of the peer's row listings with the local rows. Raises ``RemoteError``.
 
-        A message with a long listing raises the listing limit to ``long_listing_max``.
+        A message with a long listing raises the listing limit by ``LONG_LISTING_FACTOR``.
 
         If a local range is too large to list, only its first rows are read. That is enough for the responder,
         which splits such a range further. The initiator repairs the range at once, so it passes
@@ -196,7 +192,7 @@ class RangeView:
         ranges = [checked_range(listed.prefix, listed.bits) for listed in described]
         listings = [unpack_rows(r, listed.rows) for r, listed in zip(ranges, described, strict=True)]
         is_long = max(map(len, listings), default=0) > self._rows_listed_max
-        listed_max = self.long_listing_max if is_long else self._rows_listed_max
+        listed_max = self._rows_listed_max * (LONG_LISTING_FACTOR if is_long else 1)
         rows_by_range = self._read(ranges, listed_max)
         comparisons = []
         for hash_range, listing in zip(ranges, listings, strict=True):

@@ -1,8 +1,8 @@
 """Tracks the outstanding requests of a session, retransmits lost ones, and gives up on a silent peer.
 
-The small *control* requests, ``ExchangeOpen`` and ``ClockShare``, are simply resent after a timeout. For the
-others, a timeout cannot distinguish a lost response from one that is queued on a slow link, and a spurious
-retransmission slows that link further. The session therefore first sends a loss *probe*, as TCP does
+The *control* requests, ``ExchangeOpen``, ``DeltaOpen`` and ``ClockShare``, are simply resent after a timeout.
+For the others, a timeout cannot distinguish a lost response from one that is queued on a slow link, and a
+spurious retransmission slows that link further. The session therefore first sends a loss *probe*, as TCP does
 (RFC 8985): an empty ``Fetch`` or ``Give``, which every release supports.
 
 For example, request 7 times out, so probe 8 is sent. On a slow link, response 7 arrives before response 8,
@@ -34,6 +34,7 @@ from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import (
     ClockShare,
     Compare,
+    DeltaOpen,
     ExchangeOpen,
     ExchangeRequest,
     ExchangeResponse,
@@ -75,7 +76,7 @@ class PendingRequest:
     sent_ms: int
     """When it was first sent."""
     reservation: WindowReservation | None
-    """Its share of the congestion window. None for ``ExchangeOpen`` and ``ClockShare``, which bypass it."""
+    """Its share of the congestion window. None for the control requests, which bypass it."""
     first_probe_sequence: int
     """Probes from this sequence number on followed the request's latest copy, and can prove its loss."""
     send_count: int = 1
@@ -166,7 +167,7 @@ class InFlightRequests:
             self.session_timeout.start_waiting(now_ms)
             self._restart_retry_timer(now_ms)
         reservation = None
-        if not isinstance(message, ExchangeOpen | ClockShare):
+        if not isinstance(message, ExchangeOpen | DeltaOpen | ClockShare):
             reservation = self.window.reserve(message, now_ms)
         # Requests and probes share one numbering. Only a probe sent from now on can prove this request lost.
         request = PendingRequest(
@@ -250,7 +251,7 @@ class InFlightRequests:
 
     @property
     def _is_repairing(self) -> bool:
-        """True between the opening and closing requests, each of which is the only one in flight."""
+        """True between the control requests, each of which is the only one in flight."""
         return not any(request.is_control for request in self._requests.values())
 
     def _unanswered(self) -> list[PendingRequest]:

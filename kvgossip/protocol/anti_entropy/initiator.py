@@ -2,6 +2,7 @@
 
 ``MerkleDiff`` finds the differences in each response, ``RepairQueue`` turns them into requests, and
 ``InFlightRequests`` sends those. When no work remains, ``ClockSwap`` decides which clocks may be adopted.
+If a node is far behind, a ``DeltaTransfer`` goes first.
 
 Both nodes normally have the same GC horizon. Otherwise a collected row would look like a missing one. For
 example, A is cut off while B deletes a key and collects the tombstone. A is behind and still has the value,
@@ -25,6 +26,7 @@ from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.gc.horizon import INITIAL_HORIZON, GcHorizon
 from kvgossip.model.ids import Address, Key
 from kvgossip.protocol.anti_entropy.clock_swap import ClockSwap
+from kvgossip.protocol.anti_entropy.delta_transfer import DeltaState, DeltaTransfer
 from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter
 from kvgossip.protocol.anti_entropy.hash_ranges import RangeView
 from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests, KeysByHash, PendingRequest
@@ -44,6 +46,8 @@ from kvgossip.wire.messages import (
     ClockShared,
     Compare,
     Compared,
+    DeltaOpen,
+    DeltaOpened,
     ExchangeOpen,
     ExchangeOpened,
     ExchangeOver,
@@ -103,6 +107,7 @@ class Exchange:
         now_ms: int,
         is_peer_full: Callable[[], bool] = lambda: False,
         is_self_full: Callable[[], bool] = lambda: False,
+        delta_state: DeltaState | None = None,
     ) -> None:
         """Start the session by sending ``ExchangeOpen``.
 
@@ -133,7 +138,12 @@ class Exchange:
             peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms
         )
         self._full_disk_filter = FullDiskFilter(is_peer_full)
+        self._is_peer_full = is_peer_full
         self._is_self_full = is_self_full
+        self._tuning = tuning
+        self._delta_state = delta_state or DeltaState()
+        self._delta: DeltaTransfer | None = None
+        """The delta transfer while it runs. The repair queue waits for its end."""
         self._clock_swap = ClockSwap(snapshot.clock, is_behind=snapshot.is_behind)
         self._clocks_differ = True
         self._throttled_until_ms: int | None = None
@@ -209,7 +219,10 @@ class Exchange:
             self._in_flight.handle_opened(link, now_ms, missing_count=missing_count)
             self._repair_queue.supports_leaf_ranges = link.supports_leaf_ranges
             self._start_repair(opened)
-            self._advance(now_ms)
+            if link.supports_delta and self._may_use_delta(opened):
+                self._open_delta(opened, now_ms)
+            else:
+                self._advance(now_ms)
 
     def handle_response(self, response: ExchangeResponse, now_ms: int) -> ReceivedEntries | NodeClock | None:
         """Process a response, and return the entries or clock part that the replica must merge, if any.
@@ -245,7 +258,10 @@ class Exchange:
         self.repaired_count += changed_count
         if rejected_count:
             self._clock_swap.record_rejected_fetch()
-        self._repair_queue.pushes.add_keys(outdated_at_sender)
+        if self._delta is None:
+            self._repair_queue.pushes.add_keys(outdated_at_sender)
+        else:  # its push or the comparison covers the outdated keys
+            self._delta.handle_merged(sequence, changed_count=changed_count, rejected_count=rejected_count)
         with self._fail_on_error():
             self._advance(now_ms)
 
@@ -324,9 +340,13 @@ class Exchange:
                 f"{type(response).__name__} is not a response to {type(request.message).__name__}"
             )
         match response:
+            case DeltaOpened():
+                assert self._delta is not None
+                self._delta.handle_opened(response)
+            case Fetched() if self._delta is not None:
+                self._delta.handle_fetched(response)
             case Compared():
-                assert isinstance(request.message, Compare)
-                self._diff.handle_compared(request.message, response, listed_keys=request.local_keys)
+                self._diff.handle_compared(response, listed_keys=request.local_keys)
                 self._follow_up.push_colliding(response, request.local_keys)
             case Fetched():
                 assert isinstance(request.message, Fetch)
@@ -337,9 +357,9 @@ class Exchange:
             case ClockShared():
                 self._in_flight.remove(response.sequence)
                 return self._handle_clock_part(response, now_ms)
-        if isinstance(response, Compared | Fetched) and (response.entries or response.offers):
+        # An empty step of a delta transfer takes the same path, which records its position.
+        if isinstance(response, Compared | Fetched) and (response.entries or response.offers or self._delta):
             request.is_merging = True  # it stays in flight until ``handle_merged``
-            self._repair_queue.record_received(response)
             self._advance(now_ms)
             return response.entries, response.offers
         self._in_flight.remove(response.sequence)
@@ -358,6 +378,8 @@ class Exchange:
     def _handle_given(self, give: Give, response: Given) -> None:
         if response.rejected_count:
             self._clock_swap.record_undelivered_push()
+            if self._delta is not None:
+                self._delta.stop()
         self._follow_up.fetch_colliding(response)
         self._follow_up.drop_stale(give, response.stale_decisions)
 
@@ -401,9 +423,60 @@ class Exchange:
         """Tell the peer that the session is over, so that it is free for others."""
         self._outbox.send(self.peer, ExchangeOver(self.session, is_busy=False))
 
+    # -- the delta transfer
+
+    def _may_use_delta(self, opened: ExchangeOpened) -> bool:
+        """Call this while the queue holds the initial work: one item per differing child of the root."""
+        local = self._snapshot
+        if not (self.found_difference and self._clocks_differ and local.row_count and opened.row_count):
+            return False
+        is_large = self._delta_state.is_worth_asking(
+            differing_children=len(self._repair_queue), row_count=max(local.row_count, opened.row_count)
+        )
+        return is_large and not (local.is_behind or self._is_self_full() or self._is_peer_full())
+
+    def _open_delta(self, opened: ExchangeOpened, now_ms: int) -> None:
+        self._delta = DeltaTransfer(
+            self.session,
+            self._delta_state,
+            store=self._store,
+            clock=self._snapshot.clock,
+            peer_row_count=opened.row_count,
+            tuning=self._tuning,
+        )
+        self._in_flight.send(self._delta.open(self._in_flight.next_sequence), now_ms)
+
+    def _advance_delta(self, delta: DeltaTransfer, now_ms: int) -> None:
+        """Send the transfer's next requests, and end it once all of its entries are durable."""
+        in_flight, window = self._in_flight, self._in_flight.window
+        self._throttled_until_ms = None
+        if self._is_self_full() or self._is_peer_full():
+            delta.stop()
+        while not in_flight.is_full:
+            request = delta.next_request(
+                in_flight.next_sequence,
+                bytes_max=window.message_bytes_max,
+                may_push=window.may_push(now_ms),
+                may_pull=window.may_pull(now_ms),
+                is_idle=in_flight.is_empty,
+            )
+            if request is None:
+                self._throttled_until_ms = window.next_allowed_ms(now_ms) if delta.has_requests else None
+                break
+            window.expect(delta.expected_count)
+            in_flight.send(request, now_ms)
+        if in_flight.is_empty and not delta.has_requests:
+            self._delta = None
+            if delta.expected_count:
+                self._repair_queue.restart_at_root()
+
     # -- requests
 
     def _advance(self, now_ms: int) -> None:
+        if self._delta is not None:
+            self._advance_delta(self._delta, now_ms)
+        if self._delta is not None:
+            return
         self._send_queued_requests(now_ms)
         if not self._in_flight.is_empty or self.is_finished or self.phase is ExchangePhase.SHARING_CLOCKS:
             return
@@ -449,4 +522,10 @@ class Exchange:
         self._in_flight.send(request, now_ms)
 
 
-_RESPONSE_TYPES: dict[type, type] = {Compare: Compared, Fetch: Fetched, Give: Given, ClockShare: ClockShared}
+_RESPONSE_TYPES: dict[type, type] = {
+    DeltaOpen: DeltaOpened,
+    Compare: Compared,
+    Fetch: Fetched,
+    Give: Given,
+    ClockShare: ClockShared,
+}

@@ -10,11 +10,9 @@ the next exchange. A response that violates the protocol raises ``RemoteError``.
 
 from collections.abc import Sequence
 from itertools import pairwise
-from math import exp
 
 from kvgossip.errors import RemoteError
 from kvgossip.protocol.anti_entropy.hash_ranges import (
-    FINGERPRINT_BYTES,
     FULL_RANGE,
     RangeComparison,
     RangeView,
@@ -26,10 +24,7 @@ from kvgossip.protocol.anti_entropy.hash_ranges import (
 from kvgossip.protocol.anti_entropy.in_flight import KeysByHash
 from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, RepairQueue
 from kvgossip.store.interface import HASH_MAX
-from kvgossip.wire.messages import Compare, Compared, ExchangeOpened, RangeChildren
-
-DENSE_SHARE = 0.2
-"""Differences are *dense* from this share of the rows on. Listing whole leaves then beats descending."""
+from kvgossip.wire.messages import Compared, ExchangeOpened, RangeChildren
 
 
 class MerkleDiff:
@@ -50,11 +45,9 @@ class MerkleDiff:
             for first, end in pairwise(bounds):
                 self._repair_queue.stream(first, end - 1)
         else:
-            self._repair_queue.row_count = max(row_count, opened.row_count)
-            root = [RangeChildren(*FULL_RANGE, opened.fingerprints)]
-            self._estimate_density(root, self._descend(root))
+            self._descend([RangeChildren(*FULL_RANGE, opened.fingerprints)])
 
-    def handle_compared(self, request: Compare, response: Compared, listed_keys: KeysByHash) -> None:
+    def handle_compared(self, response: Compared, listed_keys: KeysByHash) -> None:
         """Descend into the ranges that the peer has described, and push the rows that it asks for.
 
         ``listed_keys`` has the keys of the rows that this node listed in its request.
@@ -72,26 +65,8 @@ class MerkleDiff:
         for comparison in self._view.compare_listings(response.rows, read_all_listed=True):
             self._diff_rows(comparison)
         # These ranges differ too, but their descriptions did not fit in the response.
-        undescribed = unpack_ranges(response.undescribed)
-        self._repair_queue.compare(undescribed)
+        self._repair_queue.compare(unpack_ranges(response.undescribed))
         self._push_wanted(response, listed_keys)
-        if request.children:
-            differing_count = len(response.children) + len(response.rows) + len(undescribed)
-            self._estimate_density(request.children, differing_count)
-
-    def _estimate_density(self, parents: Sequence[RangeChildren], differing_count: int) -> None:
-        """Decide whether differences are dense, given how many children of ``parents`` differ.
-
-        Hashes spread the differences evenly. If a share p of the rows differs, a child with an average of n
-        rows is therefore equal with the probability exp(-p * n). One child of each parent is bound to differ.
-        """
-        equal_count, expected_if_dense = -differing_count, 0.0
-        for parent in parents:
-            child_count = len(parent.fingerprints) // FINGERPRINT_BYTES
-            child_rows = self._repair_queue.row_count / (child_count << parent.bits)
-            equal_count += child_count
-            expected_if_dense += (child_count - 1) * exp(-DENSE_SHARE * child_rows)
-        self._repair_queue.is_dense = equal_count <= expected_if_dense
 
     def _push_wanted(self, response: Compared, listed_keys: KeysByHash) -> None:
         # ``wanted`` has the hashes at which the peer lacks a row, and then those at which its row is older.
@@ -104,15 +79,13 @@ class MerkleDiff:
                 raise RemoteError("an earlier row at a hash at which none was listed")
             self._pushes.add_newer(listed_keys[key_hash])
 
-    def _descend(self, described: Sequence[RangeChildren]) -> int:
-        """Queue the children that differ, and return their number."""
-        differing = self._view.differing_children(described)
-        for child, is_empty_on_peer in differing:
+    def _descend(self, described: Sequence[RangeChildren]) -> None:
+        """Queue the children that differ."""
+        for child, is_empty_on_peer in self._view.differing_children(described):
             if is_empty_on_peer:
                 self._pushes.add_range(child.first, child.last)
             else:
                 self._repair_queue.compare([child])
-        return len(differing)
 
     def _diff_rows(self, comparison: RangeComparison) -> None:
         """Queue the repairs for a range that the peer has listed in full.

@@ -21,7 +21,7 @@ from kvgossip.model.encoding.entries import peek_stamp
 from kvgossip.model.gc.resurrection import ROW_DELETED, ROW_REPLACED
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.protocol.anti_entropy.hash_ranges import (
-    BREAK_EVEN_ROW_COUNT,
+    FULL_RANGE,
     HashRange,
     RangeView,
     pack_bounds,
@@ -53,7 +53,6 @@ FETCHED_HASH_BYTES = 384
 If congestion control allows only a small response, a request names only as many ranges or hashes as are
 likely to fit in it. The rest would have to be requested again.
 """
-_SAMPLED_ENTRIES = 32
 _FULL_BATCH = 0
 """As the ``bytes_max`` of a request, lets the peer respond with as much as its settings allow."""
 DEFERRED_PUSHES_MAX = 64
@@ -95,12 +94,6 @@ class RepairQueue:
         self._to_fetch: deque[_FetchRange] = deque()
         self.pushes = PushQueue(session, store=store, load=load, tuning=tuning)
         self.supports_leaf_ranges = False
-        self.is_dense = False
-        """True while so many rows differ that long listings pay off. ``MerkleDiff`` decides."""
-        self.row_count = 0
-        """The larger of the two nodes' row counts."""
-        self._entry_bytes = FETCHED_HASH_BYTES
-        """The estimated size of the peer's entries."""
 
     def __len__(self) -> int:
         return len(self._to_compare) + len(self._to_fetch) + len(self.pushes)
@@ -132,11 +125,10 @@ class RepairQueue:
             _FetchRange(from_hash, last, _weight(first, last), after, local_keys.get(first))
         )
 
-    def record_received(self, response: Compared | Fetched) -> None:
-        """Estimate the size of further entries from a response that has some."""
-        sizes = [len(key) + len(data) for key, data in response.entries[:_SAMPLED_ENTRIES]]
-        sizes += [offer.size for offer in response.offers]
-        self._entry_bytes = sum(sizes) // len(sizes) + 1
+    def restart_at_root(self) -> None:
+        """Replace the initial work, which a delta transfer has made obsolete."""
+        self._to_compare = [FULL_RANGE]
+        self.pushes.clear_ranges()
 
     # -- requests
 
@@ -182,31 +174,11 @@ class RepairQueue:
         bytes_max = self._size_limit(message_bytes_max)
         count = _count_that_fits(bytes_max, item_bytes=COMPARED_RANGE_BYTES, at_most=COMPARED_RANGES_MAX)
         is_large = self.supports_leaf_ranges and len(self._to_compare) >= COMPARED_RANGES_MAX
-        long_count = min(count, self._count_long_listings(message_bytes_max))
-        ranges = self._to_compare[-(long_count or count) :]
+        ranges = self._to_compare[-count:]
         del self._to_compare[-len(ranges) :]
-        children, rows, listings = self._view.describe(ranges, is_large=is_large, is_dense=long_count > 0)
+        children, rows, listings = self._view.describe(ranges, is_large=is_large)
         local_keys = {row.hash: row.key for listing in listings for row in listing}
         return Compare(self._session, sequence, children, rows, bytes_max), local_keys
-
-    def _count_long_listings(self, message_bytes_max: int) -> int:
-        """Return how many of the next ranges to list at length, so that the response holds all their entries.
-
-        Row counts are averages, so both limits leave a margin of a quarter. If the entries are large, a
-        listing would overflow the response, and the comparison is a small part of the cost anyway.
-        """
-        rows_left = min(self._tuning.batch_rows_max * 3 // 4, message_bytes_max // self._entry_bytes)
-        listed_max = self._view.long_listing_max * 3 // 4
-        count = 0
-        if self.supports_leaf_ranges and self.is_dense:
-            for hash_range in reversed(self._to_compare[-COMPARED_RANGES_MAX:]):
-                expected_rows = self.row_count >> hash_range.bits
-                if expected_rows > min(listed_max, rows_left):
-                    break
-                if expected_rows > BREAK_EVEN_ROW_COUNT:  # smaller ranges are listed in any request
-                    rows_left -= expected_rows
-                count += 1
-        return count
 
     def _build_fetch(self, sequence: int, message_bytes_max: int) -> tuple[Fetch, KeysByHash]:
         bytes_max = self._size_limit(message_bytes_max)
@@ -275,6 +247,9 @@ class PushQueue:
 
     def add_range(self, first: int, last: int, *, excluded: set[int] | None = None) -> None:
         self._ranges.append(_PushRange(first, last, excluded or set()))
+
+    def clear_ranges(self) -> None:
+        self._ranges.clear()
 
     def add_keys(self, keys: list[Key]) -> None:
         self._keys.extend(keys)

@@ -47,10 +47,11 @@ class PeerLink:
     """False for releases up to 0.3.0, which do not support a request's ``bytes_max``."""
     bandwidth: BandwidthLimit | None = None
     supports_leaf_ranges: bool = False
-    """True if the peer compares ranges at any level, and long listings (``hash_ranges.py``).
+    """True if the peer compares ranges at any level (``hash_ranges.py``).
 
-    These can take more bytes, so this is False between zones and under a bandwidth limit.
+    That can take more bytes, so this is False between zones and under a bandwidth limit.
     """
+    supports_delta: bool = False
 
 
 UNLIMITED = PeerLink()
@@ -99,6 +100,11 @@ class RequestWindow:
 
         ``reserve`` predicts the size of a response from it. It rises at once and decays gradually.
         """
+
+    def expect(self, entry_count: int) -> None:
+        """Allow the requests of a large transfer that the row counts did not reveal."""
+        self._lan_requests_max = max(self._lan_requests_max, lan_requests_max(self._tuning, entry_count))
+        self.pending_merges_max = self._lan_requests_max
 
     @property
     def requests_max(self) -> int:

@@ -16,7 +16,8 @@ The state of a session depends on the time since its initiator's last request:
 
 The only protocol state of a session is the Merkle root and node clock that this node had committed before the
 first comparison. A duplicate ``ExchangeOpen`` gets the original response: a fresh clock could include a write
-to a range that was already compared, and the initiator would adopt a write that it never received.
+to a range that was already compared, and the initiator would adopt a write that it never received. During a
+delta transfer, a session also has the position of its scan, on which correctness does not depend.
 
 Invariant: there are at most ``exchange_sessions_max`` sessions.
 """
@@ -29,6 +30,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.clock_swap import CLOCK_PART_REPLICAS
+from kvgossip.protocol.anti_entropy.delta_scan import FINAL_STEP, DeltaScan
+from kvgossip.protocol.anti_entropy.delta_transfer import DeltaRequest, DeltaState
 from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter, IsDiskFull
 from kvgossip.protocol.anti_entropy.hash_ranges import FULL_RANGE, RangeView, colliding_hashes, pack_hashes
 from kvgossip.protocol.anti_entropy.repair_queue import ReadRows
@@ -39,11 +42,14 @@ from kvgossip.wire.messages import (
     ClockShare,
     ClockShared,
     Compare,
+    DeltaOpen,
+    DeltaOpened,
     ExchangeOpen,
     ExchangeOpened,
     ExchangeOver,
     ExchangeRequest,
     Fetch,
+    Fetched,
     Give,
     Given,
 )
@@ -79,8 +85,11 @@ class Session:
     """If True, the initiator may push keys deleted long ago, so the replica checks them before merging."""
     full_disk_filter: FullDiskFilter
     is_limited: bool
+    peer_row_count: int
     repaired_count: int = 0
     """How many local entries the initiator's pushes have changed."""
+    delta_opened: DeltaOpened | None = None
+    delta_scan: DeltaScan | None = None
 
     @property
     def eviction_rank(self) -> tuple[bool, int]:
@@ -98,6 +107,7 @@ class ExchangeResponder:
         tuning: Tuning,
         outbox: Outbox,
         has_full_disk: IsDiskFull = lambda _: False,
+        delta_state: DeltaState | None = None,
     ) -> None:
         self._store = store
         self._responses = ResponseBuilder(store, load, tuning)
@@ -105,6 +115,7 @@ class ExchangeResponder:
         self._tuning = tuning
         self._outbox = outbox
         self._has_full_disk = has_full_disk
+        self.delta_state = delta_state or DeltaState()
         self.sessions = SessionTable(tuning)
 
     def handle_open(
@@ -159,6 +170,7 @@ class ExchangeResponder:
             is_behind=message.is_behind,
             full_disk_filter=self._new_full_disk_filter(sender, clocks_differ=clocks_differ),
             is_limited=is_limited,
+            peer_row_count=message.row_count,
         )
         self.sessions.add(sender, message.session, session)
         self._outbox.send(sender, opened)
@@ -181,8 +193,11 @@ class ExchangeResponder:
             case Compare():
                 compared = self._responses.compare(session.view, request)
                 self._outbox.send(sender, session.full_disk_filter.filter_response(compared))
+            case DeltaOpen():
+                session.delta_opened = session.delta_opened or self._open_delta(session, request)
+                self._outbox.send(sender, session.delta_opened)
             case Fetch():
-                fetched = self._responses.fetch(request)
+                fetched = self._scan(session, request) if request.is_delta else self._responses.fetch(request)
                 self._outbox.send(sender, session.full_disk_filter.filter_response(fetched))
             case Give():
                 return request
@@ -230,6 +245,25 @@ class ExchangeResponder:
         encoded_clock = encode_clock(clock) if message.is_behind else b""
         return ExchangeOpened(
             message.session, root.sum, root.row_count, clock_hash, fingerprints, encoded_clock
+        )
+
+    def _open_delta(self, session: Session, request: DeltaOpen) -> DeltaOpened:
+        scan = session.delta_scan = self.delta_state.plan_scan(
+            self._store,
+            session.clock,
+            DeltaRequest(request.clock, request.after),
+            peer_row_count=session.peer_row_count,
+            tuning=self._tuning,
+        )
+        clock, after = self.delta_state.request(session.clock)
+        entry_count = 0 if scan is None else scan.remaining_count
+        return DeltaOpened(request.session, request.sequence, clock, after, entry_count)
+
+    def _scan(self, session: Session, request: Fetch) -> Fetched:
+        bytes_max = min(request.bytes_max or self._tuning.batch_bytes_max, self._tuning.batch_bytes_max)
+        step = FINAL_STEP if session.delta_scan is None else session.delta_scan.take(bytes_max)
+        return Fetched(
+            request.session, request.sequence, step.entries, (), 0, 0, b"", step.after, step.remaining_count
         )
 
     def _new_full_disk_filter(self, initiator: Address, *, clocks_differ: bool) -> FullDiskFilter:

@@ -78,6 +78,8 @@ class ZoneReservations:
             # A chunk only shows that the peer is active. The offer of its entry counts as the transfer.
             case messages.Compare() | messages.ChunkAsk() | messages.Chunk():
                 self._record_progress(peer, now_ms, has_transferred=False)
+            case messages.DeltaOpen() | messages.DeltaOpened():
+                self._record_progress(peer, now_ms, has_transferred=False)
             case messages.Compared():
                 has_transferred = bool(message.entries or message.offers)
                 self._record_progress(peer, now_ms, has_transferred=has_transferred)

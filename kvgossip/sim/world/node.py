@@ -13,6 +13,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, DiscoveryRecord
 from kvgossip.node.replica import NodeProfile, Replica
+from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.sim.world.checker import BootstrapState, ClockSample, NodeState
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.history import ClientWrite
@@ -99,6 +100,7 @@ class SimNode:
     """The name that the node advertises, if it differs from ``name``."""
     zone: str = ""
     snapshot_rows_min: int = 0
+    delta_dots_min: int = DELTA_DOTS_MIN
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
@@ -148,6 +150,7 @@ class SimNode:
             # Report the keys that each commit makes readable, so that the checkers can read them at once.
             announces_visible=True,
             snapshot_rows_min=self.snapshot_rows_min,
+            delta_dots_min=self.delta_dots_min,
         )
         self.replica = Replica(
             profile,

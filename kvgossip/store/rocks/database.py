@@ -21,8 +21,10 @@ import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from shlex import quote
+from typing import cast
 
 from rocksdict import (
     AccessType,
@@ -43,6 +45,7 @@ from rocksdict import (
 )
 
 from kvgossip.errors import DamagedError, StoreError, StoreFullError
+from kvgossip.model.ids import Key
 from kvgossip.store.interface import TreePosition
 from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactor, is_low_on_space
 from kvgossip.store.rocks.errors import is_corruption, is_no_space, open_error
@@ -160,6 +163,16 @@ class Database:
         options = IngestExternalFileOptions()
         options.set_move_files(True)
         self._families[family].ingest_external_file(files, options)
+
+    def scan_uncached(self, start: Key, *, rows_max: int, bytes_max: int) -> list[tuple[Key, bytes]]:
+        """Return rows from ``start`` on, with one call into RocksDB for each. A corrupt block ends them."""
+        rows = []
+        for row in islice(self.records(Family.ENTRIES, start), rows_max):
+            rows.append(row)
+            bytes_max -= len(row[1])
+            if bytes_max <= 0:
+                break
+        return cast(list[tuple[Key, bytes]], rows)
 
     def snapshot(self, family: Family) -> Snapshot:
         return self._families[family].snapshot()

@@ -126,6 +126,10 @@ class PinnedView:
     def iterator(self, family: Family, end: bytes | None) -> RdictIter:
         return self._iterators[family]
 
+    def without_changed(self, rows: list[tuple[Key, bytes]]) -> list[tuple[Key, bytes]]:
+        changed = self._changed
+        return [row for row in rows if row[0] not in changed]
+
 
 class SnapshotIterators:
     """One iterator for rows and one for metadata. Both must be created while no batch is being written."""

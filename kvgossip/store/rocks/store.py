@@ -230,6 +230,16 @@ class RocksStore:
                 self._view(), start, end, rows_max=rows_max, bytes_max=bytes_max, reverse=reverse
             )
 
+    def scan_uncached(
+        self, start: Key, *, rows_max: int, bytes_max: int
+    ) -> tuple[list[tuple[Key, bytes]], Key | None]:
+        with self._lock:
+            self._view()  # raises if the database is closed
+            # The iterators of a pinned view would fill the cache, so read past it and hide its batch.
+            rows = self._database.scan_uncached(start, rows_max=rows_max, bytes_max=bytes_max)
+            last_key = rows[-1][0] if rows else None
+            return rows if self._pinned is None else self._pinned.without_changed(rows), last_key
+
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         with self._lock:
             return reads.scan_hashes(self._view(), first, last, rows_max=rows_max, after=after)

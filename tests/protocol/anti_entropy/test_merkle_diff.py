@@ -1,4 +1,4 @@
-"""A large repair compares at the tree's leaves, and lists them where much differs, if the link allows it."""
+"""A large repair compares at the tree's leaves, if the link allows it."""
 
 from collections.abc import Iterable
 from random import Random
@@ -9,8 +9,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
-from kvgossip.protocol.anti_entropy.hash_ranges import HashRange, unpack_rows
+from kvgossip.protocol.anti_entropy.hash_ranges import LONG_LISTING_FACTOR, HashRange, RangeView, unpack_rows
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED
+from kvgossip.protocol.anti_entropy.response_builder import ResponseBuilder
 from kvgossip.wire import messages
 from tests.protocol.anti_entropy.test_initiator import decoded
 from tests.protocol.stores import ExchangePeer, Wire, assert_converged, exchange_once, kv, with_tuning
@@ -60,33 +61,21 @@ def fan_outs(wire: Wire) -> set[int]:
     return {len(parent.fingerprints) // 4 for compare in compares(wire) for parent in compare.children}
 
 
-def test_dense_differences_are_listed_without_descending_and_each_entry_is_sent_once() -> None:
+def test_each_entry_is_sent_once_if_much_differs() -> None:
     wire = repair(*pair(1_024, 400))
-    assert fan_outs(wire) == set()
-    assert longest_listing(wire) > ROWS_LISTED_MAX
     assert sum(len(getattr(message, "entries", ())) for message in decoded(wire)) == 400
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize(
-    ("entry_bytes", "peer_row_count", "is_listed"),
-    [(100, 1_024, True), (60_000, 1_024, False), (100, 10_000, False)],
-)
-def test_long_listings_are_limited_to_the_entries_that_fit_in_a_response(
-    entry_bytes: int, peer_row_count: int, is_listed: bool
-) -> None:
-    a, b = pair(1_024, 0)
-    queue = a.open(b)._repair_queue
-    queue.supports_leaf_ranges, queue.is_dense, queue.row_count = True, True, peer_row_count
-    queue.compare([HashRange(prefix, 8) for prefix in range(256)])
-    entry = messages.InlineEntry(kv("k"), bytes(entry_bytes))
-    queue.record_received(messages.Fetched(1, 1, (entry,), (), 1, 0, b""))
-    request = queue.next_request(2, is_comparing=False, message_bytes_max=8_000, may_push=True, may_pull=True)
-    assert request is not None
-    compare, listed_keys = request
-    assert isinstance(compare, messages.Compare)
-    assert (compare.children == ()) == is_listed
-    assert 0 < len(listed_keys) <= 100
+def test_long_listing_of_release_0_7_0_is_answered_with_entries() -> None:
+    a, b = pair(1_024, 400)
+    view = RangeView(a.store, 7, rows_listed_max=LONG_LISTING_FACTOR * ROWS_LISTED_MAX)
+    children, rows, listed = view.describe([HashRange(prefix, 8) for prefix in range(16)])
+    assert max(map(len, listed)) > ROWS_LISTED_MAX
+    responses = ResponseBuilder(b.store, b.load, b.tuning)
+    request = messages.Compare(1, 1, children, rows)
+    compared = responses.compare(RangeView(b.store, 7, rows_listed_max=ROWS_LISTED_MAX), request)
+    assert compared.entries
+    assert (compared.children, compared.rows, compared.undescribed) == ((), (), b"")
 
 
 def test_sparse_differences_are_compared_at_the_leaves() -> None:
