@@ -24,7 +24,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.peers,
             next_deadline_ms=membership.next_deadline_ms,
             handle_timer=node.peers.handle_timer,
-            has_work=lambda: node.peer_events.has_work,
+            has_work=_reader(node.peer_events, "has_work"),
             react=node.peer_events.react,
             stage=node.peers.stage,
         ),
@@ -37,7 +37,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.disseminator,
             next_deadline_ms=node.disseminator.next_deadline_ms,
             handle_timer=_with_monotonic_ms(node.disseminator.handle_timer),
-            has_work=lambda: node.disseminator.has_dropped_updates,
+            has_work=_reader(node.disseminator, "has_dropped_updates"),
             react=lambda now: node.disseminator.repair_dropped(scheduler, now.monotonic_ms),
         ),
         ComponentHooks(
@@ -82,7 +82,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.gc_coordinator,
             next_deadline_ms=node.gc_coordinator.next_deadline_ms,
             handle_timer=lambda now: node.gc_coordinator.handle_timer(node.clock.corrected(now)),
-            has_work=lambda: node.gc_coordinator.has_work,
+            has_work=_reader(node.gc_coordinator, "has_work"),
             react=node.gc_coordinator.react,
             handle_committed=lambda _: node.gc_coordinator.handle_committed(),
             is_writer=True,
@@ -92,7 +92,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.history_cleaner,
             next_deadline_ms=node.history_cleaner.next_deadline_ms,
             handle_timer=lambda now: node.history_cleaner.handle_timer(node.clock.corrected(now)),
-            has_work=lambda: node.history_cleaner.has_work,
+            has_work=_reader(node.history_cleaner, "has_work"),
             react=node.history_cleaner.react,
             handle_committed=node.history_cleaner.handle_committed,
             is_writer=True,
@@ -110,7 +110,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ),
         ComponentHooks(
             node.stale_filter,
-            has_work=lambda: node.stale_filter.has_peers_to_sync,
+            has_work=_reader(node.stale_filter, "has_peers_to_sync"),
             react=partial(_sync_with_stale_senders, node),
         ),
         ComponentHooks(
@@ -123,12 +123,12 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.snapshot_source,
             next_deadline_ms=node.snapshot_source.next_deadline_ms,
             handle_timer=_with_monotonic_ms(node.snapshot_source.handle_timer),
-            has_work=lambda: node.snapshot_source.has_work,
+            has_work=node.snapshot_source.has_work,
             react=lambda _: node.snapshot_source.send_blocks(),
         ),
         ComponentHooks(
             scheduler,
-            has_work=lambda: scheduler.has_next,
+            has_work=_reader(scheduler, "has_next"),
             react=_with_monotonic_ms(scheduler.handle_progress),
             is_writer=True,
         ),
@@ -141,7 +141,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.snapshot_receiver,
             next_deadline_ms=node.snapshot_receiver.next_deadline_ms,
-            has_work=lambda: node.snapshot_receiver.has_work,
+            has_work=node.snapshot_receiver.has_work,
             react=node.snapshot_receiver.react,
         ),
         ComponentHooks(
@@ -157,7 +157,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.read_quorum,
             next_deadline_ms=node.read_quorum.next_deadline_ms,
-            has_work=lambda: node.read_quorum.is_active,
+            has_work=node.read_quorum.has_work,
             react=_with_monotonic_ms(node.read_quorum.advance),
         ),
         ComponentHooks(node.last_backup, stage=node.last_backup.stage),
@@ -171,7 +171,7 @@ def build_registry(node: Components) -> ComponentRegistry:
         ComponentHooks(
             node.graceful_leave,
             next_deadline_ms=node.graceful_leave.next_deadline_ms,
-            has_work=lambda: node.graceful_leave.is_active,
+            has_work=_reader(node.graceful_leave, "is_active"),
             react=_with_monotonic_ms(node.graceful_leave.advance),
         ),
     )
@@ -182,6 +182,11 @@ def _sync_with_stale_senders(node: Components, now: Now) -> None:
     """Request anti-entropy with the peers that sent writes which this node considers deleted."""
     for peer in node.stale_filter.take_peers_to_sync():
         node.exchanges.scheduler.request(peer, now.monotonic_ms)
+
+
+def _reader(component: object, name: str) -> Callable[[], bool]:
+    """Return a reader of a property. It runs for every commit, and is cheaper than a lambda."""
+    return partial(getattr, component, name)
 
 
 def _with_monotonic_ms(handle: Callable[[int], None]) -> Callable[[Now], None]:

@@ -24,7 +24,7 @@ from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE
 from kvgossip.node.membership.handshake import META_ACCOUNTS, META_ADDRESS
 from kvgossip.node.membership.local_cluster import META_CLUSTER, META_FORMER_CLUSTER
 from kvgossip.node.membership.peer_registry import META_MEMBERS
-from kvgossip.node.membership.seed_discovery import META_DISCOVERY
+from kvgossip.node.membership.seed_discovery import META_DISCOVERY, META_WAITING_SINCE
 from kvgossip.node.membership.ttl_format import META_AWAITS_SEEDS
 from kvgossip.node.replacement_log import META_REPLACEMENTS
 from kvgossip.node.replica import Replica
@@ -38,7 +38,7 @@ from kvgossip.store.interface import Snapshot, Store
 EXCLUDED_META_KEYS = frozenset(
     {
         *(META_REPLICA, META_GENERATION, META_WRITER, META_CORRECTION, META_CLUSTER, META_DISCOVERY),
-        *(META_AWAITS_SEEDS, META_ACCOUNTS, META_ADDRESS),
+        *(META_WAITING_SINCE, META_AWAITS_SEEDS, META_ACCOUNTS, META_ADDRESS),
         *(META_RESTORED, META_BOOTSTRAP, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
     }
 )

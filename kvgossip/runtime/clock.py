@@ -46,7 +46,7 @@ class SystemClock:
             steady_ms = time.clock_gettime_ns(_CLOCK_BOOTTIME) // 1_000_000
         wall_ms = time.time_ns() // 1_000_000
         offset_ms, stepped_ms = self._steps
-        if abs(wall_ms - steady_ms - offset_ms) > _NOISE_MS:
+        if not -_NOISE_MS <= wall_ms - steady_ms - offset_ms <= _NOISE_MS:
             stepped_ms = self._measure_step()
         return Now(monotonic_ms, wall_ms, steady_ms - monotonic_ms, stepped_ms)
 

@@ -45,7 +45,7 @@ def test_a_delete_by_prefix_is_logged(kind: str) -> None:
 
 
 def test_a_delete_by_prefix_that_fails_midway_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fail_after_one(caller, changes):
+    async def fail_after_one(caller, changes, replicas):
         return [*await write_each(caller, changes[:1]), OperationError(Reason.OVERLOADED, "injected")]
 
     monkeypatch.setattr(bulk_delete, "write_each", fail_after_one)

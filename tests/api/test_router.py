@@ -38,7 +38,7 @@ class FakeRequest:
     """A GET as handlers see it."""
 
     method, version, content, remote = "GET", HttpVersion11, EMPTY_PAYLOAD, "127.0.0.1"
-    permit, session, recorder = UNRESTRICTED, None, None
+    permit, session, recorder, replicas = UNRESTRICTED, None, None, None
 
     def __init__(self, path, **headers):
         self.raw_path = path

@@ -140,7 +140,7 @@ def test_another_wire_version_is_rejected(version: int) -> None:
         codec.decode(bytes([version]) + frame(60, 1)[1:])
 
 
-@pytest.mark.parametrize("number", [0, 6, 99, -1, 1 << 63])
+@pytest.mark.parametrize("number", [0, 6, 127, -1, 1 << 63])
 def test_unknown_type_is_rejected(number: int) -> None:
     with pytest.raises(EncodingError, match="unknown"):
         codec.decode(frame(number, 1))

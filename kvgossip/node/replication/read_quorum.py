@@ -118,8 +118,7 @@ class ReadQuorum:
         self._has_found_cluster = has_found_cluster
         self._queues: dict[AckGoal, _Queue] = {}
 
-    @property
-    def is_active(self) -> bool:
+    def has_work(self) -> bool:
         return bool(self._queues)
 
     @property

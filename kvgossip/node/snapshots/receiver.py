@@ -33,6 +33,8 @@ from kvgossip.wire.messages import Hello, SnapshotAsk, SnapshotBlock
 
 SNAPSHOT_ROWS_MIN = 20_000
 """Anti-entropy copies fewer rows within the second that every bootstrap waits for member records."""
+BLOCKS_PER_REQUEST = 2
+"""Far fewer than the window, so that the source reads the next blocks while this node stages others."""
 FAILURES_MAX = 2
 REFUSALS_MAX = 4
 OFFERS_MAX = 16
@@ -93,9 +95,8 @@ class SnapshotReceiver:
     @property
     def is_holding(self) -> bool:
         """True while a transfer is running or about to begin, so that no rows must arrive another way."""
-        return self.has_work and self._is_safe() and (self._transfer or self._next_source()) is not None
+        return self.has_work() and self._is_safe() and (self._transfer or self._next_source()) is not None
 
-    @property
     def has_work(self) -> bool:
         return bool(self._offers) or self._transfer is not None
 
@@ -246,7 +247,7 @@ class SnapshotReceiver:
             self._lag.on_snapshot_block(
                 staged.row_count, total_count=staged.header.row_count, size=len(block.data), now_ms=now_ms
             )
-        if transfer.received_count % (WINDOW_BLOCKS // 2) == 0:
+        if transfer.received_count % BLOCKS_PER_REQUEST == 0:
             self._ask(transfer, now_ms)
 
     def _handle_refusal(self, transfer: _Transfer) -> None:

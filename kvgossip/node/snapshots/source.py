@@ -20,7 +20,7 @@ from kvgossip.store.interface import Store
 from kvgossip.store.snapshot_stream import SnapshotExport
 from kvgossip.wire.messages import SnapshotAsk, SnapshotBlock
 
-WINDOW_BLOCKS = 4
+WINDOW_BLOCKS = 16
 """The most blocks in flight, which bounds the memory of both sides and the work for one request."""
 BLOCK_BYTES_MAX = 64 << 10
 """Reading a block delays clients for about a millisecond."""
@@ -87,7 +87,6 @@ class SnapshotSource:
         allowed_count = min(request.allowed_count, transfer.sent_count + WINDOW_BLOCKS)
         transfer.allowed_count = max(transfer.allowed_count, allowed_count)
 
-    @property
     def has_work(self) -> bool:
         return bool(self._transfers) and any(map(self._can_send, self._transfers.values()))
 

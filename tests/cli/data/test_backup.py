@@ -137,7 +137,15 @@ def test_a_backup_holds_no_secret(run: Run, server: RunningServer, tmp_path: Pat
     with (tmp_path / "x").open("rb") as file:
         metadata = BackupReader(file.read).meta
     member = f"member/{server.node.replica.status().replica:016x}"
-    assert set(metadata) == {"clock", "clock-rest", "stamp", "frontier", "frontier-heard", member}
+    assert set(metadata) == {
+        "clock",
+        "clock-rest",
+        "clock-omissions",
+        "stamp",
+        "frontier",
+        "frontier-heard",
+        member,
+    }
 
 
 def test_an_old_backup_stays_until_the_new_one_is_complete(
