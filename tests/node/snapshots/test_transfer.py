@@ -22,7 +22,7 @@ from kvgossip.wire import codec
 from kvgossip.wire.messages import Hello, Message, SnapshotAsk, SnapshotBlock
 from tests.node.manual_replica import kv
 
-ROW_COUNT = 400
+ROW_COUNT = 800
 LIMIT_MS = 60_000
 Tamper = Callable[[Message], Message | None]
 
@@ -32,7 +32,7 @@ class Copy:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, rows_min: int = 1, zone: str = "") -> None:
         checkers = [NodeClockIsHonest, DurableBeforeSeen, WholeBeforeServing]
-        self.harness = harness = Harness(1, 0, Tuning(batch_bytes_max=1 << 10), checkers=checkers)
+        self.harness = harness = Harness(1, 0, Tuning(batch_bytes_max=2 << 10), checkers=checkers)
         self.source = harness.nodes[0]
         self.new = harness.add_node(1, [self.source.address], zone)
         self.source.snapshot_rows_min = self.new.snapshot_rows_min = rows_min
