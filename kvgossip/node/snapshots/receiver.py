@@ -220,7 +220,7 @@ class SnapshotReceiver:
     def _begin(self, now_ms: int) -> None:
         source = self._next_source()
         assert source is not None
-        hello = self._offers[source] = self._offers.pop(source)  # a retry prefers another source
+        hello = self._offers[source]
         self._session = (self._session + 1) % (1 << 64)
         staged = self._store.import_snapshot()
         self._transfer = _Transfer(source, hello, self._session, staged, now_ms, now_ms)
@@ -264,6 +264,8 @@ class SnapshotReceiver:
         assert self._transfer is not None
         self._effects.count("snapshots_failed")
         self._effects.log("snapshot-failed", peer=self._transfer.source, reason=reason)
+        if (hello := self._offers.pop(self._transfer.source, None)) is not None:
+            self._offers[self._transfer.source] = hello  # the retry prefers another source
         self._failure_count += 1
         self._end()
         if self._failure_count >= FAILURES_MAX:

@@ -10,8 +10,8 @@ It runs at the start of a session in which nearly all children of the root diffe
 4. The Merkle comparison starts again at the root.
 
 Invariant: the transfer proves nothing. It may skip any row or stop at any time, and only step 4 justifies
-adopting a clock. Its entries take the ordinary merge. An initiator that is behind a GC horizon begins none,
-and a new horizon ends the session.
+adopting a clock. Its entries take the ordinary merge. An initiator that is behind a GC horizon only pulls,
+and leaves its stale rows to step 4. A new horizon ends the session.
 """
 
 from collections.abc import Callable
@@ -118,9 +118,11 @@ class DeltaTransfer:
         store: Store,
         clock: NodeClock,
         peer_row_count: int,
+        is_behind: bool,
         tuning: Tuning,
     ) -> None:
         self._session = session
+        self._is_behind = is_behind
         self._state = state
         self._store = store
         self._clock = clock
@@ -147,7 +149,7 @@ class DeltaTransfer:
     def handle_opened(self, opened: DeltaOpened) -> None:
         self.expected_count = opened.entry_count
         self._fetches_left = self._peer_row_count if opened.entry_count else 0
-        self._peer_request = DeltaRequest(opened.clock, opened.after)
+        self._peer_request = None if self._is_behind else DeltaRequest(opened.clock, opened.after)
 
     def handle_fetched(self, response: Fetched) -> None:
         self._merging_counts[response.sequence] = len(response.entries)

@@ -433,7 +433,7 @@ class Exchange:
         is_large = self._delta_state.is_worth_asking(
             differing_children=len(self._repair_queue), row_count=max(local.row_count, opened.row_count)
         )
-        return is_large and not (local.is_behind or self._is_self_full() or self._is_peer_full())
+        return is_large and not (self._is_self_full() or self._is_peer_full())
 
     def _open_delta(self, opened: ExchangeOpened, now_ms: int) -> None:
         self._delta = DeltaTransfer(
@@ -442,6 +442,7 @@ class Exchange:
             store=self._store,
             clock=self._snapshot.clock,
             peer_row_count=opened.row_count,
+            is_behind=self._snapshot.is_behind,
             tuning=self._tuning,
         )
         self._in_flight.send(self._delta.open(self._in_flight.next_sequence), now_ms)

@@ -11,7 +11,6 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.operations import Write
-from kvgossip.protocol.anti_entropy.initiator import Exchange
 from kvgossip.wire import codec, messages
 from tests.node.manual_replica import ManualReplica, kv, mv, roots, run
 
@@ -213,15 +212,23 @@ def test_disk_that_fills_up_ends_the_transfer_and_adopts_no_clock(is_pull: bool)
     assert pair.behind.replica._group_commit.committed_clock == clock
 
 
-def test_initiator_that_is_behind_a_gc_horizon_asks_for_no_delta() -> None:
+def test_node_that_has_missed_a_gc_horizon_pulls_a_delta_and_drops_its_deleted_rows() -> None:
     pair = Pair()
-    write(pair.ahead, sample(300), b"new")
-    exchange = pair.open(is_pull=True).replica._exchanges.scheduler.current
-    assert isinstance(exchange, Exchange)
-    exchange._snapshot = replace(exchange._snapshot, is_behind=True)
+    pair.behind.replica.leave(pair.behind.now, will_return=True)
     pair.run(2_000)
+    changed = sample(300)
+    write(pair.ahead, changed[20:], b"new")
+    for key in changed[:20]:
+        pair.ahead.write(key, None)
+    run([pair.ahead], 3 * TUNING.frontier_interval_ms)
+    assert pair.ahead.replica.get(changed[0]) is None, "the tombstones were collected"
+    store, ms = pair.behind.store.reopen(), pair.ahead.ms
+    pair.behind = ManualReplica("n2", store=store, start=3, tuning=TUNING, ms=ms, delta_dots_min=DOTS_MIN)
+    pair.nodes, pair.sent = [pair.ahead, pair.behind], []
+    pair.run(8_000)
     pair.assert_converged()
-    assert not pair.count(messages.DeltaOpen)
+    assert sorted(pair.keys_sent(is_delta=True)) == sorted(changed[20:])
+    assert not any(node.bodies(key) for node in pair.nodes for key in changed[:20])
 
 
 def test_older_peer_is_asked_for_no_delta() -> None:

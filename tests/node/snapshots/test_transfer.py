@@ -186,3 +186,26 @@ def test_an_older_release_is_not_asked(copy: Copy) -> None:
     )
     copy.finish()
     assert not any(isinstance(message, SnapshotAsk) for message in copy.seen)
+
+
+def test_the_retry_prefers_a_source_that_has_offered_since(copy: Copy) -> None:
+    other = copy.harness.add_node(2, [copy.source.address])
+    other.snapshot_rows_min = 1
+    copy.harness.cluster.start(other)
+    copy.harness.run(5_000)
+    copy.seen.clear()
+    asked: list[Address] = []
+    copy.tamper = lambda message: None if isinstance(message, SnapshotBlock) and len(asked) < 2 else message
+    copy.harness.cluster.start(copy.new)
+
+    def has_retried() -> bool:
+        transfer = copy.new.running._components.snapshot_receiver._transfer
+        if transfer is not None and len(asked) <= copy.new.running.status().counters.get(
+            "snapshots_failed", 0
+        ):
+            asked.append(transfer.source)
+        return len(asked) == 2
+
+    copy.harness.run(1)
+    assert copy.harness.wait(has_retried, LIMIT_MS, step_ms=5) is not None
+    assert asked == [copy.source.address, other.address]
