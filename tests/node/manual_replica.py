@@ -15,7 +15,6 @@ from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.write_path.committed_rows import RowError
 from kvgossip.node.write_path.metadata import META_CLOCK, read_clock
 from kvgossip.node.write_path.operations import Write
-from kvgossip.protocol.anti_entropy.delta_scan import DELTA_DOTS_MIN
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec, messages
@@ -52,7 +51,7 @@ class ManualReplica:
         zone: str = "",
         tags: tuple[tuple[str, str], ...] = (),
         ms: int = 0,
-        delta_dots_min: int = DELTA_DOTS_MIN,
+        delta_dots_min: int | None = None,
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
         self.address = Address(f"{name}:1")
@@ -78,7 +77,8 @@ class ManualReplica:
                 tags=tags,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
-                delta_dots_min=delta_dots_min,
+                # The last release, which also runs on this harness, has no such field.
+                **({} if delta_dots_min is None else {"delta_dots_min": delta_dots_min}),
             ),
             store=self.store,
             secret=SECRET,

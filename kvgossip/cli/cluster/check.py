@@ -132,9 +132,10 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     from kvgossip.cli.terminal.output import escape
 
     members = report["members"]
-    if stopped := report.get("stopped"):
+    stopped, alone_reason = report.get("stopped"), explain_not_joined(report)
+    if stopped and report["refused_because"] is None:  # a rejected node cannot see them return
         print(escape(describe_stopped(stopped)))
-    elif len(members) == 1 and not report["seeds"]:
+    elif not stopped and len(members) == 1 and not report["seeds"]:
         advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
         sys.stdout.flush()
         print(f"this node has no peers; {advice}", file=sys.stderr)
@@ -143,7 +144,6 @@ def _print_diagnosis(report: dict[str, Any], member_count: int | None) -> None:
     for member in members:
         if member["root"] is not None and HealthProblem.DISK_STALLED in member["troubles"]:
             print(f"the disk of {escape(member['name'])} does not respond: {DISK_STALLED_REMEDY}")
-    alone_reason = explain_not_joined(report)
     for member in members[1:] if alone_reason else members:
         for warning in member.get("warnings", ()):  # releases up to 0.6.0 report none
             print(escape(f"{member['name']} {warning['detail']}"))

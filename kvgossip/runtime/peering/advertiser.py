@@ -155,8 +155,9 @@ class Advertiser:
 
         This indicates that both are behind NAT, where private addresses often collide.
         """
-        followed = self._followed
-        is_moving = followed is not None and not is_local_address(str(followed.current))
+        current, monitor = None if self._followed is None else self._followed.current, self._monitor
+        was_local = current is not None and (monitor.is_present(current) or monitor.is_absent(current))
+        is_moving = was_local and not is_local_address(str(current))
         if not is_moving and self._monitor.check_count >= self._settled_at_check:
             self._has_address_conflict = True
             self._resolve_address_conflict()
