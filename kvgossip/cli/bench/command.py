@@ -42,7 +42,7 @@ _EXAMPLES = """examples:
   kvgossip bench partition --mechanism anti-entropy --anti-entropy-interval 1s
   kvgossip bench partition --keys 2000 --duration 3s --vary nodes=3,6,9 --plot nodes.png
   kvgossip bench partition --simulate --vary nodes=4,8,16,32,64 --plot nodes.png
-  kvgossip bench partition --url n1:7700,n2:7700,n3:7700 --runs 5 -o json"""
+  kvgossip bench partition --url n1:7700 --runs 5 -o json"""
 
 
 class Variation(NamedTuple):
@@ -102,7 +102,8 @@ def add_command(commands: Commands) -> None:
         "--url",
         dest="explicit_url",
         metavar="URL,...",
-        help="measure this cluster instead of local nodes. List every node; each must run with"
+        help="measure this cluster instead of local nodes. One URL is enough if the other members can be"
+        " reached from here. Each must run with"
         " --allow-faults. The zone of the first node is separated from the rest or, without zones, the first"
         " half of the list. KVGOSSIP_URL is ignored",
     )

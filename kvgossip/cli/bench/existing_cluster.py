@@ -1,8 +1,7 @@
 """Prepares the user's own cluster for a benchmark run, and cleans up afterwards.
 
-Requests, and therefore credentials, go only to the URLs that the user gave. The run writes under a random
-prefix of its own. However it ends, the partition is healed first, then the history that the run has
-switched on is switched off, and then that prefix is deleted.
+The run writes under a random prefix of its own. However it ends, the partition is healed first, then the
+history that the run has switched on is switched off, and then that prefix is deleted.
 """
 
 import asyncio
@@ -14,10 +13,11 @@ from shlex import quote
 
 from kvgossip.cli.bench.cluster_setup import LEASE_S, HistoryPolicy, InjectedPartition
 from kvgossip.cli.bench.experiment import POLL_S, Cluster
-from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
+from kvgossip.cli.bench.member_discovery import discover_nodes
+from kvgossip.cli.bench.node_client import NodeClient, close_all
 from kvgossip.cli.bench.tasks import Progress, gather_all, run_shielded
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import CommandError
 
 PREFIX = "kvgossip-bench/"
 REPLICATION_WAIT_S = 3.0
@@ -33,40 +33,12 @@ class UrlTarget:
 
     @asynccontextmanager
     async def open(self, progress: Progress) -> AsyncIterator[Cluster]:
-        nodes = clients_of(self.urls)
+        nodes = await discover_nodes(self.urls)
         try:
-            await check_urls_cover_cluster(nodes)
             async with running_nodes(nodes, await choose_side(nodes), progress) as cluster:
                 yield cluster
         finally:
             close_all(nodes)
-
-
-async def check_urls_cover_cluster(nodes: Sequence[NodeClient]) -> None:
-    """Raise ``CommandError`` unless the URLs lead to every member of one cluster, each exactly once."""
-    listed: dict[str, NodeClient] = {}
-    for node, status in zip(nodes, await gather_all(node.status() for node in nodes), strict=True):
-        other = listed.setdefault(status.replica, node)
-        if other is not node:
-            reason = f"{other.url} and {node.url} both point to {status.name}; pass one URL for each node"
-            raise CommandError(reason, ExitCode.USAGE)
-    members = await nodes[0].members()
-    for replica, node in listed.items():
-        if replica not in {member["replica"] for member in members}:
-            reason = f"{node.url} is not a member of the cluster of {nodes[0].url}"
-            raise CommandError(reason, ExitCode.USAGE)
-    if down := [member["name"] for member in members if member["state"] == "down"]:
-        reason = f"the benchmark needs a healthy cluster, but these members are down: {', '.join(down)}"
-        raise CommandError(reason, ExitCode.UNHEALTHY)
-    if unlisted := [member for member in members if member["replica"] not in listed]:
-        names = ", ".join(
-            f"{member['name']} ({member['api']})" if member["api"] else member["name"] for member in unlisted
-        )
-        reason = f"--url must list every node of the cluster, separated by commas; add {names}"
-        raise CommandError(reason, ExitCode.USAGE)
-    if len(nodes) < 2:
-        reason = "a partition needs at least two nodes; add a node, or omit --url to use local nodes"
-        raise CommandError(reason, ExitCode.USAGE)
 
 
 async def choose_side(nodes: Sequence[NodeClient]) -> list[int]:

@@ -5,8 +5,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+import pytest
 import uvloop
 
+from kvgossip.cli.bench.node_client import NodeClient
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import until
 
@@ -47,3 +49,14 @@ def running_cluster(count: int, **settings: Any) -> Iterator[RunningCluster]:
         until(lambda: all(len(server.node.replica.members(server.node.now())) == count for server in nodes))
         until(lambda: all(server.node.is_ready for server in nodes))
         yield RunningCluster(nodes)
+
+
+def advertise(urls: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give n1, n2 and so on these API addresses. A node in a thread does not know its own port."""
+    members = NodeClient.members
+    addresses = {f"n{number}": url.removeprefix("http://") for number, url in enumerate(urls, start=1)}
+
+    async def with_addresses(node: NodeClient) -> list[dict[str, Any]]:
+        return [member | {"api": addresses[member["name"]]} for member in await members(node)]
+
+    monkeypatch.setattr(NodeClient, "members", with_addresses)

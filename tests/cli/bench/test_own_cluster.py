@@ -25,7 +25,7 @@ from kvgossip.cli.bench.workload import PlannedWrite
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.model.ids import Kind
-from tests.cli.bench.nodes import SMALL, RunningCluster, running_cluster
+from tests.cli.bench.nodes import SMALL, RunningCluster, advertise, running_cluster
 from tests.cli.processes import ROOT, command, signal_and_wait
 from tests.waiting import DEADLINE_S, until
 
@@ -272,10 +272,8 @@ def test_fault_rules_set_during_a_run_abort_it_and_are_preserved(
     cluster.nodes[0].call("DELETE", "/v1/faults")
 
 
-def test_the_urls_must_name_every_node_once(cluster: RunningCluster, capsys: Captured) -> None:
-    first, second, _ = cluster.urls
-    assert main(["bench", "partition", "--url", f"{first},{second}"]) == ExitCode.USAGE
-    assert "--url must list every node of the cluster, separated by commas; add n3" in capsys.readouterr().err
+def test_no_node_may_be_listed_twice(cluster: RunningCluster, capsys: Captured) -> None:
+    first = cluster.urls[0]
     assert main(["bench", "partition", "--url", f"{first},{first}"]) == ExitCode.USAGE
     assert "both point to n1" in capsys.readouterr().err
 
@@ -304,7 +302,8 @@ def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
         assert main(["account", "add", name, *flags, "--token", "--accounts", str(accounts)]) == ExitCode.OK
         (tmp_path / name).write_text(capsys.readouterr().out)
     with running_cluster(2, allow_faults=True, accounts=accounts, tls_cert=tmp_path / "node.pem") as secured:
-        urls = ",".join(secured.urls).replace("http:", "https:")
+        advertise(secured.urls, monkeypatch)
+        urls = secured.urls[0].replace("http:", "https:")
         argv = ["bench", "partition", "--url", urls, "--ca-file", str(tmp_path / "ca.pem"), *SMALL]
         for name in ("writer", "operator"):
             assert main([*argv, "--token-file", str(tmp_path / name)]) != ExitCode.OK
