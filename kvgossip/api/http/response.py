@@ -12,6 +12,8 @@ from functools import cache
 from http import HTTPStatus
 from time import time
 
+import msgspec
+
 from kvgossip.api.http.request import Request
 
 Json = Mapping[str, "Json"] | Sequence["Json"] | str | int | float | bool | None
@@ -112,9 +114,16 @@ _NO_CACHE_LINE = format_headers(NO_CACHE_HEADERS)
 
 
 def json_response(document: Json, *, status: int = 200) -> BufferedResponse:
-    return BufferedResponse(
-        status, {"Content-Type": "application/json"}, json.dumps(document, indent=2).encode() + b"\n"
-    )
+    """Respond with indented JSON.
+
+    With ``indent``, older versions of ``json`` fall back to an encoder written in Python. Frames from peers
+    would wait for it whenever the status is polled, so the indentation is added in a second pass.
+    """
+    try:
+        body = msgspec.json.format(json.dumps(document).encode(), indent=2)
+    except msgspec.DecodeError:  # a lone surrogate or a non-finite number
+        body = json.dumps(document, indent=2).encode()
+    return BufferedResponse(status, {"Content-Type": "application/json"}, body + b"\n")
 
 
 def compact_json_response(document: Json) -> BufferedResponse:
