@@ -23,8 +23,9 @@ jobs:
     timeout-minutes: ${{ (matrix.suite == 'extended' || matrix.suite == 'sweep') && 300 || 60 }}
     container:
       image: debian:12
-      # The tests create network namespaces, mount file systems and start a Docker engine.
-      options: --privileged --init
+      # The tests create network namespaces, mount file systems and start a Docker engine. That engine needs the host's cgroup
+      # namespace, because with cgroups v2 it cannot enable controllers below a cgroup that contains processes.
+      options: --privileged --init --cgroupns=host
       volumes:
         - /var/lib/docker
     strategy:
@@ -50,4 +51,7 @@ jobs:
       - name: Run the suite
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          # The runner mounts its own engine's socket at the default path. That engine sees other files, ports and process IDs,
+          # so name another socket, on which .ci/run starts an engine inside this container.
+          export DOCKER_HOST=unix:///run/kvgossip-docker.sock
           .ci/run ${{ matrix.suite }}

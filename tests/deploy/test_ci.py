@@ -6,10 +6,20 @@ from pathlib import Path
 
 import pytest
 
+from tests.deploy.documents import at, load
 from tests.docs.markdown import ROOT
 
 SCRIPT = ROOT / ".ci/run"
 pytestmark = pytest.mark.skipif(not SCRIPT.exists(), reason="the source distribution has no .ci")
+
+
+def install_stand_ins(directory: Path, scripts: dict[str, str]) -> dict[str, str]:
+    """Return an environment in which these scripts replace programs, and the installers do nothing."""
+    others = ("git", "apt-get", "python3", "docker", "debootstrap")
+    for name, script in (dict.fromkeys(others, "") | scripts).items():
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o755)
+    return {"PATH": f"{directory}:{os.environ['PATH']}", "PYTHON": "python3"}
 
 
 def run_ci(
@@ -19,11 +29,7 @@ def run_ci(
     calls = directory / "calls"
     calls.touch()
     make = f'{before}\necho "$1 $PYTEST_FLAGS" >> {calls}; [ "$1" != "{failing}" ] || exit 3'
-    others = ("git", "apt-get", "python3", "docker", "debootstrap")
-    for name, script in {"make": make, **dict.fromkeys(others, "")}.items():
-        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
-        (directory / name).chmod(0o755)
-    environment = {"PATH": f"{directory}:{os.environ['PATH']}", "PYTHON": "python3"}
+    environment = install_stand_ins(directory, {"make": make})
     result = subprocess.run([SCRIPT, *suites], env=environment, capture_output=True, text=True, check=False)
     return result, calls.read_text().splitlines()
 
@@ -84,3 +90,21 @@ def test_other_suites_wait_for_the_containers_and_report_their_failure(tmp_path:
     assert result.returncode == 3
     assert [call.split()[0] for call in calls] == ["setup", "test-image", "test-core"]
     assert result.stdout.index("== image: FAILED in ") < result.stdout.index("== core: passed in ")
+
+
+@pytest.mark.linux
+def test_the_workflow_starts_an_engine_although_that_of_the_runner_answers(tmp_path: Path) -> None:
+    (workflow,) = (ROOT / ".github/workflows").iterdir()
+    step = str(at(load(workflow), "jobs", "suite", "steps", -1, "run")).replace(
+        "${{ matrix.suite }}", "image"
+    )
+    programs = {
+        "id": "echo 0",
+        "mktemp": f"command -p mktemp -d {tmp_path}/XXXXXX",
+        "dockerd": f'echo "$@" >{tmp_path}/engine; exec tail -f /dev/null',
+        "docker": f'[ -z "$DOCKER_HOST" ] || grep -qF -- "--host $DOCKER_HOST " {tmp_path}/engine',
+        "make": "docker info",
+    }
+    environment = install_stand_ins(tmp_path, programs)
+    subprocess.run(["sh", "-ec", step], cwd=ROOT, env=environment, capture_output=True, check=True)
+    assert (tmp_path / "engine").exists()
