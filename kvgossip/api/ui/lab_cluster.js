@@ -9,7 +9,13 @@ const ARRIVALS_KEPT = 2000;
 /** Nodes that healed within this time of each other took part in the same heal. */
 const HEAL_WINDOW_MS = 4000;
 
+const listedApis = (new URLSearchParams(location.hash.slice(1)).get("nodes") ?? "").split(",").filter(Boolean);
+
+let members = [];
+/** The nodes that have responded to this page at least once. */
 let nodes = [];
+/** Those that never have, such as containers without a known published port. They are not drawn. */
+let hiddenNodes = [];
 let isPartitioned = false;
 /** When the first node applied the latest partition that this page has seen. */
 let partitionedAtMs = 0;
@@ -21,22 +27,57 @@ let rulesSeenMs = 0;
 const responding = (subset = nodes) => subset.filter((node) => !node.isUnreachable);
 const haveConverged = (subset = nodes) => new Set(responding(subset).map((node) => node.root)).size < 2;
 const reachableFrom = (node) => nodes.filter((other) => !isPartitioned || other.side === node.side);
+const memberCount = () => nodes.length + hiddenNodes.length;
+
+/** The members of the cluster, as the node at this URL sees them. */
+async function readMembers(url) {
+  const listing = await requestJson("/v1/cluster/members", { node: url });
+  return listing.members.filter((member) => member.state !== "left" && !member.replaced_by);
+}
 
 /** Find the nodes: those that the URL names (`#nodes=127.0.0.1:7711,…`), or the members of this node's cluster. A link
  *  can name any host, so `confirm` is awaited before the user's credentials go to one that is not a member. */
 async function findNodes(confirm) {
-  const listed = new URLSearchParams(location.hash.slice(1)).get("nodes");
-  const { members } = await requestJson("/v1/cluster/members");
-  const known = members.filter((member) => member.state !== "left").map((member) => member.api);
-  const apis = listed ? listed.split(",") : known;
-  const unknownHosts = apis.filter((api) => !known.includes(api) && api !== location.host);
+  members = await readMembers(ROOT);
+  const unknownHosts = listedApis.filter((api) => !members.some((member) => member.api === api) && api !== location.host);
   if (unknownHosts.length) await confirm(unknownHosts);
-  nodes = apis.map((api) => ({ url: `${location.protocol}//${api}`, name: api, after: 0, arrivals: [], polling: Promise.resolve() }));
-  await pollAll();
-  const order = new Intl.Collator("en", { numeric: true });
-  nodes.sort((a, b) => order.compare(a.name, b.name));
-  nodes.forEach((node, index) => { node.side = index < Math.round(nodes.length * 0.58) ? 0 : 1; });
+  await probeHiddenNodes();
+  showRespondingNodes();
   rulesSeenMs = Math.max(0, ...responding().map((node) => node.rulesChangedMs));
+}
+
+/** Try every address that has not responded yet. */
+async function probeHiddenNodes() {
+  const apis = new Set(listedApis.length ? listedApis : members.map((member) => member.api));
+  const probed = [...apis].map((api) => ({ api, url: `${location.protocol}//${api}`, after: 0, arrivals: [], polling: Promise.resolve() }))
+    .filter((node) => !nodes.some((shown) => shown.api === node.api));
+  await Promise.all(probed.map(pollNode));
+  hiddenNodes = probed;
+}
+
+/** Move the hidden nodes that have responded to `nodes`. Returns true if there were any. */
+function showRespondingNodes() {
+  const found = responding(hiddenNodes);
+  if (!found.length) return false;
+  hiddenNodes = hiddenNodes.filter((node) => node.isUnreachable);
+  const order = new Intl.Collator("en", { numeric: true });
+  nodes = [...nodes, ...found].sort((a, b) => order.compare(a.name, b.name));
+  const dropping = isPartitioned && responding().find((node) => node.dropsTo.length);
+  if (dropping) adoptSides(dropping);
+  else nodes.forEach((node, index) => { node.side = index < Math.round(nodes.length * 0.58) ? 0 : 1; });
+  return true;
+}
+
+/** Read the members again. If the node does not respond, the previous list stays. */
+async function refreshMembers() {
+  members = await readMembers(responding()[0]?.url).catch(() => members);
+}
+
+/** The peer addresses on one side. Side 0 includes the members that the page does not show. They get no fault rules, but
+ *  cannot bridge the partition, because the nodes of side 1 drop their frames in both directions. */
+function peersOnSide(side) {
+  const second = nodes.filter((node) => node.side === 1).map((node) => node.peer);
+  return side === 1 ? second : [...new Set([...nodes, ...members].map((node) => node.peer))].filter((peer) => !second.includes(peer));
 }
 
 /** Read the state of one node, and the updates that have arrived there since the last poll. */
@@ -99,11 +140,14 @@ function checkSides() {
 function setPartition(shouldPartition) {
   const apply = (node) => {
     if (!shouldPartition) return request("/v1/faults", { node: node.url, method: "DELETE" });
-    const others = nodes.filter((other) => other.side !== node.side && other.peer).map((other) => other.peer);
+    const others = peersOnSide(1 - node.side);
     return request("/v1/faults", { node: node.url, method: "POST", body: JSON.stringify({ drop_to: others, drop_from: others, for_s: PARTITION_S }) });
   };
   changingRules = changingRules.catch(() => {}).then(async () => {
-    if (shouldPartition) checkSides();
+    if (shouldPartition) {
+      checkSides();
+      await refreshMembers();
+    }
     rulesVersion += 1;
     const results = await Promise.allSettled(responding().map(apply));
     await pollAll();
@@ -146,10 +190,9 @@ function updatePartitionState() {
 
 /** Assign the sides as one node's rules have them, keeping as many nodes as possible where they are. */
 function adoptSides(dropping) {
-  const known = nodes.filter((node) => node.peer);
   const sideOf = (node) => (dropping.dropsTo.includes(node.peer) ? 1 : 0);
-  const isMirrored = known.filter((node) => node.side !== sideOf(node)).length > known.length / 2;
-  for (const node of known) node.side = isMirrored ? 1 - sideOf(node) : sideOf(node);
+  const isMirrored = nodes.filter((node) => node.side !== sideOf(node)).length > nodes.length / 2;
+  for (const node of nodes) node.side = isMirrored ? 1 - sideOf(node) : sideOf(node);
 }
 
 /** Move a node to the other side, of the current partition or of the next one. */

@@ -46,19 +46,19 @@ function assignLetters() {
 // -- layout
 
 /** Place nodes at equal distances on an ellipse inside a box. Each position includes the center of its ring. */
-function ringPositions(members, { x, y, width, height }) {
+function ringPositions(group, { x, y, width, height }) {
   const [cx, cy] = [x + width / 2, y + height / 2];
   const nameLinePx = nodes.some((node) => node.name.length > INNER_NAME_MAX) ? 13 : 0;
   const available = { x: width / 2 - (layout.isNarrow ? 46 : isPartitioned ? 78 : 120), y: height / 2 - (layout.isNarrow ? 56 : 64) - nameLinePx };
-  const scale = members.length === 1 ? 0 : Math.min(1, 0.45 + members.length * 0.08);
+  const scale = group.length === 1 ? 0 : Math.min(1, 0.45 + group.length * 0.08);
   const rx = Math.min(available.x, available.y * (layout.isNarrow ? 2 : 1.55)) * scale;
   const ry = layout.isNarrow && scale ? available.y : Math.min(available.y, available.x * 1.1) * scale;
-  const first = members.length === 2 ? Math.PI : -Math.PI / 2;
+  const first = group.length === 2 ? Math.PI : -Math.PI / 2;
   const outline = Array.from({ length: 361 }, (_, degree) => first + (degree * Math.PI) / 180)
     .map((angle) => ({ x: cx + rx * Math.cos(angle), y: cy + ry * Math.sin(angle), cx, cy }));
   let length = 0;
   const lengths = outline.map((position, index) => (length += index ? Math.hypot(position.x - outline[index - 1].x, position.y - outline[index - 1].y) : 0));
-  return members.map((node, index) => [node, outline[lengths.findIndex((reached) => reached >= (length * index) / members.length)]]);
+  return group.map((node, index) => [node, outline[lengths.findIndex((reached) => reached >= (length * index) / group.length)]]);
 }
 
 const graphGroups = () => (isPartitioned ? [0, 1].map((side) => nodes.filter((node) => node.side === side)) : [nodes]);
@@ -76,7 +76,7 @@ function planLayout(nowMs) {
   const half = isNarrow ? { width, height: height / 2 - 10 } : { width: width / 2 - 8, height };
   const boxes = isPartitioned ? [{ x: 0, y: 0, ...half }, { x: width - half.width, y: height - half.height, ...half }] : [{ x: 0, y: 0, width, height }];
   layout.to = new Map(graphGroups().flatMap((group, index) => ringPositions(group, boxes[index])));
-  layout.from = isResize || prefersReducedMotion.matches ? layout.to : layout.now;
+  layout.from = isResize || layout.now.size !== nodes.length || prefersReducedMotion.matches ? layout.to : layout.now;
   layout.startedMs = nowMs;
   $("divider").replaceChildren(...(isPartitioned ? dividerShapes(width, height) : []));
 }
@@ -145,6 +145,12 @@ function labelShape(lines, position) {
     lines.map(([type, text], index) => shape("text", { x, y: top + 13 * index }, type && shape("tspan", {}, `${type} `), shortLabel(text))));
 }
 
+/** The conflict key takes one line while its two registers agree, and otherwise one for each. */
+function valueLines(kv, mv) {
+  if (mv.every((sibling) => sibling === kv)) return [kv && ["pet =", kv]];
+  return [kv && ["latest:", kv], ["all:", mv.join(", ")]];
+}
+
 function drawNode(node) {
   if (!nodeShapes.has(node)) {
     nodeShapes.set(node, $("vertices").appendChild(shape("g")));
@@ -157,7 +163,7 @@ function drawNode(node) {
   const { root, kv, mv = [] } = replayedData(node);
   const letter = node.isUnreachable ? "" : dataLetters.get(root) ?? "";
   const hasInnerName = node.name.length <= INNER_NAME_MAX;
-  const values = node.isUnreachable ? [["", "no response"]] : [kv && ["kv", kv], mv.length && ["mv", mv.join(", ")]];
+  const values = node.isUnreachable ? [["", "no response"]] : valueLines(kv, mv);
   const lines = [!hasInnerName && ["", node.name], ...values].filter(Boolean);
   const { radius } = layout;
   group.setAttribute("class", node.isUnreachable ? "vertex silent" : "vertex");

@@ -43,7 +43,8 @@ function recordArrival(trace, node) {
   if (trace.arrivals.has(node)) return;
   // Of two conflicting writes the earlier one loses, so it is only ever seen on its own side.
   const isLast = trace === traces.at(-1);
-  const staysOnItsSide = (arrival) => trace.reachable.includes(node) && (node === trace.writer || trace.reachable.some((other) => other.peer === arrival.from));
+  const isFromItsSide = ({ from }) => (nodes.some((other) => other.peer === from) ? trace.reachable.some((other) => other.peer === from) : isPartitioned);
+  const staysOnItsSide = (arrival) => trace.reachable.includes(node) && (node === trace.writer || isFromItsSide(arrival));
   const found = node.arrivals.find((arrival) => arrival.kind === "kv" && arrival.key === trace.key && arrival.number > trace.after.get(node)
     && (isLast ? arrival !== traces[0].arrivals.get(node) : staysOnItsSide(arrival)));
   if (found) trace.arrivals.set(node, found);

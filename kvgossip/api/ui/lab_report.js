@@ -24,12 +24,17 @@ function updateHealing() {
 
 function drawStatus() {
   const silentCount = nodes.length - responding().length;
-  const settled = silentCount ? "Degraded" : "Converged"; // a node that does not respond may hold other data
+  const downCount = hiddenNodes.filter((node) => members.some((member) => member.api === node.api && member.state === "down")).length;
+  const settled = silentCount || downCount ? "Degraded" : "Converged"; // a node that does not respond may hold other data
   const label = !responding().length ? "Unreachable" : isPartitioned ? "Partitioned" : haveConverged() ? settled : "Converging";
   const size = `${graphGroups().map((group) => group.length).join(" + ")} nodes${silentCount ? `, ${silentCount} not responding` : ""}`;
   $("state").dataset.state = label.toLowerCase();
   setText($("state"), label);
   setText($("size"), size);
+  const hiddenCount = hiddenNodes.filter((node) => node.isUnreachable).length;
+  const hiddenState = isPartitioned ? ", all on one side of the partition" : downCount ? ` (${downCount} down)` : "";
+  $("hidden-nodes").hidden = !hiddenCount;
+  setText($("hidden-nodes"), `Not shown: ${plural(hiddenCount, "node")} that this browser cannot reach${hiddenState}.`);
   $("graph").setAttribute("aria-label", `Graph of the cluster. ${label}, ${size}. The table of nodes has the details.`);
 }
 
@@ -37,7 +42,7 @@ function convergenceTexts() {
   if (isPartitioned || !healing?.result) return ["measuring…", ""];
   const { heal, result: { ms, nodeCount } } = healing;
   if (ms === null) return ["nothing to merge", ""];
-  const coverageNote = nodeCount === nodes.length ? "" : ` The time covers the ${nodeCount} of ${nodes.length} nodes that responded.`;
+  const coverageNote = nodeCount >= memberCount() ? "" : ` The time covers the ${nodeCount} of ${memberCount()} nodes that responded.`;
   return [formatMs(ms), `Lifting the partition on every node took ${formatMs(heal.lastMs - heal.atMs)}.${coverageNote}`];
 }
 
@@ -89,7 +94,7 @@ function drawMeasures(trace) {
     ["Mean delay", "t_avg", formatMs(averageMs), `until ${via} reached a node`],
     ["Longest delay", "t_last", formatMs(lastMs), `until ${via} reached the last node`],
     ["Residue", "", `${Math.round(100 * residue)}%`, `of the reachable peers were missed by ${via}`],
-    ["Traffic", "", (trace.sentCount / trace.updateCount / nodes.length).toFixed(1), "copies pushed per node and update"],
+    ["Traffic", "", (trace.sentCount / trace.updateCount / memberCount()).toFixed(1), "copies pushed per node and update"],
     ["Anti-entropy", "", String(trace.hops.filter((hop) => hop.by === "exchange").length), "nodes repaired by comparing Merkle trees"],
   ];
   redraw($("measures"), measures, () => measures.map(([name, symbol, value, meaning]) => el("div", {},

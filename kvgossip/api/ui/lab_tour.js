@@ -3,6 +3,7 @@
 
 const LAB_NODES_MAX = 20;
 const LAB_POLL_MS = 700;
+const DISCOVERY_MS = 3000;
 const SETTLE_MS = 3000;
 /** What each side writes to the conflict key. */
 const SIDE_VALUES = ["cat", "dog"];
@@ -48,7 +49,7 @@ const TOUR = [
   () => {
     if (isPartitioned) return ["Heal the partition", "Once the sides can reach each other again, the nodes find and merge what they missed.", () => mainButton("Heal the partition", () => setPartition(false))];
     const again = () => mainButton("Start over", () => goToStep(0));
-    const headline = responding().length < nodes.length ? "The nodes that respond have converged" : "The cluster has converged";
+    const headline = responding().length < memberCount() ? "The nodes that respond have converged" : "The cluster has converged";
     return haveConverged() ? [headline, outcomeText(), again] : ["Merging…", "The nodes are exchanging the updates that they missed.", again];
   },
 ];
@@ -95,7 +96,7 @@ function outcomeText() {
   if (!kv) return "All nodes hold the same data.";
   const quote = (value) => `“${shortLabel(value)}”`;
   const ofMv = mv.length > 1 ? "both values as siblings, until a client that has read them writes a replacement" : mv.map(quote).join() || "no value";
-  const outcome = `kv kept ${quote(kv)}, the write with the later timestamp. mv kept ${ofMv}.`;
+  const outcome = `The last-write-wins register (kv) kept the latest write, ${quote(kv)}. The multi-value register (mv) kept ${ofMv}.`;
   if (!prediction.kv || !prediction.mv) return outcome;
   const judge = (kind, actual) => `${prediction[kind] === actual ? "right" : "wrong"} for ${kind}`;
   return `${outcome} Your prediction was ${judge("kv", kv)} and ${judge("mv", mv.length > 1 ? "both" : mv[0])}.`;
@@ -191,6 +192,22 @@ async function refreshLab() {
   drawLab();
 }
 
+function drawNodeChoices(selected) {
+  fill($("selected"), nodes.map((node) => el("option", {}, escapeInvisible(node.name))));
+  $("selected").selectedIndex = nodes.indexOf(selected);
+}
+
+/** Add the nodes that have joined or become reachable. The last write is no longer shown, because they have no part in its trace. */
+async function discoverNodes() {
+  await refreshMembers();
+  await probeHiddenNodes();
+  const selected = selectedNode();
+  if (isActing || nodes.length + responding(hiddenNodes).length > LAB_NODES_MAX || !showRespondingNodes()) return;
+  follow(CONFLICT_KEY, [], 0);
+  drawNodeChoices(selected);
+  drawLab();
+}
+
 /** Wait until the user allows this page to contact these hosts. */
 function confirmHosts(hosts) {
   return new Promise((done) => {
@@ -217,14 +234,20 @@ async function startLab() {
   await findNodes(confirmHosts);
   fill($("act"));
   if (nodes.length > LAB_NODES_MAX) return announce("This cluster is too large for the lab", `It has ${nodes.length} nodes, and the lab shows up to ${LAB_NODES_MAX}. Run “kvgossip sim watch” to simulate hundreds.`);
+  if (nodes.length < 2 && hiddenNodes.length) {
+    const [{ api, failure: reason }] = hiddenNodes;
+    return announce("The lab needs at least two nodes", `This browser reaches ${nodes.length} of ${plural(memberCount(), "node")} at their --advertise-api addresses. ${api}: ${reason}`);
+  }
   if (nodes.length < 2) return announce("The lab needs at least two nodes", "Run “kvgossip demo --lab” to start twelve.");
-  fill($("selected"), nodes.map((node) => el("option", {}, escapeInvisible(node.name))));
+  drawNodeChoices(nodes[0]);
   updatePartitionState();
   if (isPartitioned) tourStep = 2;
   await switchHistoryOn(responding().slice(0, 1));
   connectControls();
   $("lab").classList.add("ready");
-  return pollEvery(LAB_POLL_MS, refreshLab, (error) => announce("The lab has run into an error", error.message));
+  const showError = (error) => announce("The lab has run into an error", error.message);
+  pollEvery(DISCOVERY_MS, discoverNodes, showError);
+  return pollEvery(LAB_POLL_MS, refreshLab, showError);
 }
 
 startLab().catch((error) => announce("The lab could not start", error.message));

@@ -15,7 +15,7 @@ from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import put
 from tests.faults.conftest import need
 from tests.faults.forked_nodes import ForkedNode
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.clients
 
@@ -57,6 +57,11 @@ def faults(node: NodeProcess, method: str = "GET") -> Any:
         return json.load(response)
 
 
+def get_members(node: NodeProcess) -> Any:
+    with urlopen(f"{node.url}/v1/cluster/members", timeout=DEADLINE_S) as response:
+        return json.load(response)["members"]
+
+
 def test_the_tour_ends_in_one_cluster_with_the_time_since_the_heal(tab: Tab) -> None:
     with open_lab(tab, 5) as nodes:
         assert tab.run("document.querySelector('#graph').getBoundingClientRect().bottom") < 720
@@ -65,7 +70,7 @@ def test_the_tour_ends_in_one_cluster_with_the_time_since_the_heal(tab: Tab) -> 
         press(tab, "Partition the network", TOUR)
         tab.until(f"{DIVIDER} && {EDGES} === 3 + 1")
         press(tab, "Write on both sides", TOUR)
-        tab.until(f"{LABELS}.join() === {json.dumps(','.join(['kv catmv cat'] * 3 + ['kv dogmv dog'] * 2))}")
+        tab.until(f"{LABELS}.join() === {json.dumps(','.join(['pet = cat'] * 3 + ['pet = dog'] * 2))}")
         tab.until(f"{ARROWS} === 2 + 1 && {LETTERS} === 2")
         for kind in ("kv", "mv"):
             tab.click("both", f"document.querySelector('#act [aria-label=\"{kind} will hold\"]')")
@@ -103,7 +108,7 @@ def test_the_lab_works_where_history_cannot_be_switched_on(tab: Tab) -> None:
             for label in ("Partition the network", "Write on both sides", "Heal the partition"):
                 press(tab, label)
             tab.until(
-                f"{LABELS}.every((label) => label.endsWith('mv cat, dog')) && /\\d/.test({CONVERGENCE})"
+                f"{LABELS}.every((label) => label.endsWith('all: cat, dog')) && /\\d/.test({CONVERGENCE})"
             )
             tab.shows("The lost write cannot be shown")
             assert tab.run("$('failure').textContent") == ""
@@ -169,7 +174,7 @@ def test_a_partition_and_a_heal_from_elsewhere_are_shown(tab: Tab) -> None:
         tab.open(f"{nodes[1].url}/ui/lab")
         tab.until(DIVIDER)
         put(nodes[0], "lab/pet", "<img src=x>")
-        tab.until(f"{LABELS}[0] === 'kv <img src=x>'")
+        tab.until(f"{LABELS}[0] === 'pet = <img src=x>'")
         assert tab.run("document.querySelector('main img')") is None
         for node in nodes:
             faults(node, "DELETE")
@@ -195,19 +200,47 @@ def test_the_lab_tolerates_a_dead_node_and_resets_for_a_second_round(tab: Tab) -
         for alive_count in (4, 3):
             press(tab, "Partition the network")
             press(tab, "Write on both sides")
-            tab.until(f"{LABELS}.join() === 'kv catmv cat,kv catmv cat,kv dogmv dog,kv dogmv dog'")
+            tab.until(f"{LABELS}.join() === 'pet = cat,pet = cat,pet = dog,pet = dog'")
             if alive_count == 3:
                 nodes[3].kill()
                 tab.shows("1 not responding")
             press(tab, "Heal the partition")
-            tab.until(f"{LABELS}.filter((label) => label.endsWith('mv cat, dog')).length === {alive_count}")
+            tab.until(f"{LABELS}.filter((label) => label.endsWith('all: cat, dog')).length === {alive_count}")
             tab.shows("The partition cost 1 write")
         tab.shows("3 of 4 nodes that responded")
+        tab.until("document.querySelector('#state').textContent === 'Degraded'")
+        tab.open(f"{nodes[0].url}/ui/lab")
+        tab.shows("cannot reach (1 down)")
         tab.until("document.querySelector('#state').textContent === 'Degraded'")
         for node in nodes:
             node.kill()
         tab.shows("The cluster is unreachable")
         assert "Converged" not in tab.text()
+
+
+def test_members_that_the_browser_cannot_reach_are_left_out_and_do_not_bridge_a_partition(tab: Tab) -> None:
+    with open_lab(tab, 3) as (hidden, second, third):
+        tab.call("Network.enable")
+        tab.call("Network.setBlockedURLs", urls=[f"{hidden.url}/*"])
+        try:
+            until(lambda: len(get_members(second)) == 3, "n2 knows all members")
+            tab.open(f"{second.url}/ui/lab")
+            tab.until("document.querySelector('#act button')")
+            assert tab.run("$('act').textContent") == "Write to n2"
+            tab.shows("Not shown: 1 node that this browser cannot reach.")
+            press(tab, "Write to n2", TOUR)
+            tab.until("$('state').textContent === 'Converged'")
+            press(tab, "Partition the network")
+            rules = faults(third)
+            assert set(rules["drop_to"]) == set(rules["drop_from"]) == {hidden.peer, second.peer}
+            press(tab, "Write on both sides")
+            tab.until(f"{LABELS}.join() === 'pet = cat,pet = dog'")
+        finally:
+            tab.call("Network.setBlockedURLs", urls=[])
+        tab.shows("2 + 1 nodes")
+        assert tab.run("[$('hidden-nodes').hidden, selectedNode().name]") == [True, "n2"]
+        press(tab, "Heal the partition")
+        tab.until(f"{LABELS}.filter((label) => label.endsWith('all: cat, dog')).length === 3")
 
 
 def test_a_link_to_non_member_hosts_requires_confirmation(tab: Tab) -> None:
