@@ -1,6 +1,7 @@
 # A five-node cluster for trying kvgossip, on ports 7711 to 7715 of 127.0.0.1. Requires Compose 2.20 or later.
 #
 #   docker compose up --wait
+#   docker/up.sh 9             # any other number of nodes
 #
 # It allows fault injection, and has no cluster secret, TLS or accounts. docker/compose.yaml on its own is the secure
 # cluster (docs/operations/containers.md).

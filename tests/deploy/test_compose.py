@@ -1,6 +1,9 @@
 """docker/compose.yaml: what can be checked without a Docker engine."""
 
+import subprocess
 from dataclasses import fields
+
+import pytest
 
 from kvgossip.cli.flags.arguments import timeout_s
 from kvgossip.config import Tuning
@@ -45,3 +48,10 @@ def test_the_trial_cluster_allows_faults_and_scripts_unless_its_ports_are_publis
         faults, scripts = (at(trial, "services", name, "environment", index) for index in (0, 1))
         assert faults == "${PUBLISH:+UNUSED_}KVGOSSIP_ALLOW_FAULTS=${ALLOW_FAULTS:-true}"
         assert scripts == "${PUBLISH:+UNUSED_}KVGOSSIP_REDIS_SCRIPTS=${REDIS_SCRIPTS:-always}"
+
+
+@pytest.mark.parametrize("size", ["", "0", "-3", "09", "three", "--help"])
+def test_an_invalid_cluster_size_is_rejected(size: str) -> None:
+    result = subprocess.run(["bash", DOCKER / "up.sh", size], capture_output=True, text=True, check=False)
+    assert result.returncode == 2
+    assert result.stderr.startswith("usage: docker/up.sh NODES")

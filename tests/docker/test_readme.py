@@ -67,7 +67,7 @@ def trial(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tria
         cluster.follow(START, f"{STARTED}…")  # a note on a link that is still opening may follow
         yield cluster
     finally:
-        cluster.paste("docker compose down -v")
+        cluster.paste("docker compose --profile scale down -v")
         attempt("docker", "image", "rm", cluster.project)
 
 
@@ -98,7 +98,7 @@ def test_a_killed_node_catches_up(trial: TrialCluster) -> None:
 
 def test_the_benchmark_and_the_script_partition_the_cluster(trial: TrialCluster) -> None:
     benchmark, script = scripts(section(PAGE, "Partitioning the network"))
-    assert "Time to converge" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
+    assert "correct on all 5 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
     assert "n1: drops packets from n3 n4 n5" in trial.paste(script)
     assert trial.partition("status").splitlines() == [f"{name}: connected" for name in NODES]
 
@@ -142,3 +142,15 @@ def test_faults_are_on_by_default_only_in_the_trial_cluster_on_loopback(
     config = json.loads(trial.paste(f"{variables} docker compose --profile scale config --format json"))
     for name in (*NODES, "node"):
         assert config["services"][name]["environment"]["KVGOSSIP_ALLOW_FAULTS"] == expected
+
+
+def test_one_command_resizes_the_cluster(trial: TrialCluster) -> None:
+    """This test must be the last, because it leaves three nodes. Six cover the same steps as nine."""
+    (resize,) = scripts(section(PAGE, "Choosing the size"))
+    benchmark, _ = scripts(section(PAGE, "Partitioning the network"))
+    assert "converged: all 6 nodes" in trial.paste(resize.replace("9", "6 --no-build"))
+    assert "correct on all 6 nodes" in trial.paste(f"{benchmark.strip()} --keys 200 --duration 1s")
+    assert "converged: all 3 nodes" in trial.paste(resize.replace("9", "3 --no-build"))
+    assert sorted(trial.paste("docker compose --profile scale ps --services").split()) == ["n1", "n2", "n3"]
+    reply = trial.api("n1").request("PUT", "/v1/kv/size?copies=all&max-wait=30", body=b"3")
+    assert reply.headers["Kv-Copies"] == "3/3"
