@@ -77,7 +77,9 @@ async function refreshMembers() {
  *  cannot bridge the partition, because the nodes of side 1 drop their frames in both directions. */
 function peersOnSide(side) {
   const second = nodes.filter((node) => node.side === 1).map((node) => node.peer);
-  return side === 1 ? second : [...new Set([...nodes, ...members].map((node) => node.peer))].filter((peer) => !second.includes(peer));
+  // A node forgets ephemeral members during a long partition, so the current rules count too.
+  const all = new Set([...members.map((member) => member.peer), ...nodes.flatMap((node) => [node.peer, ...node.dropsTo])]);
+  return side === 1 ? second : [...all].filter((peer) => !second.includes(peer));
 }
 
 /** Read the state of one node, and the updates that have arrived there since the last poll. */
