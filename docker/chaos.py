@@ -24,6 +24,7 @@ from kvgossip.cli.bench.existing_cluster import running_nodes
 from kvgossip.cli.bench.experiment import run_experiment
 from kvgossip.cli.bench.measurements import ExperimentPlan
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.tasks import Progress, run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -52,7 +53,7 @@ async def wait_until_ready(nodes: list[NodeClient]) -> None:
 async def run_round(nodes: list[NodeClient], cut_s: float, rng: random.Random) -> str:
     """Return a summary of the round. Raises ``CommandError`` if it fails."""
     side = rng.sample(range(len(nodes)), rng.randint(1, len(nodes) - 1))
-    async with running_nodes(nodes, side, Progress(), "chaos/") as cluster:
+    async with running_nodes(nodes, Sides.separating(side, len(nodes)), Progress(), "chaos/") as cluster:
         plan = ExperimentPlan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S, samples_keys=False)
         outcome = await run_experiment(cluster, plan, rng, Progress())
     if problems := [*outcome.verification.examples, *outcome.errors]:

@@ -31,6 +31,7 @@ from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import clients_of, close_all, total_of
 from kvgossip.cli.bench.partition import Scenario, exit_code_of, run_partition
 from kvgossip.cli.bench.scenarios import convergence_timeout_s
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.local_cluster import TUNING_PREFIX, LocalCluster
@@ -115,7 +116,7 @@ def _scenario(parameters: dict[str, Any], checkout: Path | None, varied: dict[st
         times_replication=True,
     )
     kind = _Containers if parameters["mode"] == "docker" else _Processes
-    target = kind(parameters["nodes"], None, TIMEOUT_S, 1, tuning, parameters["mode"], checkout)
+    target = kind(parameters["nodes"], None, TIMEOUT_S, 1, tuning, mode=parameters["mode"], checkout=checkout)
     return Scenario(target, plan, varied)
 
 
@@ -169,8 +170,9 @@ class _PacketFilter:
         self._cut, self._heal = cut, heal
         self._healing: list[asyncio.Task[object]] = []
 
-    async def cut(self, side: Sequence[int]) -> None:
-        await asyncio.to_thread(self._cut, side)
+    async def cut(self, sides: Sides) -> None:
+        first, _ = sides.groups
+        await asyncio.to_thread(self._cut, first)
 
     async def hold(self) -> None:
         """The rules stay by themselves."""
@@ -224,4 +226,4 @@ class _Containers(_Processes):
                 lambda: containers.partition("heal"),
             )
             cleanup.push_async_callback(partition.finish)
-            yield Cluster(nodes, range(self.node_count // 2), partition, PREFIX)
+            yield Cluster(nodes, self.sides, partition, PREFIX)

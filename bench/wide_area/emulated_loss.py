@@ -132,7 +132,7 @@ async def _emulated_heals_s(case: WanCase) -> list[float]:
             cluster.link.start_shaping()
             for _ in range(case.runs):
                 await asyncio.sleep(SETTLE_S)
-                await cluster.partition.cut(cluster.side)
+                await cluster.partition.cut(cluster.sides)
                 heal_at_s = time.monotonic() + case.outage_s + rng.uniform(-OUTAGE_JITTER_S, OUTAGE_JITTER_S)
                 changed = rng.sample(range(case.keys), case.writes)
                 for node in (0, 1):

@@ -7,6 +7,7 @@ from shlex import quote
 from typing import Any
 
 from kvgossip.cli.bench.node_client import NodeClient
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.http.urls import query_of
@@ -30,8 +31,8 @@ class InjectedPartition:
 
     def __init__(self, nodes: Sequence[NodeClient]) -> None:
         self._nodes = nodes
-        self._dropped: dict[NodeClient, list[str]] = {}
-        """The peers that each node may be dropping on our behalf."""
+        self._dropped: dict[NodeClient, dict[str, list[str]]] = {}
+        """The ``drop_to`` and ``drop_from`` that each node may have on our behalf."""
         self._lock = asyncio.Lock()
 
     async def check_possible(self) -> None:
@@ -40,17 +41,17 @@ class InjectedPartition:
         # Posting an empty set of rules drops nothing, but shows whether real rules would be accepted.
         await gather_all(node.json("POST", _PATH, {}) for node in self._nodes)  # needs the same permission
 
-    async def cut(self, side: Sequence[int]) -> None:
-        """Separate the nodes with these indexes from all other members.
-
-        Members that the benchmark has no client for end up opposite ``side``, so they cannot bridge the gap.
-        """
-        peers = [status.peer for status in await gather_all(node.status() for node in self._nodes)]
-        inside = {peers[index] for index in side}
-        outside = {*peers, *(member["peer"] for member in await self._nodes[0].members())} - inside
+    async def cut(self, sides: Sides) -> None:
+        """Separate the sides. Members without a client join the last one, so they cannot bridge the gap."""
+        statuses = await gather_all(node.status() for node in self._nodes)
+        peers = {member["peer"]: sides.groups[-1][0] for member in await self._nodes[0].members()}
+        peers |= {status.peer: index for index, status in enumerate(statuses)}
         await gather_all(map(self._check_unused, self._nodes))
         for index, node in enumerate(self._nodes):
-            self._dropped[node] = sorted(outside if index in side else inside)
+            self._dropped[node] = {
+                "drop_to": sorted(peer for peer in peers if sides.drops(source=index, target=peers[peer])),
+                "drop_from": sorted(peer for peer in peers if sides.drops(source=peers[peer], target=index)),
+            }
         await gather_all(map(self._post, self._nodes))
 
     async def hold(self) -> None:
@@ -85,8 +86,7 @@ class InjectedPartition:
         await self._post(node)
 
     async def _post(self, node: NodeClient) -> None:
-        peers = self._dropped[node]
-        await node.json("POST", _PATH, {"drop_to": peers, "drop_from": peers, "for_s": LEASE_S})
+        await node.json("POST", _PATH, {**self._dropped[node], "for_s": LEASE_S})
 
     async def _delete(self, node: NodeClient) -> None:
         await node.json("DELETE", _PATH)
@@ -114,7 +114,7 @@ class InjectedPartition:
     def _is_ours(self, node: NodeClient, rules: Mapping[str, Any]) -> bool:
         """Recognize our rules by their peers and their expiry, since rules do not record an owner."""
         is_leased = rules["heals_in_s"] is not None and rules["heals_in_s"] <= LEASE_S
-        return is_leased and bool(rules["drop_to"] == rules["drop_from"] == self._dropped[node])
+        return is_leased and all(rules[name] == peers for name, peers in self._dropped[node].items())
 
 
 async def _rules(node: NodeClient) -> dict[str, Any]:

@@ -33,11 +33,13 @@ VALUES_MAX = 10
 
 _VARIABLE = (
     *("nodes", "keys", "differences", "duration", "write-rate", "rtt", "loss", "bandwidth"),
-    *("fanout", "mechanism", "anti-entropy-interval", "zones"),
+    *("fanout", "mechanism", "anti-entropy-interval", "zones", "split", "one-way"),
 )
 _EXAMPLES = """examples:
   kvgossip bench partition
   kvgossip bench partition --conflicts
+  kvgossip bench partition --split 1,4 --one-way
+  kvgossip bench partition --simulate --vary split=1+5,3+3,2+2+2 -o csv
   kvgossip bench partition --rtt 150ms --bandwidth 10Mbit --plot heal.png
   kvgossip bench partition --mechanism anti-entropy --anti-entropy-interval 1s
   kvgossip bench partition --keys 2000 --duration 3s --vary nodes=3,6,9 --plot nodes.png
@@ -62,7 +64,7 @@ def add_command(commands: Commands) -> None:
         "partition",
         help="measure how fast a cluster converges after a network partition",
         description="Starts local nodes, loads them with JSON values of about 250 bytes, partitions them,"
-        " writes to both sides, heals the partition, and verifies every key on every node. It reports the"
+        " writes to each side, heals the partition, and verifies every key on every node. It reports the"
         " time to converge, what each mechanism delivered, the replication latency of ordinary writes, and"
         " the latency and errors that clients saw. The exit code is 1 if a key is wrong.\n\nWith --url, it"
         " partitions your own cluster instead, which affects all of its clients."
@@ -95,6 +97,7 @@ def add_command(commands: Commands) -> None:
         help="also save a plot as a .png, .svg or .pdf file, and the JSON of a sweep beside it; needs"
         " kvgossip[plots]",
     )
+    _add_partition_options(parser)
     _add_replication_options(parser)
     _add_link_options(parser)
     connection = parser.add_argument_group("connection")
@@ -103,9 +106,8 @@ def add_command(commands: Commands) -> None:
         dest="explicit_url",
         metavar="URL,...",
         help="measure this cluster instead of local nodes. One URL is enough if the other members can be"
-        " reached from here. Each must run with"
-        " --allow-faults. The zone of the first node is separated from the rest or, without zones, the first"
-        " half of the list. KVGOSSIP_URL is ignored",
+        " reached from here. Each must run with --allow-faults. Without --split, the zone of the first node"
+        " is separated from the rest or, without zones, the first half. KVGOSSIP_URL is ignored",
     )
     add_access(connection)
     actions = {
@@ -128,10 +130,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.bench.partition import exit_code_of, run_partition
     from kvgossip.cli.bench.scenarios import scenarios_of
 
-    node_counts = [arguments.node_count or NODES]
-    node_counts += [
-        n for each in arguments.varied or () if each.name == "nodes" for n in each.values.values()
-    ]
+    varied = {each.name: list(each.values.values()) for each in arguments.varied or ()}
+    node_counts = varied.get("nodes", [arguments.node_count or NODES])
+    if arguments.explicit_url is None:
+        node_counts += map(sum, varied.get("split", [arguments.side_sizes or ()]))
     if max(node_counts) > NODES_MAX and not arguments.is_simulated:
         arguments.parser.error(
             f"{max(node_counts)} nodes are too many for one host, where the limit is {NODES_MAX}; add"
@@ -178,7 +180,27 @@ def _add_size_options(parser: argparse.ArgumentParser) -> None:
         ),
     ):
         parser.add_argument(flag, dest=dest, metavar="N", type=parse, help=text)
-    parser.add_argument(
+
+
+def _add_partition_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("the partition")
+    group.add_argument(
+        "--split",
+        dest="side_sizes",
+        metavar="N,N,...",
+        type=_side_sizes,
+        help="the number of nodes on each side, such as 1,4 or 2,2,2 (default: two halves). In --vary, write"
+        " split=1+4,2+3. With --url, the listed nodes come first, and then the others by name",
+    )
+    group.add_argument(
+        "--one-way",
+        dest="is_one_way",
+        action="store_true",
+        default=None,
+        help="drop only the messages from each side to later ones, so that the first can receive but not"
+        " send. In --vary, write one-way=no,yes",
+    )
+    group.add_argument(
         "--duration",
         dest="partition_s",
         metavar="DURATION",
@@ -194,14 +216,14 @@ def _add_replication_options(parser: argparse.ArgumentParser) -> None:
         "--zones",
         dest="zone_count",
         metavar="N",
-        type=_count_between(1, 2),
-        help="1, or 2 to make each side of the partition a zone (default: 2 with an emulated link, else 1)",
+        type=_count_between(1, SIMULATED_NODES_MAX),
+        help="1, or the number of sides to make each a zone (default: 1, unless there is an emulated link)",
     )
 
 
 def _add_link_options(parser: argparse.ArgumentParser) -> None:
     link = parser.add_argument_group(
-        "emulated link between the two sides (local nodes on Linux, or simulated ones)"
+        "emulated link between the sides (local nodes on Linux, or simulated ones)"
     )
     link.add_argument(
         "--rtt", dest="rtt_ms", metavar="DURATION", type=_rtt_ms, help="the round-trip time, such as 150ms"
@@ -228,7 +250,7 @@ def _variation(text: str, actions: dict[str, argparse.Action]) -> Variation:
     name = name.replace("_", "-").replace("fan-out", "fanout").replace("round-trip", "rtt")
     if name not in actions:
         raise argparse.ArgumentTypeError(f"{name!r} cannot be varied; choose from {', '.join(actions)}")
-    parse, texts = actions[name].type, [part.strip() for part in listed.split(",")]
+    parse, texts = actions[name].type or _yes_or_no, [part.strip() for part in listed.split(",")]
     assert callable(parse)
     if not 2 <= len(texts) <= VALUES_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} must list 2 to {VALUES_MAX} values, as in {name}=A,B")
@@ -248,6 +270,25 @@ def _count_between(minimum: int, maximum: int) -> Callable[[str], int]:
         return int(text)
 
     return count
+
+
+def _side_sizes(text: str) -> tuple[int, ...]:
+    parts = [part.strip() for part in re.split("[,+]", text)]
+    if len(parts) < 2 or not all(re.fullmatch(r"[1-9][0-9]{0,8}", part) for part in parts):
+        raise argparse.ArgumentTypeError(
+            f"{text!r} must give two or more sides of at least one node, as in --split 1,4 or"
+            " --vary split=1+4,2+3"
+        )
+    sizes = tuple(map(int, parts))
+    if sum(sizes) > SIMULATED_NODES_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} must add up to at most {SIMULATED_NODES_MAX} nodes")
+    return sizes
+
+
+def _yes_or_no(text: str) -> bool:
+    if text not in ("yes", "no", "true", "false"):
+        raise argparse.ArgumentTypeError(f"{text!r} must be yes or no")
+    return text in ("yes", "true")
 
 
 def _partition_s(text: str) -> float:

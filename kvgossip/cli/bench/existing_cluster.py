@@ -7,7 +7,7 @@ history that the run has switched on is switched off, and then that prefix is de
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from secrets import token_hex
 from shlex import quote
 
@@ -15,9 +15,10 @@ from kvgossip.cli.bench.cluster_setup import LEASE_S, HistoryPolicy, InjectedPar
 from kvgossip.cli.bench.experiment import POLL_S, Cluster
 from kvgossip.cli.bench.member_discovery import discover_nodes
 from kvgossip.cli.bench.node_client import NodeClient, close_all
+from kvgossip.cli.bench.sides import Sides, Split, format_sizes
 from kvgossip.cli.bench.tasks import Progress, gather_all, run_shielded
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.cli.terminal.exit_code import CommandError, usage_error
 
 PREFIX = "kvgossip-bench/"
 REPLICATION_WAIT_S = 3.0
@@ -28,6 +29,7 @@ DELETE_PASSES_MAX = 5
 @dataclass(frozen=True, slots=True)
 class UrlTarget:
     urls: Nodes
+    split: Split = field(default_factory=Split)
     shape = None
     is_local = False
 
@@ -35,36 +37,44 @@ class UrlTarget:
     async def open(self, progress: Progress) -> AsyncIterator[Cluster]:
         nodes = await discover_nodes(self.urls)
         try:
-            async with running_nodes(nodes, await choose_side(nodes), progress) as cluster:
+            async with running_nodes(nodes, await choose_sides(nodes, self.split), progress) as cluster:
                 yield cluster
         finally:
             close_all(nodes)
 
 
-async def choose_side(nodes: Sequence[NodeClient]) -> list[int]:
-    """The indexes of the nodes to separate: the zone of the first node, or without zones the first half."""
+async def choose_sides(nodes: Sequence[NodeClient], split: Split) -> Sides:
+    """Unless ``split`` has sizes, separate the zone of the first node, or without zones the first half."""
+    if split.sizes and sum(split.sizes) != len(nodes):
+        raise usage_error(
+            f"the split {format_sizes(split.sizes)} needs {sum(split.sizes)} nodes, but the cluster has"
+            f" {len(nodes)}; give sizes that add up to {len(nodes)}"
+        )
     zone_of = {member["replica"]: member["zone"] for member in await nodes[0].members()}
     statuses = await gather_all(node.status() for node in nodes)
     zones = [zone_of.get(status.replica) for status in statuses]
     side = [index for index, zone in enumerate(zones) if zone == zones[0]]
-    return side if len(side) < len(nodes) else side[: len(nodes) // 2]
+    if split.sizes or len(side) == len(nodes):
+        return split.sides(len(nodes))
+    return Sides.separating(side, len(nodes), is_one_way=split.is_one_way)
 
 
 @asynccontextmanager
 async def running_nodes(
-    nodes: Sequence[NodeClient], side: Sequence[int], progress: Progress, parent_prefix: str = PREFIX
+    nodes: Sequence[NodeClient], sides: Sides, progress: Progress, parent_prefix: str = PREFIX
 ) -> AsyncIterator[Cluster]:
     """Check that the nodes can be partitioned, and clean up at the end. Raises ``CommandError``."""
     partition, prefix = InjectedPartition(nodes), f"{parent_prefix}{token_hex(4)}/"
     await partition.check_possible()
     await nodes[0].check_may_write(prefix)
     progress.begin(f"Using {len(nodes)} nodes and the prefix {prefix}")
-    names = [status.name for status in await gather_all(nodes[index].status() for index in side)]
-    progress.begin(f"The partition will separate {', '.join(names)} from the rest")
+    names = [status.name for status in await gather_all(node.status() for node in nodes)]
+    groups = (", ".join(names[index] for index in group) for group in sides.groups)
+    progress.begin(f"The partition will separate {' from '.join(groups)}")
     history = HistoryPolicy(nodes, prefix)
     problems: list[str] = []
     try:
-        yield Cluster(nodes, side, partition, prefix, history=history)
+        yield Cluster(nodes, sides, partition, prefix, history=history)
     finally:
         await run_shielded(_clean_up(nodes, partition, history, prefix, progress, problems))
     if problems:

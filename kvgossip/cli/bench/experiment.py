@@ -1,4 +1,4 @@
-"""One run of the benchmark: time ordinary writes, fill, partition, write on both sides, heal, verify.
+"""One run of the benchmark: time ordinary writes, fill, partition, write on each side, heal, verify.
 
 Time zero is the moment at which healing begins. The nodes have *converged* when their Merkle roots are equal.
 Roots may never be equal while other clients are writing, so the nodes also count as converged once the node
@@ -9,7 +9,7 @@ partition and the heal. ``measurements`` defines the phases of the heal.
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Protocol
 
@@ -32,6 +32,7 @@ from kvgossip.cli.bench.node_client import (
     total_of,
 )
 from kvgossip.cli.bench.replication import measure_replication
+from kvgossip.cli.bench.sides import Sides, format_sizes
 from kvgossip.cli.bench.tasks import Progress, gather_all, run_shielded
 from kvgossip.cli.bench.verification import (
     MissingSample,
@@ -44,6 +45,7 @@ from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.formats.text import pluralize
 from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.ids import format_id
 
 READS_HZ = 100.0
 WRITES_HZ_MAX = 1_000.0
@@ -55,8 +57,8 @@ HEAL_POLL_S_PER_NODE = 0.003
 
 
 class Partition(Protocol):
-    async def cut(self, side: Sequence[int]) -> None:
-        """Separate the nodes with these indexes from all others."""
+    async def cut(self, sides: Sides) -> None:
+        """Start dropping the messages between the sides."""
 
     async def hold(self) -> None:
         """Do whatever keeps the partition in place. It runs in the background, and may return at once."""
@@ -67,10 +69,10 @@ class Partition(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """The nodes to measure. ``side`` has the indexes of those on one side of the partition."""
+    """The nodes to measure, and how to partition them."""
 
     nodes: Sequence[MeasuredNode]
-    side: Sequence[int]
+    sides: Sides
     partition: Partition
     prefix: str
     link: EmulatedLink | None = None
@@ -103,9 +105,8 @@ class _Experiment:
         self._progress = progress
         self._workload = Workload(cluster.prefix, plan.key_count, rng, plan.make_value)
         self._rng = Random(rng.random())  # separate from the workload: its draws depend on timing
-        others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
-        self._outcome = RunMeasurements(self._workload, (sorted(cluster.side), others))
-        self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
+        self._outcome = RunMeasurements(self._workload, cluster.sides)
+        self._sides = [[cluster.nodes[index] for index in side] for side in cluster.sides.groups]
         self._replicas: dict[str, int] = {}
         """The index of each node, by its replica ID."""
         self._is_measuring = True
@@ -125,7 +126,7 @@ class _Experiment:
             await run_shielded(self._history.switch_on(plan.history_keep_s))
             await self._wait_for_agreement(self._nodes, "the history policy did not reach every node")
         operations = self._workload.draw_operations(
-            plan.difference_count, must_conflict=plan.reports_conflicts
+            plan.difference_count, side_count=len(self._sides), must_conflict=plan.reports_conflicts
         )
         if self._cluster.link is not None:
             self._cluster.link.start_shaping()
@@ -133,7 +134,7 @@ class _Experiment:
         async with task_group() as group:
             group.create_task(outcome.reads.send(self._keys_to_read(), READS_HZ, self._read))
             outcome.partitioned_at_s = now_s()
-            await run_shielded(partition.cut(self._cluster.side))  # no rule may arrive after the cleanup
+            await run_shielded(partition.cut(self._cluster.sides))  # no rule may arrive after the cleanup
             holding = group.create_task(partition.hold())
             await self._diverge(operations)
             await self._heal()
@@ -185,8 +186,8 @@ class _Experiment:
         await self._wait_for_agreement(self._nodes, "the loaded keys did not reach every node")
 
     async def _diverge(self, operations: list[PlannedWrite]) -> None:
-        """Send the writes to both sides, and wait until each side has converged internally."""
-        sizes = "+".join(str(len(side)) for side in self._sides)
+        """Send the writes to all sides, and wait until each side has converged internally."""
+        sizes = format_sizes(self._cluster.sides.sizes)
         changed = pluralize(self._plan.difference_count, "key")
         self._progress.begin(f"Changing {changed} during a {sizes} partition")
         sent_count = 0
@@ -209,16 +210,24 @@ class _Experiment:
             raise CommandError(f"every write failed: {next(iter(self._outcome.writes.errors))}")
         await asyncio.sleep(max(0.0, deadline_s - now_s()))
         for side in self._sides:
-            await self._wait_for_agreement(side, "the nodes on one side of the partition did not agree")
+            await self._wait_for_agreement(
+                side,
+                "the nodes on one side of the partition did not agree",
+                own_only=self._cluster.sides.is_one_way,
+            )
 
     async def _heal(self) -> None:
         outcome = self._outcome
         self._progress.begin("Healing the partition")
-        sample = MissingSample(self._sides, self._workload, self._rng) if self._plan.samples_keys else None
+        outcome.find_lacked_writes()
         before = await self._read_traffic()
+        if outcome.sides.is_one_way:
+            outcome.discount_arrived_writes([status.clock for status in before])
+        lacked = dict(zip(self._nodes, outcome.lacked, strict=True))
+        sample = MissingSample(lacked, self._workload, self._rng) if self._plan.samples_keys else None
         # True if every node already has every write that any other node has.
-        if _agree(before, before):
-            raise CommandError("the partition had no effect: both sides hold the same data before the heal")
+        if _agree(before, before) or not any(outcome.lacked):
+            raise CommandError("the partition had no effect: all sides hold the same data before the heal")
         link = self._cluster.link
         link_bytes, lost_segment_count = (link.sent_bytes, link.lost_segment_count) if link else (0, 0)
         meter = HostLoadMeter(self._cluster.pids)
@@ -263,7 +272,7 @@ class _Experiment:
             {indexes[each["replica"]]: each["heard_ms_ago"] for each in members if each["replica"] in indexes}
             for members in await gather_all(node.members() for node in self._nodes)
         ]
-        return has_crossed(heard_ms_ago, self._cluster.side, self._since_heal_s())
+        return has_crossed(heard_ms_ago, self._cluster.sides, self._since_heal_s())
 
     async def _read_traffic(self) -> list[NodeStatus]:
         """Read the status of all nodes, and record what they have sent so far."""
@@ -289,9 +298,13 @@ class _Experiment:
     async def _read(self, index: int) -> None:
         await self._rng.choice(self._nodes).read(self._workload.name_at(index))
 
-    async def _wait_for_agreement(self, nodes: Sequence[MeasuredNode], failure: str) -> None:
-        """Wait until all ``nodes`` have every write that any of them has now."""
+    async def _wait_for_agreement(
+        self, nodes: Sequence[MeasuredNode], failure: str, *, own_only: bool = False
+    ) -> None:
+        """Wait until all ``nodes`` have every write that any of them has now, or that it made itself."""
         earlier = await statuses_of(nodes)
+        if own_only:
+            earlier = list(map(_with_own_writes_only, earlier))
 
         async def agree() -> bool:
             return _agree(await statuses_of(nodes), earlier)
@@ -326,6 +339,13 @@ def _agree(statuses: Sequence[NodeStatus], earlier: Sequence[NodeStatus]) -> boo
         return True
     required = _distinct_clocks(earlier)
     return all(clock.includes(old) for clock in _distinct_clocks(statuses) for old in required)
+
+
+def _with_own_writes_only(status: NodeStatus) -> NodeStatus:
+    own = {
+        writer: each for writer, each in status.clock.ranges.items() if format_id(writer) == status.replica
+    }
+    return replace(status, clock=NodeClock(own))
 
 
 def _distinct_clocks(statuses: Sequence[NodeStatus]) -> list[NodeClock]:

@@ -1,8 +1,8 @@
-"""An emulated link with delay, limited bandwidth and packet loss between two groups of local nodes.
+"""An emulated link with delay, limited bandwidth and packet loss between groups of local nodes.
 
 It needs no privileges: every node advertises the address of its *relay*, a TCP proxy in this process. A
-connection within one side is passed straight through. All connections between the sides share one queue in
-each direction, as they would share a real link. The relays have small receive buffers, so a sender feels the
+connection within one side is passed straight through. All that a side sends to the others shares one
+queue, as it would share a real link. The relays have small receive buffers, so a sender feels the
 backpressure.
 
 A relay recognizes the side of a caller by its source address, which is one of ``SOURCE_HOSTS``.
@@ -23,7 +23,7 @@ from random import Random
 
 from kvgossip.cli.remote.concurrency import task_group
 
-SOURCE_HOSTS = ("127.0.0.2", "127.0.0.3")
+SOURCE_HOSTS = tuple(f"127.0.0.{number}" for number in range(2, 255))
 
 SEGMENT_BYTES = 1_448
 """Ethernet's TCP segment size. With loopback's 64 KiB, a slow link would acknowledge data in rare bursts."""
@@ -99,9 +99,9 @@ class Lane:
 
 
 class EmulatedLink:
-    def __init__(self, shape: LinkShape) -> None:
+    def __init__(self, shape: LinkShape, side_count: int = 2) -> None:
         self._shape = shape
-        self._lanes = (Lane(shape.rtt_s / 2), Lane(shape.rtt_s / 2))
+        self._lanes = [Lane(shape.rtt_s / 2) for _ in range(side_count)]
         """Indexed by the sending side."""
         self._servers: list[asyncio.Server] = []
         self._connections: set[asyncio.Task[None]] = set()
@@ -151,8 +151,8 @@ class EmulatedLink:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target: str, side: int
     ) -> None:
         source = writer.get_extra_info("peername")
-        if not source or source[0] not in SOURCE_HOSTS:  # the caller is gone, or is not one of the nodes
-            return
+        if not source or source[0] not in SOURCE_HOSTS[: len(self._lanes)]:
+            return  # the caller is gone, or is not one of the nodes
         source_side = SOURCE_HOSTS.index(source[0])
         outward, back = Lane(0.0), Lane(0.0)
         if source_side != side:

@@ -11,6 +11,7 @@ from kvgossip.cli.bench.cluster_setup import HistoryPolicy, InjectedPartition
 from kvgossip.cli.bench.experiment import Cluster, Partition
 from kvgossip.cli.bench.link import SOURCE_HOSTS, EmulatedLink, LinkShape
 from kvgossip.cli.bench.node_client import clients_of, close_all
+from kvgossip.cli.bench.sides import Sides, Split
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.local_cluster import PORT_TAKEN, START_ATTEMPTS, ClusterError, LocalCluster
@@ -18,20 +19,24 @@ from kvgossip.cli.terminal.exit_code import CommandError
 
 PREFIX = "bench/"
 READY_TIMEOUT_S = 120.0
-ZONES = ("left", "right")
 
 
 @dataclass(frozen=True)
 class LocalTarget:
     node_count: int
     shape: LinkShape | None
-    """The delay, bandwidth and loss to emulate between the two sides, or None for plain loopback."""
+    """The delay, bandwidth and loss to emulate between the sides, or None for plain loopback."""
     timeout_s: float
     zone_count: int = 1
-    """With 2, each side of the partition is a zone."""
+    """Unless it is 1, each side of the partition is a zone."""
     tuning: Mapping[str, object] = field(default_factory=dict)
     """Fields of ``Tuning`` that override the inherited variables."""
+    split: Split = field(default_factory=Split)
     is_local = True
+
+    @property
+    def sides(self) -> Sides:
+        return self.split.sides(self.node_count)
 
     @asynccontextmanager
     async def open(self, progress: Progress) -> AsyncIterator[Cluster]:
@@ -55,14 +60,14 @@ class LocalTarget:
                 progress.begin("A port was taken; starting the nodes again on other ports")
 
     async def _start(self, cleanup: AsyncExitStack) -> tuple[Cluster, LocalCluster]:
-        side = range(self.node_count // 2)
+        sides = self.sides
         processes = LocalCluster(self.node_count, flags=("--allow-faults",), tuning=self.tuning)
         cleanup.enter_context(processes)
         cleanup.callback(processes.kill)  # a graceful stop would first try to hand over the data
         if self.zone_count > 1:
             for index, node in enumerate(processes.nodes):
-                node.command += ["--zone", ZONES[index not in side]]
-        link = await _link_sides(processes, side, self.shape, cleanup) if self.shape else None
+                node.command += ["--zone", sides.zone_of(index)]
+        link = await _link_sides(processes, sides, self.shape, cleanup) if self.shape else None
         partition = self.adapt(processes, cleanup)
         processes.start()
         await asyncio.to_thread(processes.wait_ready, READY_TIMEOUT_S)
@@ -79,7 +84,7 @@ class LocalTarget:
                 raise ClusterError(f"{client.url}: {PORT_TAKEN}")
         partition = partition or InjectedPartition(nodes)
         pids = [node.process.pid for node in processes.nodes]
-        return Cluster(nodes, side, partition, PREFIX, link, HistoryPolicy(nodes, PREFIX), pids), processes
+        return Cluster(nodes, sides, partition, PREFIX, link, HistoryPolicy(nodes, PREFIX), pids), processes
 
     def adapt(self, processes: LocalCluster, cleanup: AsyncExitStack) -> Partition | None:
         """Let a subclass change the nodes before they start, and return its own way to partition them."""
@@ -87,16 +92,13 @@ class LocalTarget:
 
 
 async def _link_sides(
-    processes: LocalCluster, side: range, shape: LinkShape, cleanup: AsyncExitStack
+    processes: LocalCluster, sides: Sides, shape: LinkShape, cleanup: AsyncExitStack
 ) -> EmulatedLink:
-    """Put each node behind a relay.
-
-    ``side`` has the indexes of the nodes on the first side.
-    """
-    sides = [(node, int(index not in side)) for index, node in enumerate(processes.nodes)]
-    link = EmulatedLink(shape)
+    """Put each node behind a relay."""
+    placed = [(node, sides.side_of[index]) for index, node in enumerate(processes.nodes)]
+    link = EmulatedLink(shape, len(sides.groups))
     cleanup.push_async_callback(link.close)
-    processes.advertise([await link.add_relay(node.peer, side_index) for node, side_index in sides])
-    for node, side_index in sides:
+    processes.advertise([await link.add_relay(node.peer, side_index) for node, side_index in placed])
+    for node, side_index in placed:
         node.command = bound_command(node.command, SOURCE_HOSTS[side_index])
     return link

@@ -14,7 +14,7 @@ the interval between two samples may be reported as zero.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple
@@ -22,8 +22,10 @@ from typing import NamedTuple
 from kvgossip.cli.bench.load import HostLoad, RequestStats
 from kvgossip.cli.bench.node_client import Received, total_of
 from kvgossip.cli.bench.replication import Replication
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.verification import Conflicts, Verification
-from kvgossip.cli.bench.workload import Workload, json_record
+from kvgossip.cli.bench.workload import SurvivingWrite, Workload, json_record
+from kvgossip.model.causality.node_clock import NodeClock
 
 HEAL_READS_S_MIN = 0.2
 """Reads count as part of the heal for at least this long, because a very fast heal may overlap none."""
@@ -77,7 +79,7 @@ class RunMeasurements:
     """The results of one run. Times named ``*_at_s`` are monotonic; durations start at the heal."""
 
     workload: Workload
-    sides: tuple[list[int], list[int]]
+    sides: Sides
     names: list[str] = field(default_factory=list)
     zones: list[str | None] = field(default_factory=list)
     tunings: list[Mapping[str, object] | None] = field(default_factory=list)
@@ -106,6 +108,22 @@ class RunMeasurements:
     writes: RequestStats = field(default_factory=RequestStats)
     verification: Verification = field(default_factory=Verification)
     conflicts: Conflicts | None = None
+    lacked: list[list[SurvivingWrite]] = field(default_factory=list)
+    """The writes that each node lacked at the heal."""
+    seed: int = 1
+
+    def find_lacked_writes(self) -> None:
+        """Set ``lacked`` to the surviving writes of each node's other sides."""
+        writes, sides = self.workload.surviving_writes(), self.sides
+        by_side = [[each for each in writes if each.side != side] for side in range(len(sides.groups))]
+        self.lacked = [by_side[sides.side_of[node]] for node in sorted(sides.side_of)]
+
+    def discount_arrived_writes(self, clocks: Sequence[NodeClock]) -> None:
+        """Remove from ``lacked`` what has crossed a one-way partition, according to each node's clock."""
+        self.lacked = [
+            [write for write in writes if not clock.covers(write.dot)]
+            for writes, clock in zip(self.lacked, clocks, strict=True)
+        ]
 
     @property
     def is_correct(self) -> bool:
@@ -144,19 +162,24 @@ class RunMeasurements:
     @property
     def missing_bytes(self) -> int:
         """The size of the entries that the nodes lacked, counted once for each node that lacked them."""
-        return sum(len(nodes) * self.workload.missing_bytes(side) for side, nodes in enumerate(self.sides))
+        return sum(write.size for writes in self.lacked for write in writes)
+
+    @property
+    def differing_bytes(self) -> int:
+        """The size of the entries that any node lacked, counted once."""
+        return sum({write.dot: write.size for writes in self.lacked for write in writes}.values())
 
     @property
     def missing_entry_count(self) -> int:
         """The entries that the nodes lacked, counted once for each node that lacked them."""
-        return sum(len(nodes) * len(self.workload.missing_on(side)) for side, nodes in enumerate(self.sides))
+        return sum(map(len, self.lacked))
 
     @property
     def errors(self) -> Counter[str]:
         return self.reads.errors + self.writes.errors
 
     def describe_sides(self) -> str:
-        return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides)
+        return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides.groups)
 
     def _phase_ends(self) -> tuple[HealSample, HealSample]:
         """Return the samples at which reconnecting and searching end."""
@@ -171,14 +194,13 @@ class RunMeasurements:
         return reconnected, searching[-1]
 
 
-def has_crossed(heard_ms_ago: Sequence[Mapping[int, int | None]], side: Collection[int], at_s: float) -> bool:
-    """Return whether any node has heard from the other side in the ``at_s`` seconds since the heal.
+def has_crossed(heard_ms_ago: Sequence[Mapping[int, int | None]], sides: Sides, at_s: float) -> bool:
+    """Return whether a message has taken a blocked direction in the ``at_s`` seconds since the heal.
 
-    ``heard_ms_ago[a][b]`` is that field of node ``b`` in the member list of node ``a``. Like ``side``, both
-    are indexes of nodes.
+    ``heard_ms_ago[a][b]`` is that field of node ``b`` in the member list of node ``a``. Both are indexes.
     """
     return any(
-        ms_ago is not None and ms_ago < at_s * 1_000 and (node in side) != (peer in side)
+        ms_ago is not None and ms_ago < at_s * 1_000 and sides.drops(source=peer, target=node)
         for node, peers in enumerate(heard_ms_ago)
         for peer, ms_ago in peers.items()
     )

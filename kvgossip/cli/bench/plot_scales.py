@@ -17,7 +17,7 @@ DECADES_MAX = 4
 """If a y-axis must also show zero, it is linear for values that are this many decades below the largest."""
 CHARACTERS_PER_AXIS = 35
 """About how many characters of tick labels fit side by side under a panel."""
-_CATEGORIES = ("mechanism", "zones")
+_CATEGORIES = ("mechanism", "zones", "split", "one-way")
 _PARSERS: dict[str, Callable[[str], float]] = {
     "duration": milliseconds,
     "rtt": milliseconds,

@@ -12,6 +12,7 @@ from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.node_client import total_of
+from kvgossip.cli.bench.sides import Sides, format_sizes
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
 from kvgossip.formats.text import pluralize
 
@@ -44,6 +45,10 @@ class BenchmarkResult:
     @property
     def is_correct(self) -> bool:
         return all(outcome.is_correct for outcome in self.outcomes)
+
+    @property
+    def sides(self) -> Sides:
+        return self.outcomes[0].sides
 
     @property
     def zone_count(self) -> int:
@@ -93,6 +98,8 @@ class BenchmarkResult:
         parameters = {
             "nodes": f"{self.node_count} {'local ' if self.is_local and not self.is_simulated else ''}nodes",
             "zones": pluralize(self.zone_count, "zone"),
+            "split": f"split {format_sizes(self.sides.sizes)}",
+            **({"one-way": "one way"} if self.sides.is_one_way else {}),
             "keys": pluralize(plan.key_count, "key"),
             "differences": f"{plan.difference_count:,} changed",
             **({"write-rate": f"{plan.write_rate_hz:,} writes/s"} if plan.write_rate_hz else {}),
@@ -100,6 +107,8 @@ class BenchmarkResult:
             **_link_parameters(self.shape),
             **_tuning_parameters(self.tuning),
         }
+        if "nodes" in self.varied:
+            parameters["split"] = "split in half"
         return {name: phrase for name, phrase in parameters.items() if name not in self.varied}
 
     def values(self, name: str) -> list[float]:
@@ -131,6 +140,8 @@ class BenchmarkResult:
             "parameters": {
                 "cluster": "simulated" if self.is_simulated else "local" if self.is_local else "url",
                 "nodes": self.node_count,
+                "split": list(self.sides.sizes),
+                "is_one_way": self.sides.is_one_way,
                 "keys": self.plan.key_count,
                 "differences": self.plan.difference_count,
                 "duration_s": self.plan.partition_s,
@@ -263,7 +274,7 @@ def figures_of(outcome: RunMeasurements, *, is_simulated: bool = False) -> Figur
     ``full_copy_bytes`` is computed: the loaded keys and values, once for each node. ``missing_entries`` is
     the number of entries in ``lacked_bytes``.
     """
-    differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
+    differing_bytes = outcome.differing_bytes
     missing_bytes = outcome.missing_bytes
     figures: Figures = {
         "partition_s": outcome.healed_at_s - outcome.partitioned_at_s,

@@ -17,6 +17,7 @@ from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import LocalTarget
 from kvgossip.cli.bench.measurements import ExperimentPlan
 from kvgossip.cli.bench.partition import Scenario
+from kvgossip.cli.bench.sides import Split, format_sizes
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
 from kvgossip.cli.bench.workload import WRITES_PER_DIFFERENCE
 from kvgossip.cli.flags.command_settings import tuning_settings
@@ -70,9 +71,17 @@ def scenarios_of(arguments: Namespace, defaults: Mapping[str, object]) -> list[S
         flags = Namespace(**vars(arguments) | {each.dest: each.values[text] for each, text in chosen})
         if flags.explicit_url is not None:
             _check_nothing_is_local(flags)
+        split = _split(flags)
+        flags.node_count = sum(split.sizes) or flags.node_count
         vars(flags).update({dest: value for dest, value in defaults.items() if getattr(flags, dest) is None})
-        target = _local_target(flags) if flags.explicit_url is None else UrlTarget(flags.explicit_url)
+        target = (
+            _local_target(flags, split)
+            if flags.explicit_url is None
+            else UrlTarget(flags.explicit_url, split)
+        )
         scenarios.append(Scenario(target, _plan(flags), {each.name: text for each, text in chosen}))
+    if len({sum(each.target.split.sizes) for each in scenarios if isinstance(each.target, UrlTarget)}) > 1:
+        raise usage_error("--vary split: with --url, every split must add up to the size of the cluster")
     _check_all_take_effect(scenarios)
     return list(map(_simulated, scenarios)) if arguments.is_simulated else scenarios
 
@@ -89,6 +98,21 @@ def _check_nothing_is_local(flags: Namespace) -> None:
         raise usage_error(
             f"with --url, omit {typed}: the options for nodes and links apply only to local nodes"
         )
+
+
+def _split(flags: Namespace) -> Split:
+    sizes = flags.side_sizes or ()
+    if sizes and flags.node_count not in (None, sum(sizes)):
+        raise usage_error(
+            f"the split {format_sizes(sizes)} needs {sum(sizes)} nodes, not {flags.node_count}; omit the"
+            " number of nodes, which follows from the split"
+        )
+    if flags.is_one_way and flags.reports_conflicts:
+        raise usage_error(
+            "--conflicts must know which writes are concurrent, but some cross a one-way partition; omit"
+            " --conflicts or --one-way"
+        )
+    return Split(sizes, bool(flags.is_one_way))
 
 
 def _plan(flags: Namespace) -> ExperimentPlan:
@@ -127,7 +151,7 @@ def _difference_count(flags: Namespace) -> int:
     return int(count)
 
 
-def _local_target(flags: Namespace) -> LocalTarget:
+def _local_target(flags: Namespace, split: Split) -> LocalTarget:
     shape = None
     if flags.link_loss and not flags.rtt_ms:
         raise usage_error("--loss needs --rtt, because a lost segment is resent one round trip later")
@@ -140,8 +164,13 @@ def _local_target(flags: Namespace) -> LocalTarget:
         shape = LinkShape((flags.rtt_ms or 0) / 1_000, flags.link_bytes_per_s, flags.link_loss or 0.0)
     overrides = tuning_overrides(flags)
     _tuning_of(overrides)
-    zone_count = flags.zone_count or (2 if shape else 1)
-    return LocalTarget(flags.node_count, shape, flags.timeout, zone_count, overrides)
+    side_count = len(split.sides(flags.node_count).groups)
+    zone_count = flags.zone_count or (side_count if shape else 1)
+    if zone_count not in (1, side_count):
+        raise usage_error(
+            f"--zones {zone_count} does not fit {side_count} sides; use 1 or {side_count}, or change --split"
+        )
+    return LocalTarget(flags.node_count, shape, flags.timeout, zone_count, overrides, split)
 
 
 def _simulated(scenario: Scenario) -> Scenario:
@@ -151,7 +180,9 @@ def _simulated(scenario: Scenario) -> Scenario:
         raise usage_error(
             f"{local.node_count} simulated nodes can hold at most {keys_max:,} keys in memory; lower --keys"
         )
-    target = SimulatedTarget(local.node_count, local.shape, local.zone_count, _tuning_of(local.tuning))
+    target = SimulatedTarget(
+        local.node_count, local.shape, local.zone_count, _tuning_of(local.tuning), split=local.split
+    )
     return replace(scenario, target=target)
 
 
@@ -181,7 +212,9 @@ def _check_all_take_effect(scenarios: Sequence[Scenario]) -> None:
         print_note("KVGOSSIP_TUNING_FANOUT alone does not change how a writer sends its writes; use --fanout")
     fanouts = [fanout for target in targets if isinstance(fanout := target.tuning.get("fanout"), int)]
     if fanouts:
-        peer_count = max((target.node_count - 1) // target.zone_count for target in targets)
+        peer_count = (
+            max(max(each.sides.sizes) if each.zone_count > 1 else each.node_count for each in targets) - 1
+        )
         if max(fanouts) > peer_count:
             has_zones = all(target.zone_count > 1 for target in targets)
             remedy = "lower it, raise --nodes, or use --zones 1" if has_zones else "lower it or raise --nodes"
@@ -192,7 +225,7 @@ def _check_all_take_effect(scenarios: Sequence[Scenario]) -> None:
     mechanisms = {target.tuning.get("mechanism") for target in targets}
     if {"default", "rumors"} <= mechanisms and all(target.zone_count > 1 for target in targets):
         raise usage_error(
-            "the mechanisms default and rumors are the same with two zones, which never use the replication"
+            "the mechanisms default and rumors are the same with zones, which never use the replication"
             " log; add --zones 1"
         )
     for one, other in combinations(scenarios, 2):

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from kvgossip.cli.bench.node_client import BATCH_LINES, MeasuredNode, NodeClient
 from kvgossip.cli.bench.tasks import gather_all
-from kvgossip.cli.bench.workload import Digests, LostWrite, TypedKey, Workload, digests_of
+from kvgossip.cli.bench.workload import Digests, LostWrite, SurvivingWrite, TypedKey, Workload, digests_of
 from kvgossip.client.http.urls import FLAG, query_of, target_of
 from kvgossip.model.ids import Kind
 
@@ -59,18 +59,19 @@ async def verify(
 class MissingSample:
     """Estimates the share of differences not yet replicated, by sampling to keep the load low.
 
-    Each node gets a random sample of the keys that it must receive from the other side of the partition. Keys
-    whose write failed (``Workload.uncertain``) are left out, because their final value is unknown.
+    Each node gets a random sample of the keys that it must receive from the other sides of the partition.
+    Keys whose write failed (``Workload.uncertain``) are left out, because their final value is unknown.
     """
 
-    def __init__(self, sides: Sequence[Sequence[MeasuredNode]], workload: Workload, rng: Random) -> None:
+    def __init__(
+        self, lacked: Mapping[MeasuredNode, Sequence[SurvivingWrite]], workload: Workload, rng: Random
+    ) -> None:
         self._workload = workload
         self._missing: dict[MeasuredNode, list[TypedKey]] = {}
-        per_node = ceil(SAMPLE_KEYS / sum(map(len, sides)))
-        for side, nodes in enumerate(sides):
-            names = sorted(workload.missing_on(side).keys() - workload.uncertain)
-            for node in nodes:
-                self._missing[node] = rng.sample(names, min(per_node, len(names)))
+        per_node = ceil(SAMPLE_KEYS / len(lacked))
+        for node, writes in lacked.items():
+            drawn = rng.sample(writes, min(per_node, len(writes)))
+            self._missing[node] = [write.name for write in drawn if write.name not in workload.uncertain]
         self._size = sum(map(len, self._missing.values()))
 
     async def read_share(self) -> float:

@@ -1,6 +1,6 @@
-"""The keys of a partition benchmark, the writes on both sides, and what every node must hold afterwards.
+"""The keys of a partition benchmark, the writes on each side, and what every node must hold afterwards.
 
-Most of the changed keys are put or deleted on one side. The others are written on both: put and
+Most of the changed keys are put or deleted on one side. The others are written on two: put and
 put, put and delete, and ``mv`` keys that end up with siblings. The expected result is the join of all
 acknowledged writes. It is computed here from the timestamps and dots in the responses, so it does not depend
 on what any node reports later.
@@ -28,7 +28,7 @@ from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Kind, make_key
 
 SHARES = (("put", 0.6), ("delete", 0.1), ("put put", 0.1), ("put delete", 0.1), ("mv mv", 0.1))
-"""The share of differing keys for each write pattern. Two words mean one write on each side."""
+"""The share of differing keys for each write pattern. Two words mean one write on each of two sides."""
 WRITES_PER_DIFFERENCE = sum(len(words.split()) * share for words, share in SHARES)
 _WORDS = ("alpha", "basic", "berlin", "dark", "enterprise", "light", "mobile", "premium", "tokyo", "trial")
 
@@ -41,6 +41,15 @@ class TypedKey(NamedTuple):
     key: str
 
 
+class SurvivingWrite(NamedTuple):
+    """A write that every node must end up with. ``size`` is that of its key and its encoded entry."""
+
+    side: int
+    name: TypedKey
+    dot: Dot
+    size: int
+
+
 class LostWrite(NamedTuple):
     """A write that lost an LWW conflict. ``version`` and ``winner`` are version IDs."""
 
@@ -51,7 +60,7 @@ class LostWrite(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PlannedWrite:
-    """One write on side 0 or 1. ``body`` is None for a delete."""
+    """One write on the side with this index. ``body`` is None for a delete."""
 
     side: int
     name: TypedKey
@@ -105,10 +114,12 @@ class Workload:
             self.loaded_bytes += len(name.key) + len(body)
             yield name, body
 
-    def draw_operations(self, difference_count: int, *, must_conflict: bool = False) -> list[PlannedWrite]:
+    def draw_operations(
+        self, difference_count: int, *, side_count: int = 2, must_conflict: bool = False
+    ) -> list[PlannedWrite]:
         """Writes that make this many keys differ between the sides, in the order in which to send them.
 
-        With ``must_conflict``, at least one key is put on both sides, however few keys differ.
+        With ``must_conflict``, at least one key is put on two sides, however few keys differ.
         """
         changed = self._rng.sample(range(self._key_count), difference_count)
         operations = []
@@ -127,7 +138,7 @@ class Workload:
                 for side, word in enumerate(words.split(), start=position):
                     body = None if word == "delete" else self._make_value(self._rng)
                     name = TypedKey(Kind.MV if word == "mv" else Kind.KV, key)
-                    operations.append(PlannedWrite(side % 2, name, body))
+                    operations.append(PlannedWrite(side % side_count, name, body))
             start = end
         self._rng.shuffle(operations)
         return operations
@@ -146,23 +157,18 @@ class Workload:
     def differing_count(self) -> int:
         return len(self._written)
 
-    def missing_on(self, side: int) -> dict[TypedKey, Entry]:
-        """Return the entries that a side lacks: the other side's writes that survive the merge."""
-        return {
-            name: by_side[1 - side]
+    def surviving_writes(self) -> list[SurvivingWrite]:
+        """Return the acknowledged writes that did not lose a conflict."""
+        return [
+            SurvivingWrite(side, name, dot, len(make_key(name.kind, name.key.encode()) + encode_entry(entry)))
             for name, by_side in self._written.items()
-            if 1 - side in by_side and set(by_side[1 - side].dots()) & set(self._joined(name).dots())
-        }
-
-    def missing_bytes(self, side: int) -> int:
-        """The size of ``missing_on``, as keys and encoded entries."""
-        return sum(
-            len(make_key(name.kind, name.key.encode())) + len(encode_entry(entry))
-            for name, entry in self.missing_on(side).items()
-        )
+            for side, entry in by_side.items()
+            for dot in entry.dots()
+            if dot in self._joined(name).dots()
+        ]
 
     def losses(self) -> dict[str, LostWrite]:
-        """The write that must have lost, for each ``kv`` key that both sides gave different values."""
+        """The write that must have lost, for each ``kv`` key that two sides gave different values."""
         losses = {}
         for name, by_side in self._written.items():
             writes = [entry for entry in by_side.values() if isinstance(entry, LwwRegister)]

@@ -8,6 +8,7 @@ from random import Random
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
 from kvgossip.cli.bench.result import BenchmarkResult, Figures
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import Workload, json_record
 
 TUNING = {"mechanism": "default", "fanout": 3, "own_fanout": 3, "exchange_interval_ms": 10_000}
@@ -25,7 +26,7 @@ def outcome() -> RunMeasurements:
         samples.append(HealSample(step / 10, received, is_reconnected=step > 2))
     workload = Workload("bench/", 1, Random(0), json_record)
     return RunMeasurements(
-        workload, ([0], [1]), ["n1", "n2"], [None] * 2, [TUNING] * 2, converged_s=0.6, samples=samples
+        workload, Sides(([0], [1])), ["n1", "n2"], [None] * 2, [TUNING] * 2, converged_s=0.6, samples=samples
     )
 
 

@@ -12,6 +12,7 @@ from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasu
 from kvgossip.cli.bench.node_client import NodeStatus, received_between
 from kvgossip.cli.bench.report import describe_setup, report_lines, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult, figures_of
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import PlannedWrite, Workload, json_record
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
@@ -28,9 +29,9 @@ def run_of(samples: list[HealSample]) -> RunMeasurements:
     for number, (side, index) in enumerate([(0, 0), (0, 1), (1, 1), (1, 2)], start=1):
         write = PlannedWrite(side, workload.name_at(index), b"value")
         workload.record(write, Dot(ReplicaId(side + 1), number), Stamp(number))
-    return RunMeasurements(
+    run = RunMeasurements(
         workload,
-        ([0, 1], [2, 3, 4]),
+        Sides(([0, 1], [2, 3, 4])),
         list("abcde"),
         [None] * 5,
         [TUNING] * 5,
@@ -38,6 +39,8 @@ def run_of(samples: list[HealSample]) -> RunMeasurements:
         missing=[(0, 1), (samples[-1].at_s, 0)],
         samples=samples,
     )
+    run.find_lacked_writes()
+    return run
 
 
 def result_of(counts: Mapping[str, int], shape: LinkShape | None = None, **varied: str) -> BenchmarkResult:
@@ -78,7 +81,7 @@ def test_only_a_frame_from_the_other_side_since_the_heal_reconnects(
     ms_ago: int | None, expected: bool
 ) -> None:
     heard_ms_ago = [{0: 0, 1: 5, 2: 9_000}, {0: 5, 1: 0, 2: 9_000}, {0: 9_000, 1: ms_ago, 2: 0}]
-    assert has_crossed(heard_ms_ago, [0, 1], at_s=2.0) is expected
+    assert has_crossed(heard_ms_ago, Sides(([0, 1], [2])), at_s=2.0) is expected
 
 
 def test_a_write_that_lost_is_not_missing() -> None:
@@ -112,9 +115,9 @@ def test_the_report_omits_what_the_nodes_cannot_count() -> None:
 def test_a_sweep_of_the_loss_names_its_round_trip_and_its_source() -> None:
     results = [result_of(COUNTS, LinkShape(0.15, loss=n / 100), loss=f"{n}%") for n in (0, 10)]
     assert describe_setup(results) == (
-        "Measured over an emulated link: 5 local nodes, 1 zone, 3 keys, 3 changed, partition of at least 1 s,"
-        " 150 ms RTT, unlimited bandwidth, mechanism default, fan-out 3 (32 from the writer),"
-        " anti-entropy every 10 s"
+        "Measured over an emulated link: 5 local nodes, 1 zone, split 2+3, 3 keys, 3 changed,"
+        " partition of at least 1 s, 150 ms RTT, unlimited bandwidth, mechanism default,"
+        " fan-out 3 (32 from the writer), anti-entropy every 10 s"
     )
     assert results[0].document()["source"] == "measured"
     simulated = replace(results[0], is_simulated=True)

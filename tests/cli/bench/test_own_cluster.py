@@ -19,8 +19,9 @@ import pytest
 import trustme
 
 from kvgossip.cli.bench import cluster_setup, experiment, tasks
-from kvgossip.cli.bench.existing_cluster import choose_side
+from kvgossip.cli.bench.existing_cluster import choose_sides
 from kvgossip.cli.bench.node_client import NodeClient
+from kvgossip.cli.bench.sides import Sides, Split
 from kvgossip.cli.bench.workload import PlannedWrite
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -152,7 +153,7 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
 
     async def damage_then_verify(nodes: list[NodeClient], workload: Any, on_progress: Any) -> Any:
         names = list(workload.all_names())
-        written = {**workload.missing_on(0), **workload.missing_on(1)}
+        written = {write.name for write in workload.surviving_writes()}
         untouched = [name for name in names if name not in written]
         deleted = next(name for name in names if not workload.expected(name))
         siblings = next(name for name in names if name.kind is Kind.MV)
@@ -241,7 +242,7 @@ def test_the_partition_follows_the_zones(zones: str, side: list[int]) -> None:
         )
         for index in range(len(zones))
     ]
-    assert asyncio.run(choose_side(nodes)) == side
+    assert list(asyncio.run(choose_sides(nodes, Split())).groups[0]) == side
 
 
 def test_existing_fault_rules_are_left_alone(cluster: RunningCluster, capsys: Captured) -> None:
@@ -259,8 +260,8 @@ def test_fault_rules_set_during_a_run_abort_it_and_are_preserved(
 ) -> None:
     cut = cluster_setup.InjectedPartition.cut
 
-    async def cut_and_be_replaced(partition: cluster_setup.InjectedPartition, side: list[int]) -> None:
-        await cut(partition, side)
+    async def cut_and_be_replaced(partition: cluster_setup.InjectedPartition, sides: Sides) -> None:
+        await cut(partition, sides)
         cluster.nodes[0].call("POST", "/v1/faults", FOREIGN)
 
     monkeypatch.setattr(cluster_setup.InjectedPartition, "cut", cut_and_be_replaced)

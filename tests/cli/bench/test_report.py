@@ -14,6 +14,7 @@ from kvgossip.cli.bench.load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
 from kvgossip.cli.bench.report import chart_lines, report_lines, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -28,7 +29,7 @@ def report(shape: LinkShape | None, *loads: HostLoad) -> str:
     outcomes = [
         RunMeasurements(
             workload,
-            ([0], [1]),
+            Sides(([0], [1])),
             ["n1", "n2"],
             missing=[(0, 1), (1, 0)],
             samples=[HealSample(0, Counter())],
@@ -117,7 +118,12 @@ def sweep(scale: int, **varied: str) -> list[str]:
         tuning = {"mechanism": mechanism, "fanout": 3, "own_fanout": 3, "exchange_interval_ms": 1_000}
         workload = Workload("bench/", 1, Random(0), json_record)
         run = RunMeasurements(
-            workload, ([0], [1]), ["n1", "n2"], [None] * 2, [tuning] * 2, samples=[HealSample(0, received)]
+            workload,
+            Sides(([0], [1])),
+            ["n1", "n2"],
+            [None] * 2,
+            [tuning] * 2,
+            samples=[HealSample(0, received)],
         )
         values = {"mechanism": mechanism, **varied}
         results.append(BenchmarkResult(ExperimentPlan(1, 1, 1.0), None, True, [run] * 3, runs, values))

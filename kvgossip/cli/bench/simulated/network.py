@@ -5,7 +5,8 @@ behavior decides who repairs what after a heal:
 
 * A connection opens on the first send, after a handshake, and delivers its frames in order.
 * A partition drops frames silently. A connection that stays silent is closed, and is redialed about once a
-  second. A node that reaches one lost peer redials all the others.
+  second. A node that reaches one lost peer redials all the others. The timeout also ends what a
+  one-way partition lets through, since it gets no response and a handshake needs both directions.
 * Between the sides, frames wait in the transport's send queue, are compressed where a real link would
   compress them, and pass through the lanes of the emulated link, with its delay, bandwidth and loss.
 """
@@ -18,6 +19,7 @@ from typing import Protocol
 
 from kvgossip.cli.bench.clock import now_s
 from kvgossip.cli.bench.link import BACKLOG_S, EmulatedLink, Lane, LinkShape
+from kvgossip.cli.bench.sides import Sides
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Send
 from kvgossip.runtime.transport.compression import compress
@@ -47,9 +49,9 @@ class Host(Protocol):
 class SimulatedLink(EmulatedLink):
     """An emulated link without relays, whose losses follow from ``rng``."""
 
-    def __init__(self, shape: LinkShape, rng: Random) -> None:
+    def __init__(self, shape: LinkShape, side_count: int, rng: Random) -> None:
         super().__init__(shape)
-        self._lanes = self.lanes = (Lane(shape.rtt_s / 2, rng), Lane(shape.rtt_s / 2, rng))
+        self._lanes = self.lanes = [Lane(shape.rtt_s / 2, rng) for _ in range(side_count)]
         self.rtt_us = round(shape.rtt_s * SECOND)
         is_narrow = shape.bytes_per_s is not None and shape.bytes_per_s < LOW_BANDWIDTH_BYTES_PER_S
         self.is_slow = is_narrow or shape.rtt_s >= LONG_ROUND_TRIP_S
@@ -64,12 +66,14 @@ class _Stream:
     queue: SendQueue
     is_crossing: bool
     """True if the ends are on different sides."""
+    is_blocked: bool
+    """True if the partition drops the frames in this direction."""
     lane: Lane | None
     back: "_Stream" = field(init=False)
     is_open: bool = False
     is_dialing: bool = False
     is_silent: bool = False
-    """True if the current partition has dropped one of its frames."""
+    """True if the current partition has dropped one of its frames, or the response."""
     is_lost: bool = False
     """True from the silence timeout until the connection reopens."""
     is_throttled: bool = False
@@ -89,22 +93,25 @@ class Network:
         self._rng = rng
         self._link = link
         self._compresses = has_zones or (link is not None and link.is_slow)
-        self._sides: dict[Host, int] = {}
         self._streams: dict[Address, dict[Address, _Stream]] = {}
         """By source, and then by target."""
         self._redialing: set[Address] = set()
         self._is_cut = False
 
-    def attach(self, hosts: Sequence[Host], side: Sequence[int]) -> None:
-        """Add all hosts. ``side`` has the indexes of those on the first side."""
-        self._sides = {host: int(index not in side) for index, host in enumerate(hosts)}
-        for source, source_side in self._sides.items():
-            budget = ByteBudget()
+    def attach(self, hosts: Sequence[Host], sides: Sides) -> None:
+        """Add all hosts, in the order of their indexes in ``sides``."""
+        for index, source in enumerate(hosts):
+            budget, side = ByteBudget(), sides.side_of[index]
             streams = self._streams[source.address] = {}
-            for target, target_side in self._sides.items():
-                is_crossing = source_side != target_side
-                lane = self._link.lanes[source_side] if self._link and is_crossing else None
-                streams[target.address] = _Stream(source, target, SendQueue(budget), is_crossing, lane)
+            for other, target in enumerate(hosts):
+                is_crossing, is_blocked = (
+                    side != sides.side_of[other],
+                    sides.drops(source=index, target=other),
+                )
+                lane = self._link.lanes[side] if self._link and is_crossing else None
+                streams[target.address] = _Stream(
+                    source, target, SendQueue(budget), is_crossing, is_blocked, lane
+                )
         for address, streams in self._streams.items():
             for stream in streams.values():
                 stream.back = self._streams[stream.target.address][address]
@@ -121,7 +128,9 @@ class Network:
             if not stream.is_silent:
                 stream.is_silent = True
                 self._scheduler.after(round(SILENCE_TIMEOUT_S * SECOND), partial(self._time_out, stream))
-        elif stream.is_open and stream.lane is None:
+            if stream.is_blocked or not stream.is_open:
+                return
+        if stream.is_open and stream.lane is None:
             self._count(stream, send.data)
             self._deliver(stream, send.data, self._scheduler.now_us)
         elif stream.is_lost or not stream.queue.push(send.data, send.lane):
@@ -133,8 +142,8 @@ class Network:
 
     # -- the partition
 
-    async def cut(self, side: Sequence[int]) -> None:
-        assert sorted(side) == [index for index, each in enumerate(self._sides.values()) if not each]
+    async def cut(self, sides: Sides) -> None:
+        """Separate the sides that ``attach`` was given."""
         self._is_cut = True
 
     async def hold(self) -> None:
@@ -217,7 +226,7 @@ class Network:
         self._scheduler.at(stream.last_arrival_us, partial(self._arrive, stream, frame))
 
     def _arrive(self, stream: _Stream, frame: bytes) -> None:
-        if not (stream.is_crossing and self._is_cut):
+        if not (stream.is_blocked and self._is_cut):
             stream.target.receive(stream.source.address, frame)
 
     def _draw_delay_us(self) -> int:

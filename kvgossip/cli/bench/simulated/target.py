@@ -8,15 +8,16 @@ import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, Future, ProcessPoolExecutor
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from kvgossip.cli.bench.clock import SimulatedLoop, now_s
 from kvgossip.cli.bench.experiment import POLL_S, Cluster, run_experiment
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import HostLoad
-from kvgossip.cli.bench.local_nodes import PREFIX, READY_TIMEOUT_S, ZONES
+from kvgossip.cli.bench.local_nodes import PREFIX, READY_TIMEOUT_S
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.cli.bench.sides import Split
 from kvgossip.cli.bench.simulated.network import Network, SimulatedLink
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
 from kvgossip.cli.bench.tasks import Progress
@@ -44,6 +45,7 @@ class SimulatedTarget:
     zone_count: int
     tuning: Tuning
     seed: int = 0
+    split: Split = field(default_factory=Split)
     is_local = True
 
     @asynccontextmanager
@@ -51,21 +53,23 @@ class SimulatedTarget:
         """Start the nodes on the running ``SimulatedLoop``. Raises ``CommandError``."""
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimulatedLoop)
-        rng, side = Random(f"cluster {self.seed}"), range(self.node_count // 2)
-        link = SimulatedLink(self.shape, Random(f"link {self.seed}")) if self.shape else None
+        rng, sides = Random(f"cluster {self.seed}"), self.split.sides(self.node_count)
+        link = (
+            SimulatedLink(self.shape, len(sides.groups), Random(f"link {self.seed}")) if self.shape else None
+        )
         network = Network(loop.scheduler, Random(rng.random()), link, has_zones=self.zone_count > 1)
         addresses = [address_of(index) for index in range(self.node_count)]
         nodes = []
         for index, address in enumerate(addresses):
             seeds = (addresses[0],) if index else ()
-            zone = ZONES[index not in side] if self.zone_count > 1 else ""
+            zone = sides.zone_of(index) if self.zone_count > 1 else ""
             profile = NodeProfile(f"n{index + 1}", address, f"node{index}:7700", seeds, self.tuning, zone)
             nodes.append(SimulatedNode(profile, loop, network, rng))
         for node in nodes:
             node.cluster = nodes
-        network.attach(nodes, side)
+        network.attach(nodes, sides)
         await _form_cluster(nodes, network)
-        yield Cluster(nodes, side, network, PREFIX, link, heal_poll_s=HEAL_POLL_S)
+        yield Cluster(nodes, sides, network, PREFIX, link, heal_poll_s=HEAL_POLL_S)
 
 
 def simulate(target: SimulatedTarget, plan: ExperimentPlan, seed: int) -> RunMeasurements:
