@@ -8,10 +8,11 @@ the node's data, *superseded* if it arrives for the first time but loses to what
 
 In reading order: ``command`` and ``scenarios`` parse the flags, ``partition`` runs the scenarios, and
 ``experiment`` performs one run. Its nodes come from ``local_nodes`` (with ``link`` and ``bound_node``) or
-from ``existing_cluster``, and ``cluster_setup`` partitions them. ``workload`` plans the writes, ``load`` and
-``replication`` time requests through ``node_client``, and ``verification`` checks the outcome. A run yields
-``measurements``, from which ``result`` derives the metrics that ``report`` and ``plot`` present. ``tasks``
-handles interruptions and shows the progress.
+from ``existing_cluster`` (with ``member_discovery``), and ``cluster_setup`` separates them into ``sides``.
+``workload`` plans the writes, ``load`` and ``replication`` time requests through ``node_client``, and
+``verification`` checks the outcome. A run yields ``measurements``, from which ``result`` derives the
+``metrics`` that ``report`` and ``plot`` present, with the ``findings`` of a sweep. ``tasks`` handles
+interruptions and shows the progress.
 
 ``simulated`` provides the nodes for ``--simulate``, and ``clock`` their time.
 """

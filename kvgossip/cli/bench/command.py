@@ -24,6 +24,8 @@ KEYS, KEYS_MAX = 20_000, 10_000_000
 SIMULATED_NODES_MAX, SIMULATED_KEYS = 256, 500
 DIFFERENCES_MAX = 1_000_000
 SWEEP_RUNS, RUNS_MAX = 3, 100
+SIMULATED_SWEEP_RUNS, LARGE_SWEEP_RUNS = 10, 5
+"""A simulation is large if it has more than ``NODES_MAX`` nodes. Each run then takes up to minutes."""
 PARTITION_S, PARTITION_S_MAX = 10.0, 3_600
 WRITE_RATE_MAX = 1_000
 RTT_MS_MAX = 1_000
@@ -43,7 +45,7 @@ _EXAMPLES = """examples:
   kvgossip bench partition --rtt 150ms --bandwidth 10Mbit --plot heal.png
   kvgossip bench partition --mechanism anti-entropy --anti-entropy-interval 1s
   kvgossip bench partition --keys 2000 --duration 3s --vary nodes=3,6,9 --plot nodes.png
-  kvgossip bench partition --simulate --vary nodes=4,8,16,32,64 --plot nodes.png
+  kvgossip bench partition --simulate --vary nodes=2,4,8,16,32 --plot nodes.png
   kvgossip bench partition --url n1:7700 --runs 5 -o json"""
 
 
@@ -88,7 +90,16 @@ def add_command(commands: Commands) -> None:
         help="switch history on for the benchmark's keys, and report which writes lost to a concurrent one."
         " The times then include the history records",
     )
-    add_output(parser, "table")
+    parser.add_argument(
+        "--seed",
+        dest="first_seed",
+        metavar="N",
+        type=_seed,
+        default=1,
+        help="the seed of the first run; later runs count up from it. It determines the workload, and all of"
+        " a simulation (default: 1)",
+    )
+    add_output(parser, "table", "csv")
     parser.add_argument(
         "--plot",
         dest="plot_file",
@@ -141,15 +152,25 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     key_count = SIMULATED_KEYS if arguments.is_simulated else KEYS
     defaults = {"node_count": NODES, "key_count": key_count, "partition_s": PARTITION_S}
-    scenarios = scenarios_of(arguments, defaults)
+    is_large = max(node_counts) > NODES_MAX
+    scenarios = scenarios_of(arguments, defaults, always_times_p99=arguments.is_simulated and not is_large)
     if (count := max(scenario.plan.difference_count for scenario in scenarios)) > DIFFERENCES_MAX:
         arguments.parser.error(
             f"{count:,} keys would differ, and the limit is {DIFFERENCES_MAX:,}; lower --differences or"
             " --write-rate"
         )
-    run_count = arguments.run_count or (SWEEP_RUNS if arguments.varied else 1)
+    sweep_runs = (
+        LARGE_SWEEP_RUNS if is_large else SIMULATED_SWEEP_RUNS if arguments.is_simulated else SWEEP_RUNS
+    )
+    run_count = arguments.run_count or (sweep_runs if arguments.varied else 1)
     return exit_code_of(
-        run_partition(scenarios, run_count=run_count, output=arguments.output, plot=arguments.plot_file)
+        run_partition(
+            scenarios,
+            run_count=run_count,
+            output=arguments.output,
+            plot=arguments.plot_file,
+            first_seed=arguments.first_seed,
+        )
     )
 
 
@@ -176,7 +197,8 @@ def _add_size_options(parser: argparse.ArgumentParser) -> None:
         ),
         (
             *("--runs", "run_count", _count_between(1, RUNS_MAX)),
-            f"repeat the benchmark, and report medians (default: 1, or {SWEEP_RUNS} with --vary)",
+            f"repeat the benchmark, and report medians (default: 1; with --vary {SWEEP_RUNS}, or"
+            f" {SIMULATED_SWEEP_RUNS} if simulated, or {LARGE_SWEEP_RUNS} above {NODES_MAX} nodes)",
         ),
     ):
         parser.add_argument(flag, dest=dest, metavar="N", type=parse, help=text)
@@ -270,6 +292,12 @@ def _count_between(minimum: int, maximum: int) -> Callable[[str], int]:
         return int(text)
 
     return count
+
+
+def _seed(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,15}", text):
+        raise argparse.ArgumentTypeError(f"{text!r} must be a whole number of at most 15 digits")
+    return int(text)
 
 
 def _side_sizes(text: str) -> tuple[int, ...]:

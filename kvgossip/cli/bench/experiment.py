@@ -169,9 +169,10 @@ class _Experiment:
         self._outcome.replication = await measure_replication(
             self._nodes,
             f"{self._cluster.prefix}timed/",
-            plan.key_count,
+            plan.timed_write_count,
             lambda: plan.make_value(self._rng),
             plan.convergence_timeout_s,
+            self._progress.advance,
         )
         if link is not None:
             link.stop_shaping()

@@ -3,9 +3,9 @@
 A heal has three phases, which are derived from samples of all nodes (``HealSample``):
 
 1. *Reconnecting* ends when the first frame crosses the former partition.
-2. *Searching* for the differences ends when the first of them arrives. For anti-entropy, it is the wait for
-   the next exchange and the descent of the Merkle tree. The replication log knows what a peer has missed, and
-   needs only the time for its first push.
+2. The second phase ends when the first difference arrives, and is named for the mechanism that delivers it.
+   For anti-entropy, it is the *search*: the start of an exchange and the descent of the Merkle tree. The log
+   and rumors search nothing, so it is the *wait for replay* or the *wait for gossip*.
 3. *Transferring* ends when the nodes have converged. Other pairs of nodes may still reconnect and search
    during it.
 
@@ -20,6 +20,10 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.cli.bench.load import HostLoad, RequestStats
+from kvgossip.cli.bench.metrics import (
+    SAMPLES_MIN,
+    WAITS,
+)
 from kvgossip.cli.bench.node_client import Received, total_of
 from kvgossip.cli.bench.replication import Replication
 from kvgossip.cli.bench.sides import Sides
@@ -51,6 +55,12 @@ class ExperimentPlan:
     """Whether to measure ``RunMeasurements.replication`` first."""
     write_rate_hz: int | None = None
     """The rate from which ``difference_count`` was derived, if it was."""
+    timed_writes_min: int = SAMPLES_MIN["p50"]
+
+    @property
+    def timed_write_count(self) -> int:
+        """The ordinary writes to time: a tenth of the keys, but no more than a p99 needs."""
+        return min(SAMPLES_MIN["p99"], max(self.timed_writes_min, self.key_count // 10))
 
     @property
     def history_keep_s(self) -> int:
@@ -139,9 +149,22 @@ class RunMeasurements:
         return self._phase_ends()[0].at_s
 
     @property
-    def search_s(self) -> float:
+    def phases_s(self) -> dict[str, float]:
+        """The duration of every phase by its metric's name. All but one of the ``WAITS`` are zero."""
         reconnected, found = self._phase_ends()
-        return found.at_s - reconnected.at_s
+        following = next((sample for sample in self.samples if sample.at_s > found.at_s), found)
+        arrived = following.received - found.received
+        by_log, by_search = (
+            arrived[each, "entries"] + arrived[each, "superseded"] for each in ("log", "anti-entropy")
+        )
+        # Rumors that arrive together with another mechanism's entries are passing those on.
+        wait = "search_s" if by_search > by_log else "replay_wait_s" if by_log else "gossip_wait_s"
+        return {
+            "reconnect_s": self.reconnect_s,
+            **dict.fromkeys(WAITS, 0.0),
+            wait: found.at_s - reconnected.at_s,
+            "transfer_s": self.transfer_s,
+        }
 
     @property
     def transfer_s(self) -> float:
@@ -182,7 +205,7 @@ class RunMeasurements:
         return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides.groups)
 
     def _phase_ends(self) -> tuple[HealSample, HealSample]:
-        """Return the samples at which reconnecting and searching end."""
+        """Return the samples at which the first two phases end."""
         # Nodes that have converged were connected, if only through a node that was not sampled.
         earlier = self.samples[:-1] or self.samples
         start = max(0, sum(not sample.is_reconnected for sample in earlier) - 1)

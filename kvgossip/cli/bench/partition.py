@@ -4,6 +4,7 @@ A sweep runs all scenarios once before it repeats any, so that a change in the h
 instead of looking like the effect of a parameter.
 """
 
+import csv
 import json
 import os
 import sys
@@ -16,12 +17,14 @@ from random import Random
 from typing import Protocol
 
 from kvgossip.cli.bench.experiment import Cluster, run_experiment
+from kvgossip.cli.bench.findings import findings_of
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.report import report_lines, saturation_warning, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult, figures_of, sweep_document
-from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate_all
+from kvgossip.cli.bench.simulated.target import SimulatedTarget
+from kvgossip.cli.bench.simulated.workers import simulate_all
 from kvgossip.cli.bench.tasks import Progress, progress_display, run_interruptibly
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import print_json, print_note, print_rows, terminal_width
@@ -55,10 +58,12 @@ def run_partition(
     output: str,
     plot: Path | None,
     job_count: int | None = None,
+    first_seed: int = 1,
 ) -> list[BenchmarkResult]:
     """Run each scenario ``run_count`` times, or until a verification fails, and print the results.
 
-    Simulated runs use ``job_count`` processes, by default one for each core.
+    Every scenario gets the same seeds, counting from ``first_seed``. Simulated runs use ``job_count``
+    processes, by default one for each core.
 
     Raises ``CommandError`` or ``KeyboardInterrupt``, in both cases after cleaning up. A sweep that ends in
     this way first prints the runs that it has completed, and saves their plot and JSON.
@@ -73,13 +78,13 @@ def run_partition(
         for each in scenarios
         if isinstance(each.target, SimulatedTarget)
     ]
-    is_simulated = bool(simulated)
+    is_simulated, seeds = bool(simulated), range(first_seed, first_seed + run_count)
     try:
         with progress_display() as progress:
             if is_simulated:
-                run_interruptibly(simulate_all(simulated, run_count, outcomes, progress, job_count))
+                run_interruptibly(simulate_all(simulated, seeds, outcomes, progress, job_count))
             else:
-                run_interruptibly(_measure(scenarios, run_count, outcomes, progress))
+                run_interruptibly(_measure(scenarios, seeds, outcomes, progress))
     except (CommandError, KeyboardInterrupt) as error:
         if not (scenarios[0].varied and any(outcomes)):
             raise
@@ -102,6 +107,8 @@ def run_partition(
     document = (
         sweep_document(results, is_complete=is_complete) if results[0].varied else results[0].document()
     )
+    if results[0].varied:
+        document["findings"] = findings_of(results)
     if plot is not None and json_file is not None:
         document["plot"] = plot.name
     incomplete = ""
@@ -111,7 +118,7 @@ def run_partition(
     if json_file is not None:
         _save_json(document, json_file)
     if plot is not None:
-        save_plot(results, plot, incomplete and f"WARNING: {incomplete}.")
+        save_plot(results, plot, incomplete)
         print_note(f"saved the plot as {plot}")
     for last in (result.outcomes[-1] for result in results):
         for example in (*last.verification.examples, *(last.conflicts.problems if last.conflicts else ())):
@@ -128,15 +135,19 @@ def exit_code_of(results: Sequence[BenchmarkResult]) -> ExitCode:
 
 
 async def _measure(
-    scenarios: Sequence[Scenario], run_count: int, outcomes: list[list[RunMeasurements]], progress: Progress
+    scenarios: Sequence[Scenario],
+    seeds: Sequence[int],
+    outcomes: list[list[RunMeasurements]],
+    progress: Progress,
 ) -> None:
     """Append each run to the ``outcomes`` of its scenario. Stop if a verification fails."""
-    runs = list(product(range(1, run_count + 1), enumerate(scenarios)))
+    runs = list(product(seeds, enumerate(scenarios)))
     for number, (seed, (index, scenario)) in enumerate(runs, start=1):
         values = "".join(f", {name}={value}" for name, value in scenario.varied.items())
         progress.label = f"Run {number}/{len(runs)}{values}: " if len(runs) > 1 else ""
         async with scenario.target.open(progress) as cluster:
             outcomes[index].append(await run_experiment(cluster, scenario.plan, Random(seed), progress))
+            outcomes[index][-1].seed = seed
         if not outcomes[index][-1].is_correct:
             return
 
@@ -173,6 +184,8 @@ def _print_results(results: Sequence[BenchmarkResult], document: Mapping[str, ob
     first = results[0]
     if output == "json":
         print_json(document)
+    elif output == "csv":
+        _print_csv([row for result in results for row in result.csv_rows()])
     elif output == "plain":
         rows = [(*result.varied.values(), *row) for result in results for row in result.plain_rows()]
         print_rows(output, (), rows)
@@ -182,5 +195,13 @@ def _print_results(results: Sequence[BenchmarkResult], document: Mapping[str, ob
         is_ascii, width = not sys.stdout.encoding.lower().startswith("utf"), terminal_width()
         lines = sweep_lines(results, width) if first.varied else report_lines(first, width, is_ascii=is_ascii)
         print("\n".join(lines))
-    if output != "table" and (warning := saturation_warning(results)):  # the table includes the warning
-        print_note(warning)
+    if output != "table":  # the table includes these
+        for note in filter(None, (saturation_warning(results), *findings_of(results))):
+            print_note(note)
+
+
+def _print_csv(rows: Sequence[Mapping[str, object]]) -> None:
+    header = list(dict.fromkeys(name for row in rows for name in row))
+    writer = csv.DictWriter(sys.stdout, header, lineterminator="\n")
+    writer.writeheader()
+    writer.writerows(rows)

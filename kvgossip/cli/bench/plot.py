@@ -10,18 +10,20 @@ from pathlib import Path
 from textwrap import wrap
 from typing import TYPE_CHECKING
 
-from kvgossip.cli.bench.node_client import total_of
-from kvgossip.cli.bench.plot_scales import label_values
-from kvgossip.cli.bench.report import (
+from kvgossip.cli.bench.findings import findings_of
+from kvgossip.cli.bench.metrics import (
     MECHANISM_TITLES,
-    describe_setup,
+    METRICS,
     format_seconds,
     format_size,
-    link_note,
-    saturation_warning,
+    phases_of,
 )
-from kvgossip.cli.bench.result import SIMULATION_NOTE, BenchmarkResult
-from kvgossip.cli.bench.sweep_plot import MECHANISM_COLORS, PHASES, ROW_INCHES, Point, axis_title, draw_sweep
+from kvgossip.cli.bench.node_client import total_of
+from kvgossip.cli.bench.plot_scales import fitting_points, label_values
+from kvgossip.cli.bench.report import describe_setup
+from kvgossip.cli.bench.result import BenchmarkResult
+from kvgossip.cli.bench.sweep_panels import MECHANISM_COLORS, PHASE_COLORS, Point, constants_line
+from kvgossip.cli.bench.sweep_plot import ROW_INCHES, axis_title, draw_sweep
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
@@ -39,10 +41,6 @@ CHARACTER_POINTS = 0.56
 """The mean width of a character, as a share of the font size."""
 LINE_SPACING = 1.35
 _NO_BREAK = "\N{NO-BREAK SPACE}"
-_PHASES_NOTE = (
-    "The reconnect phase ends when the first frame crosses the former partition, the search when the first"
-    " missing entry arrives, and the transfer when all nodes agree."
-)
 
 
 def check_can_plot(path: Path) -> None:
@@ -63,14 +61,14 @@ def check_can_plot(path: Path) -> None:
 def save_plot(results: Sequence[BenchmarkResult], path: Path, warning: str = "") -> None:
     """Plot a sweep, or the heal of a single scenario's median run. Raises ``CommandError``."""
     first, setup = results[0], describe_setup(results)
-    notes = [
-        _PHASES_NOTE,
-        SIMULATION_NOTE if first.is_simulated else "",
-        HISTORY_OVERHEAD_NOTE if first.plan.reports_conflicts else "",
-        link_note(results),
+    warnings = [
+        "" if all(result.is_correct for result in results) else "the verification FAILED",
+        warning,
+        "the host was saturated, which inflates the times"
+        if any(each.saturated_count for each in results)
+        else "",
     ]
-    failed = "" if all(result.is_correct for result in results) else "FAILED: the verification found errors."
-    warnings = [failed, warning, saturation_warning(results)]
+    warning = f"WARNING: {'; '.join(filter(None, warnings))}." if any(warnings) else ""
     heading, inches = "Healing a network partition", SWEEP_INCHES if first.varied else HEAL_INCHES
     if first.varied:
         heading += f", by {' and '.join(map(axis_title, first.varied))}"
@@ -80,7 +78,16 @@ def save_plot(results: Sequence[BenchmarkResult], path: Path, warning: str = "")
         times = first.values("converged_s")
         setup = setup.replace("median and range of", "the median of")
         setup += f", which took {format_seconds(min(times))} to {format_seconds(max(times))}"
-    with saved_figure(path, setup, inches, heading=heading, notes=notes, warnings=warnings) as figure:
+    with saved_figure(
+        path,
+        setup,
+        inches,
+        heading=heading,
+        findings=findings_of(results),
+        constants=constants_line(_points_of(results)) if first.varied else _idle_line(first),
+        caveat=_caveat(results),
+        warning=warning,
+    ) as figure:
         if first.varied:
             draw_sweep(figure, _points_of(results))
         else:
@@ -94,12 +101,15 @@ def saved_figure(
     inches: tuple[float, float],
     *,
     heading: str = "",
-    notes: Sequence[str] = (),
-    warnings: Sequence[str] = (),
+    findings: Sequence[str] = (),
+    constants: str = "",
+    caveat: str = "",
+    warning: str = "",
 ) -> Iterator["Figure"]:
     """Provide a figure to draw on, add the text above and below, and save it. Raises ``CommandError``.
 
-    A legend of the whole figure, with the location ``upper center``, gets room below the setup.
+    A legend of the whole figure, with the location ``upper center``, gets room below the setup. The
+    constants, the caveat and the warning take one line each.
     """
     from matplotlib.figure import Figure
 
@@ -107,14 +117,18 @@ def saved_figure(
     yield figure
     width, drawing = figure.get_size_inches()
 
-    def lines(paragraphs: Sequence[str], points: int, color: str) -> list[tuple[str, int, str]]:
+    def lines(paragraphs: Sequence[str], points: int, color: str) -> list[tuple[str, float, str]]:
         columns = int((width - 2 * MARGIN_INCHES) * 72 / (points * CHARACTER_POINTS))
         bound = [re.sub(r"(?<=\d) ", _NO_BREAK, each) for each in paragraphs]  # a number keeps its unit
         wrapped = [line for each in bound for line in wrap(each, columns, break_on_hyphens=False)]
         return [(line.replace(_NO_BREAK, " "), points, color) for line in wrapped]
 
-    above = lines([heading], 13, "black") + lines([setup], 10, "black")
-    below = lines(notes, 9, "dimgray") + lines(warnings, 9, "tab:red")
+    above = lines([heading], 13, "black") + lines([setup], 9, "dimgray") + lines(findings, 10, "black")
+    below = [
+        (line, fitting_points(line, 9, width), color)
+        for line, color in ((constants, "black"), (caveat, "dimgray"), (warning, "tab:red"))
+        if line
+    ]
     top, bottom = (
         1.5 * MARGIN_INCHES + sum(points for _, points, _ in block) * LINE_SPACING / 72
         for block in (above, below)
@@ -152,6 +166,30 @@ def draw_layers(
     label_values(axes, show)
 
 
+def _caveat(results: Sequence[BenchmarkResult]) -> str:
+    """Abridge the notes of the report to one line."""
+    first, sentences = results[0], []
+    if first.is_simulated:
+        sentences.append("CPU time is not simulated, so real nodes take longer.")
+    if any(result.shape and result.shape.loss for result in results):
+        sentences.append("Loss is modeled as with BBR; CUBIC is far slower.")
+    elif first.shape:
+        sentences.append("The link has no slow start or congestion control.")
+    if first.plan.reports_conflicts:
+        sentences.append(HISTORY_OVERHEAD_NOTE)
+    return " ".join(sentences)
+
+
+def _idle_line(result: BenchmarkResult) -> str:
+    received = result.median_run.received
+    idle = [
+        f"{MECHANISM_TITLES.get(name, name)} ({format_size(received[name, 'bytes'])} received)"
+        for name in result.mechanisms
+        if not received[name, "entries"]
+    ]
+    return f"No new entries by {' or '.join(idle)}" if idle else ""
+
+
 def _points_of(results: Sequence[BenchmarkResult]) -> list[Point]:
     """Return the points of a sweep. Shares of the keys become counts where the two are mixed."""
     points = [(dict(result.varied), result.runs) for result in results]
@@ -164,9 +202,11 @@ def _points_of(results: Sequence[BenchmarkResult]) -> list[Point]:
 
 def _draw_heal(figure: "Figure", result: BenchmarkResult) -> None:
     """Stack what each mechanism has delivered, as entries and as bytes, under a strip with the phases."""
-    run, mechanisms = result.median_run, result.mechanisms
+    run = result.median_run
+    mechanisms = [name for name in result.mechanisms if run.received[name, "entries"]] or result.mechanisms
     times = [sample.at_s for sample in run.samples]
-    durations_s = (run.reconnect_s, run.search_s, run.transfer_s)
+    phases = phases_of([run.phases_s])
+    durations_s = [run.phases_s[name] for name in phases]
     spans = list(pairwise(accumulate(durations_s, initial=0.0)))
     duplicates = total_of(run.received, "duplicates")
     repeated = "" if duplicates is None else f" (and {pluralize(duplicates, 'duplicate')})"
@@ -182,13 +222,13 @@ def _draw_heal(figure: "Figure", result: BenchmarkResult) -> None:
         draw_layers(axes, times, layers, show, labels, [MECHANISM_COLORS[name] for name in mechanisms])
         axes.legend(loc="upper left", bbox_to_anchor=(0, -0.2), ncols=2, fontsize="small", frameon=False)
         strip = []
-        for (start_s, end_s), (_, label, color) in zip(spans, PHASES, strict=True):
-            label += f": {format_seconds(end_s - start_s)}"
-            strip.append(axes.axvspan(start_s, end_s, 0.96, 1, facecolor=color, label=label))
+        for (start_s, end_s), name in zip(spans, phases, strict=True):
+            label = f"{METRICS[name].title}: {format_seconds(end_s - start_s)}"
+            strip.append(axes.axvspan(start_s, end_s, 0.96, 1, facecolor=PHASE_COLORS[name], label=label))
             axes.axvline(end_s, color="black", linestyle=":", linewidth=0.8)
         axes.set_xlim(0, run.converged_s * 1.02 or 1)
         axes.locator_params(axis="x", nbins=6)
         axes.locator_params(axis="y", integer=True)
         axes.set_title(title, fontsize="medium", fontweight="bold", loc="left")
-    title = f"Time to heal: {format_seconds(run.converged_s)}"
+    title = f"Time to converge: {format_seconds(run.converged_s)}"
     figure.legend(handles=strip, title=title, loc="upper center", ncols=3, frameon=False)

@@ -2,7 +2,8 @@
 
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Collection, Mapping, Sequence
-from math import floor, log10
+from itertools import pairwise
+from math import floor, log2, log10
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import milliseconds
@@ -43,7 +44,7 @@ def positions_of(name: str, texts: Collection[str]) -> dict[str, float] | None:
 def scale_x(axes: "Axes", title: str, positions: Mapping[str, float]) -> None:
     """Draw the x-axis to scale, with a tick at each measured value, and label those that fit in two rows."""
     values = list(positions.values())
-    if _spans_decades(values) and values[0] > 0:
+    if values[0] > 0 and (_spans_decades(values) or _is_geometric(values)):
         axes.set_xscale("log")
         title += " (log scale)"
     elif _spans_decades(values):
@@ -68,12 +69,16 @@ def scale_x(axes: "Axes", title: str, positions: Mapping[str, float]) -> None:
     axes.set_xlabel(title)
 
 
-def scale_y(axes: "Axes", leading: Sequence[float], values: Sequence[float]) -> None:
-    """Make room for all ``values``, from zero or, if the ``leading`` ones span decades, logarithmically."""
+def scale_y(axes: "Axes", leading: Sequence[float], values: Sequence[float], *, follows_x: bool) -> None:
+    """Make room for all ``values``, from zero or, if the ``leading`` ones span decades, logarithmically.
+
+    With ``follows_x``, one decade is enough over a logarithmic x-axis, where proportional growth would
+    otherwise look exponential.
+    """
     from matplotlib.ticker import NullFormatter
 
     highest = max(values)
-    if not _spans_decades(leading):
+    if not _spans_decades(leading, 10 if follows_x and axes.get_xscale() == "log" else LOGARITHMIC_RATIO_MIN):
         axes.set_ylim(0, highest * 1.08 or 1)
         return
     smallest = min(value for value in values if value > 0)
@@ -95,6 +100,25 @@ def label_values(axes: "Axes", show: Callable[[float], str]) -> None:
     axes.spines[["top", "right"]].set_visible(False)
 
 
-def _spans_decades(values: Sequence[float]) -> bool:
+def fitting_points(text: str, points_max: float, inches: float) -> float:
+    """Return the largest font size up to ``points_max`` at which ``text`` fits on a line of this width."""
+    from matplotlib.font_manager import FontProperties
+    from matplotlib.textpath import text_to_path
+
+    width, _, _ = text_to_path.get_text_width_height_descent(
+        text, FontProperties(size=points_max), ismath=False
+    )
+    return points_max * min(1.0, 0.95 * inches * 72 / width)  # hinting can widen the letters
+
+
+def _is_geometric(values: Sequence[float]) -> bool:
+    """Return whether ascending values double, perhaps with gaps, or grow by about the same larger factor."""
+    ratios = [larger / smaller for smaller, larger in pairwise(values)]
+    if len(ratios) < 2 or min(ratios) < 1.6:
+        return False
+    return max(ratios) <= 1.5 * min(ratios) or all(log2(ratio).is_integer() for ratio in ratios)
+
+
+def _spans_decades(values: Sequence[float], ratio_min: float = LOGARITHMIC_RATIO_MIN) -> bool:
     positive = [value for value in values if value > 0]
-    return bool(positive) and max(positive) >= LOGARITHMIC_RATIO_MIN * min(positive)
+    return bool(positive) and max(positive) >= ratio_min * min(positive)

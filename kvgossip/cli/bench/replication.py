@@ -18,7 +18,6 @@ from kvgossip.cli.remote.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 WRITES_HZ = 50.0
-WRITES_MIN, WRITES_MAX = 10, 200
 COOLING_S_MAX = 3.0
 """How long to wait for the last rumors to end. They never do while other clients are writing."""
 COOLING_POLL_S = 0.1
@@ -35,12 +34,13 @@ class Replication:
 async def measure_replication(
     nodes: Sequence[MeasuredNode],
     prefix: str,
-    key_count: int,
+    write_count: int,
     make_value: Callable[[], bytes],
     timeout_s: float,
+    on_progress: Callable[[float], None],
 ) -> Replication:
-    """Write under ``prefix``, about a tenth as many keys as ``key_count``. Raises ``CommandError``."""
-    keys = [f"{prefix}{index}" for index in range(min(WRITES_MAX, max(WRITES_MIN, key_count // 10)))]
+    """Write new keys under ``prefix``, and report the share that has been sent. Raises ``CommandError``."""
+    keys = [f"{prefix}{index}" for index in range(write_count)]
     acknowledged_at_s: dict[str, float] = {}
     visible_at_s: defaultdict[str, list[float]] = defaultdict(list)
     watching = asyncio.Semaphore(0)
@@ -70,6 +70,7 @@ async def measure_replication(
                 await watching.acquire()
             for index, key in enumerate(keys):
                 group.create_task(write(nodes[index % len(nodes)], key))
+                on_progress(index / write_count)
                 await asyncio.sleep(1 / WRITES_HZ)
     except TimeoutError:
         reason = f"writes did not reach every node within {timeout_s:.0f} s, even before the partition"

@@ -7,12 +7,22 @@ from math import ceil
 from statistics import median
 from textwrap import wrap
 
+from kvgossip.cli.bench.findings import findings_of
 from kvgossip.cli.bench.link import REAL_TCP_SLOWDOWN
+from kvgossip.cli.bench.metrics import (
+    MECHANISM_TITLES,
+    METRICS,
+    SAMPLES_MIN,
+    figure_name,
+    format_count,
+    format_seconds,
+    format_size,
+    phases_of,
+    reliable_figures,
+)
 from kvgossip.cli.bench.result import (
     SIMULATION_NOTE,
     BenchmarkResult,
-    figure_name,
-    format_scaled,
     shared_parameters,
 )
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE, Conflicts, Version
@@ -21,16 +31,20 @@ from kvgossip.formats.text import pluralize
 
 WIDTH_MAX = 80
 TABLE_WIDTH_MAX = 100
-"""A table of a sweep that would be wider shows its medians without their ranges."""
+"""A table of a sweep that would be wider omits its ranges, and that of its first figure last."""
 ERRORS_SHOWN = 3
-MECHANISM_TITLES = {"log": "replication log", "log-or-rumors": "log or rumors"}
-"""The mechanisms whose names need more words in a table or a legend."""
 _SOURCE_TITLES = {
     "measured": "measured",
     "emulated": "measured over an emulated link",
     "simulated": "simulated",
 }
 _DELIVERIES = "What each mechanism delivered in the heal (bytes before compression)"
+_REPLICATION = (
+    "replication_p50_ms",
+    "replication_p99_ms",
+    "duplicates_per_write",
+    "duplicates_per_write_per_node",
+)
 
 _Column = tuple[str, str, Callable[[float], str]]
 """A heading, the name of a metric, and the function that formats it."""
@@ -61,44 +75,32 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
     text_width = min(width or WIDTH_MAX, WIDTH_MAX)
     yield from wrap(describe_setup(results), text_width)
     yield from _differing_setup_lines(results)
-    link = [("ON THE LINK", "link_bytes", format_size)] if results[0].shape else []
-    tables: dict[str, list[_Column]] = {
-        "Time to heal": [
-            ("CONVERGE", "converged_s", format_seconds),
-            ("RECONNECT", "reconnect_s", format_seconds),
-            ("SEARCH", "search_s", format_seconds),
-            ("TRANSFER", "transfer_s", format_seconds),
-        ],
-        "Traffic of the heal, before compression (a full copy for each node is computed)": [
-            ("SENT", "uncompressed_bytes", format_size),
-            ("MISSING", "lacked_bytes", format_size),
-            ("FULL COPY", "full_copy_bytes", format_size),
-            *link,
-        ],
-        "Entries of the heal, summed over all nodes": [
-            ("MISSING", "missing_entries", _count),
-            ("DUPLICATES", "duplicates", _count),
-            ("DUPLICATES/MISSING", "duplicates_per_missing_entry", "{:.2f}".format),
-        ],
+    phases = phases_of(run for result in results for run in result.runs)
+    tables = {
+        "Time to converge, and its phases": _columns("converged_s", *phases),
+        "Bytes of the heal, summed over all nodes (only the link's are compressed)": _columns(
+            "uncompressed_bytes", "lacked_bytes", "full_copy_bytes", "link_bytes"
+        ),
+        "Entries of the heal, summed over all nodes": _columns(
+            "missing_entries", "duplicates", "duplicates_per_missing_entry"
+        ),
         _DELIVERIES: _unit_columns(results),
-        "Replication of ordinary writes, before the partition": [
-            ("LATENCY, P50", "replication_p50_ms", _milliseconds),
-            ("LATENCY, P99", "replication_p99_ms", _milliseconds),
-            ("DUPLICATES/WRITE", "duplicates_per_write", "{:.1f}".format),
-            ("PER NODE", "duplicates_per_write_per_node", "{:.3f}".format),
-        ],
+        "Replication of ordinary writes, before the partition": _columns(*_REPLICATION),
     }
     for title, columns in tables.items():
         if title != _DELIVERIES:
-            columns = [column for column in columns if any(each.values(column[1]) for each in results)]
+            columns = [
+                column for column in columns if any(each.reliable_values(column[1]) for each in results)
+            ]
         if not columns:
             continue
-        lines = _sweep_table(results, columns, is_by_mechanism=title == _DELIVERIES, has_ranges=True)
-        if max(map(len, lines)) <= TABLE_WIDTH_MAX:
-            yield from ("", title, *lines)
-        else:
-            lines = _sweep_table(results, columns, is_by_mechanism=title == _DELIVERIES, has_ranges=False)
-            yield from ("", f"{title}; medians only", *lines)
+        for ranged_count in (len(columns), 1, 0):
+            lines = _sweep_table(
+                results, columns, is_by_mechanism=title == _DELIVERIES, ranged_count=ranged_count
+            )
+            if max(map(len, lines)) <= TABLE_WIDTH_MAX:
+                break
+        yield from ("", title if ranged_count == len(columns) else f"{title}; ranges omitted to fit", *lines)
     yield from _closing_lines(results, text_width)
 
 
@@ -142,15 +144,6 @@ def link_note(results: Sequence[BenchmarkResult]) -> str:
     return f"{loss}The emulated link does not model {shape.not_modeled}{outlook}.{slowdown}"
 
 
-def format_size(size: float) -> str:
-    return format_scaled(size, "B")
-
-
-def format_seconds(seconds: float) -> str:
-    """Show milliseconds below 0.1 s, where a phase may last only one polling interval."""
-    return f"{seconds:.3f} s" if seconds < 0.1 else f"{seconds:.2f} s"
-
-
 def _differing_setup_lines(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     """List what differs between the scenarios, unless the varied values already say all of it."""
     shared, names = shared_parameters(results), results[0].varied
@@ -163,7 +156,11 @@ def _differing_setup_lines(results: Sequence[BenchmarkResult]) -> Iterator[str]:
 
 
 def _sweep_table(
-    results: Sequence[BenchmarkResult], columns: Sequence[_Column], *, is_by_mechanism: bool, has_ranges: bool
+    results: Sequence[BenchmarkResult],
+    columns: Sequence[_Column],
+    *,
+    is_by_mechanism: bool,
+    ranged_count: int,
 ) -> list[str]:
     """Format a row for each scenario, or for each of its mechanisms. The metrics are then named by unit."""
     header = [*map(str.upper, results[0].varied), *(["HEALED BY"] if is_by_mechanism else [])]
@@ -173,17 +170,17 @@ def _sweep_table(
             row = list(result.varied.values())
             if mechanism:
                 row.append(MECHANISM_TITLES.get(mechanism, mechanism))
-            for _, name, show in columns:
-                values = result.values(figure_name(mechanism, name) if mechanism else name)
-                row.append(_cell(values if has_ranges or not values else [median(values)], show))
+            for index, (_, name, show) in enumerate(columns):
+                values = result.reliable_values(figure_name(mechanism, name) if mechanism else name)
+                row.append(_cell(values if index < ranged_count or not values else [median(values)], show))
             rows.append(row)
     return table_lines(
-        [*header, *(heading for heading, _, _ in columns)], rows, None if has_ranges else TABLE_WIDTH_MAX
+        [*header, *(heading for heading, _, _ in columns)], rows, None if ranged_count else TABLE_WIDTH_MAX
     )
 
 
 def _closing_lines(results: Sequence[BenchmarkResult], width: int) -> Iterator[str]:
-    for paragraph in (*_notes(results), _verdict(results)):
+    for paragraph in (*_notes(results), _verdict(results), *findings_of(results)):
         yield ""
         yield from wrap(escape(paragraph), width, break_long_words=False, break_on_hyphens=False)
 
@@ -209,12 +206,16 @@ def _mechanism_rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
         yield MECHANISM_TITLES.get(mechanism, mechanism), *cells
 
 
+def _columns(*names: str) -> list[_Column]:
+    return [(METRICS[name].title.upper(), name, METRICS[name].show) for name in names]
+
+
 def _unit_columns(results: Sequence[BenchmarkResult]) -> list[_Column]:
     """Return a column for each unit that the nodes count by mechanism. Its metric is named by the unit."""
     columns: list[_Column] = [
-        ("NEW", "entries", _count),
-        ("SUPERSEDED", "superseded", _count),
-        ("DUPLICATES", "duplicates", _count),
+        ("NEW", "entries", format_count),
+        ("SUPERSEDED", "superseded", format_count),
+        ("DUPLICATES", "duplicates", format_count),
         ("BYTES", "bytes", format_size),
     ]
     units = {unit for result in results for _, unit in result.outcomes[0].received}
@@ -222,36 +223,18 @@ def _unit_columns(results: Sequence[BenchmarkResult]) -> list[_Column]:
 
 
 def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
-    if result.shape is None:
-        needed = ("Data missing, summed over all nodes", "lacked_bytes")
-        sent = ("Sent by all nodes, before TLS", "sent_bytes")
-    else:
-        needed = ("Data that differed", "differing_bytes")
-        sent = ("Sent over the link, on the wire", "link_bytes")
-    rows: tuple[_Column, ...] = (
-        ("Time to converge", "converged_s", format_seconds),
-        ("  to reconnect", "reconnect_s", format_seconds),
-        ("  to find the differences", "search_s", format_seconds),
-        ("  to transfer", "transfer_s", format_seconds),
-        ("Time until all members are alive", "members_alive_s", format_seconds),
-        (*needed, format_size),
-        (*sent, format_size),
-        ("Entries missing, summed over all nodes", "missing_entries", _count),
-        ("Duplicates per missing entry", "duplicates_per_missing_entry", "{:.2f}".format),
-        ("Replication latency, p50", "replication_p50_ms", _milliseconds),
-        ("Replication latency, p99", "replication_p99_ms", _milliseconds),
-        ("Duplicates per replicated write", "duplicates_per_write", "{:.1f}".format),
-        ("  per receiving node", "duplicates_per_write_per_node", "{:.3f}".format),
-        ("Read latency, p50", "read_p50_ms", _milliseconds),
-        ("Read latency, p99", "read_p99_ms", _milliseconds),
-        ("Write latency, p50", "write_p50_ms", _milliseconds),
-        ("Write latency, p99", "write_p99_ms", _milliseconds),
-        ("Client errors", "client_errors", _count),
-        ("Writes lost to a concurrent write", "lost_writes", _count),
-        ("  of which deletes", "lost_deletes", _count),
-    )
-    for label, name, format_value in rows:
-        if values := result.values(name):
+    phases = phases_of(result.runs)
+    indented = {*phases, "duplicates_per_write_per_node", "lost_deletes"}
+    for name in (
+        *("converged_s", *phases, "members_alive_s"),
+        *(("differing_bytes", "link_bytes") if result.shape else ("lacked_bytes", "sent_bytes")),
+        *("missing_entries", "duplicates_per_missing_entry", *_REPLICATION),
+        *("read_p50_ms", "read_p99_ms", "write_p50_ms", "write_p99_ms"),
+        *("client_errors", "lost_writes", "lost_deletes"),
+    ):
+        title, format_value = METRICS[name]
+        label = f"  {title}" if name in indented else title.capitalize()
+        if values := result.reliable_values(name):
             columns = (median(values), min(values), max(values)) if len(result.runs) > 1 else values
             yield label, *map(format_value, columns)
 
@@ -285,7 +268,7 @@ def _notes(results: Sequence[BenchmarkResult]) -> Iterator[str]:
     if not result.is_local:
         yield (
             "Bytes, entries and duplicates include the replication of other clients' writes, which can also"
-            " end the search for the differences early."
+            " start the transfer phase early."
         )
     if not all(each.values("duplicates") for each in results):
         yield (
@@ -294,6 +277,8 @@ def _notes(results: Sequence[BenchmarkResult]) -> Iterator[str]:
         )
     if any("log-or-rumors" in each.mechanisms for each in results):
         yield "Nodes of release 0.5.0 and earlier count the log and rumors together."
+    if any(reliable_figures(run) != run for each in results for run in each.runs):
+        yield f"A p99 is omitted below {SAMPLES_MIN['p99']} samples, and a p50 below {SAMPLES_MIN['p50']}."
     errors = sum((outcome.errors for each in results for outcome in each.outcomes), Counter[str]())
     for message, count in errors.most_common(ERRORS_SHOWN):
         yield f"{pluralize(count, 'request')} failed: {message}"
@@ -320,14 +305,6 @@ def _verdict(results: Sequence[BenchmarkResult]) -> str:
     runs = pluralize(sum(len(each.runs) for each in results), "run")
     nodes = f"nodes in {runs}" if result.varied else f"{result.node_count} nodes"
     return f"OK: every key is correct on all {nodes}, and {request_summary}.{history}"
-
-
-def _milliseconds(ms: float) -> str:
-    return f"{ms:.1f} ms"
-
-
-def _count(count: float) -> str:
-    return f"{count:,.0f}"
 
 
 # -- the chart

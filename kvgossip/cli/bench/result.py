@@ -11,13 +11,17 @@ import kvgossip
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.cli.bench.metrics import (
+    Figures,
+    figure_name,
+    format_scaled,
+    reliable_figures,
+)
 from kvgossip.cli.bench.node_client import total_of
 from kvgossip.cli.bench.sides import Sides, format_sizes
 from kvgossip.cli.bench.verification import HISTORY_OVERHEAD_NOTE
 from kvgossip.formats.text import pluralize
 
-Figures = dict[str, float]
-"""The metrics of a run, by their names in the JSON output."""
 SIMULATION_NOTE = (
     "The simulator does not model CPU time, RocksDB, TLS or HTTP, so real nodes take longer and client"
     " latencies are omitted. A frame takes 0.1 to 2 ms, plus the link's delay, and a disk sync 0.1 to 3 ms."
@@ -114,6 +118,39 @@ class BenchmarkResult:
     def values(self, name: str) -> list[float]:
         return [run[name] for run in self.runs if name in run]
 
+    def reliable_values(self, name: str) -> list[float]:
+        """Like ``values``, but empty for a percentile with too few samples."""
+        return [run[name] for run in map(reliable_figures, self.runs) if name in run]
+
+    def csv_rows(self) -> list[dict[str, object]]:
+        """Return a row of ``-o csv`` for each run. Its parameters are numbers without units."""
+        parameters = {
+            "source": _document_source(self),
+            "nodes": self.node_count,
+            "split": format_sizes(self.sides.sizes),
+            "is_one_way": self.sides.is_one_way,
+            "zones": self.zone_count,
+            "keys": self.plan.key_count,
+            "differences": self.plan.difference_count,
+            "duration_s": self.plan.partition_s,
+            "write_rate": self.plan.write_rate_hz,
+            "rtt_ms": self.shape and round(self.shape.rtt_s * 1_000),
+            "bytes_per_s": self.shape and self.shape.bytes_per_s,
+            "loss": self.shape and self.shape.loss,
+            **(self.tuning or {}),
+        }
+        return [
+            {
+                **parameters,
+                "seed": outcome.seed,
+                "is_correct": outcome.is_correct,
+                "is_host_saturated": outcome.host_load.is_saturated,
+                **dict.fromkeys(figures),  # an unreliable percentile keeps its column
+                **reliable_figures(figures),
+            }
+            for figures, outcome in zip(self.runs, self.outcomes, strict=True)
+        ]
+
     def medians(self) -> Figures:
         names = dict.fromkeys(name for run in self.runs for name in run)
         return {name: round(median(self.values(name)), 4) for name in names}
@@ -157,6 +194,7 @@ class BenchmarkResult:
             "median": self.medians(),
             "runs": [
                 {
+                    "seed": outcome.seed,
                     **figures,
                     "is_host_saturated": outcome.host_load.is_saturated,
                     "errors": dict(outcome.errors),
@@ -205,18 +243,6 @@ def shared_parameters(results: Sequence[BenchmarkResult]) -> list[str]:
 def entry_curve(outcome: RunMeasurements, mechanism: str) -> list[tuple[float, int]]:
     """The new entries that a mechanism had delivered at each reading, by seconds since the heal."""
     return [(sample.at_s, sample.received[mechanism, "entries"]) for sample in outcome.samples]
-
-
-def figure_name(mechanism: str, unit: str) -> str:
-    return f"{mechanism.replace('-', '_')}_{unit}"
-
-
-def format_scaled(number: float, unit: str) -> str:
-    for prefix in ("", "k", "M"):
-        if number < 999.5:
-            return f"{number:.3g} {prefix}{unit}"
-        number /= 1_000
-    return f"{number:.3g} G{unit}"
 
 
 def _link_parameters(shape: LinkShape | None) -> dict[str, str]:
@@ -317,9 +343,7 @@ def figures_of(outcome: RunMeasurements, *, is_simulated: bool = False) -> Figur
 
 def _mechanism_figures(outcome: RunMeasurements) -> Figures:
     figures: Figures = {
-        "reconnect_s": outcome.reconnect_s,
-        "search_s": outcome.search_s,
-        "transfer_s": outcome.transfer_s,
+        **outcome.phases_s,
         "full_copy_bytes": outcome.workload.loaded_bytes * len(outcome.names),
         **{figure_name(*key): count for key, count in outcome.received.items()},
     }

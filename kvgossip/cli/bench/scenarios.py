@@ -16,6 +16,9 @@ from kvgossip.cli.bench.existing_cluster import UrlTarget
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import LocalTarget
 from kvgossip.cli.bench.measurements import ExperimentPlan
+from kvgossip.cli.bench.metrics import (
+    SAMPLES_MIN,
+)
 from kvgossip.cli.bench.partition import Scenario
 from kvgossip.cli.bench.sides import Split, format_sizes
 from kvgossip.cli.bench.simulated.target import SimulatedTarget
@@ -48,10 +51,13 @@ _LOCAL_FLAGS = {
 }
 
 
-def scenarios_of(arguments: Namespace, defaults: Mapping[str, object]) -> list[Scenario]:
+def scenarios_of(
+    arguments: Namespace, defaults: Mapping[str, object], *, always_times_p99: bool = False
+) -> list[Scenario]:
     """Return a scenario for each combination of the varied values. Raises ``CommandError``.
 
-    ``defaults`` stand in for flags that are neither given nor varied.
+    ``defaults`` stand in for flags that are neither given nor varied. With ``always_times_p99``, a run times
+    enough ordinary writes for that percentile, however few keys it has.
     """
     variations = arguments.varied or []
     if len(variations) > 2 or len({variation.name for variation in variations}) < len(variations):
@@ -79,7 +85,8 @@ def scenarios_of(arguments: Namespace, defaults: Mapping[str, object]) -> list[S
             if flags.explicit_url is None
             else UrlTarget(flags.explicit_url, split)
         )
-        scenarios.append(Scenario(target, _plan(flags), {each.name: text for each, text in chosen}))
+        plan = replace(_plan(flags), timed_writes_min=SAMPLES_MIN["p99" if always_times_p99 else "p50"])
+        scenarios.append(Scenario(target, plan, {each.name: text for each, text in chosen}))
     if len({sum(each.target.split.sizes) for each in scenarios if isinstance(each.target, UrlTarget)}) > 1:
         raise usage_error("--vary split: with --url, every split must add up to the size of the cluster")
     _check_all_take_effect(scenarios)

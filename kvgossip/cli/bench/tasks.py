@@ -13,6 +13,7 @@ from kvgossip.runtime.event_loop import run
 
 T = TypeVar("T")
 DUPLICATE_SIGNAL_S = 0.5
+REPORT_INTERVAL_S = 5.0
 
 
 def run_interruptibly(main: Coroutine[None, None, T]) -> T:
@@ -86,13 +87,23 @@ class Progress:
     def advance(self, share: float) -> None:
         """Report that this share of the current step is done, from 0 to 1."""
 
+    def report(self, status: str) -> None:
+        """Say what a long step is doing. It can be called often."""
+
     def warn(self, message: str) -> None:
         _print(f"kvgossip: {escape(message)}")
 
 
 class _LineProgress(Progress):
+    _printed_s = 0.0
+
     def begin(self, step: str) -> None:
+        self._printed_s = time.monotonic()
         _print(escape(self.label + step))
+
+    def report(self, status: str) -> None:
+        if status and time.monotonic() - self._printed_s >= REPORT_INTERVAL_S:
+            self.begin(f"  {status}")
 
 
 class _BarProgress(Progress):
@@ -107,6 +118,7 @@ class _BarProgress(Progress):
             progress.TextColumn("{task.description}", markup=False),
             progress.BarColumn(bar_width=16),
             progress.TaskProgressColumn(),
+            progress.TextColumn("{task.fields[status]}", markup=False),
             console=Console(stderr=True, highlight=False, markup=False),
             transient=True,
             refresh_per_second=5,
@@ -116,11 +128,15 @@ class _BarProgress(Progress):
     def begin(self, step: str) -> None:
         with suppress(OSError):
             self.end_step()
-            self.bar.add_task(escape(self.label + step), total=None)
+            self.bar.add_task(escape(self.label + step), total=None, status="")
 
     def advance(self, share: float) -> None:
         for task in self.bar.task_ids:
             self.bar.update(task, total=1.0, completed=min(share, 0.999))  # a finished task stops its clock
+
+    def report(self, status: str) -> None:
+        for task in self.bar.task_ids:
+            self.bar.update(task, status=status)
 
     def end_step(self) -> None:
         for task in self.bar.tasks:

@@ -91,12 +91,12 @@ def add_context(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_output(parser: argparse.ArgumentParser, default: str) -> None:
+def add_output(parser: argparse.ArgumentParser, default: str, *more_formats: str) -> None:
     """Add ``-o`` as ``arguments.output``, which a variable or a settings file can also set."""
     parser.add_argument(
         "-o",
         "--output",
-        choices=OUTPUTS,
+        choices=(*OUTPUTS, *more_formats),
         default=default,
         help=f"the output format; plain is one item per line with tab-separated columns (default: {default})",
     )

@@ -6,10 +6,15 @@ from kvgossip.sim.experiments.result import Result, ResultRow, Sample
 
 _LABELS = {
     "bytes a node": "bytes per node",
-    "kB sent a node until t_last": "kB sent per node until t_last",
+    "kB sent a node until t_last": "kB sent per node until convergence",
     "processor s": "CPU time, s",
 }
 """The column headings that differ from the metric's field name in the JSON results."""
+PARTITION_LABELS = {
+    "t_last, ms": "time to converge, ms",
+    "all alive everywhere, ms": "time until all members are alive, ms",
+}
+"""The names that ``bench partition`` has for these figures. Other experiments keep Demers' ``t_last``."""
 
 
 def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
@@ -19,7 +24,8 @@ def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
 
 def result_table(result: Result) -> str:
     first = result.rows[0]
-    header = [*first.setting, "seeds", *first.figures]
+    labels = PARTITION_LABELS if result.experiment == "partition" else {}
+    header = [*first.setting, "seeds", *(labels.get(name, name) for name in first.figures)]
     return f"{result.label}\n\n{table(header, [_cells(row) for row in result.rows])}"
 
 

@@ -3,13 +3,14 @@
 matplotlib comes with the optional ``plots`` extra, so it is imported only when a plot is drawn.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import log, nan
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvgossip.node.traffic_stats import ANTI_ENTROPY, LOG, RUMORS
 from kvgossip.sim.experiments.demers import TABLES, published, residue_bound
+from kvgossip.sim.experiments.markdown import PARTITION_LABELS
 from kvgossip.sim.experiments.result import Curve, Result, ResultRow
 from kvgossip.sim.experiments.spread import INTEREST, loses_interest
 
@@ -29,11 +30,7 @@ MECHANISM_COLORS = {LOG: "tab:blue", RUMORS: "tab:orange", ANTI_ENTROPY: "tab:gr
 # The names under which result files store their time series.
 UNINFORMED_NODES_CURVE = "share that lacks it"
 MISSING_DATA_CURVE = "share of what was lacking"
-_LEGENDS = {
-    "t_last, ms": "t_last: all nodes have the data",
-    "reconnect, ms": "the first frame crosses",
-    "all alive everywhere, ms": "all members are alive",
-}
+_LEGENDS = {"t_last, ms": "t_last: all nodes have the data"}
 
 
 class Plot(NamedTuple):
@@ -179,7 +176,7 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
         title="after the heal", xlabel="simulated seconds", ylabel="fraction of data still missing"
     )
     times = ("t_last, ms", "all alive everywhere, ms", "reconnect, ms")
-    _draw_metrics(times_panel, result.rows, "nodes", times)
+    _draw_metrics(times_panel, result.rows, "nodes", times, legends=PARTITION_LABELS)
     times_panel.set(title="time to converge", ylabel="simulated ms after the heal")
     for panel in axes[2:]:
         names = (*(f"entries by {name}" for name in MECHANISM_COLORS), "duplicates")
@@ -242,6 +239,7 @@ def _draw_metrics(
     x_parameter: str,
     names: Sequence[str],
     colors: Sequence[str] = CONTRASTING_COLORS,
+    legends: Mapping[str, str] = _LEGENDS,
 ) -> None:
     x = [float(row.setting[x_parameter]) for row in rows]
     for name, color in zip(names, colors, strict=False):
@@ -251,7 +249,7 @@ def _draw_metrics(
         low, high = [sample.low for sample in samples], [sample.high for sample in samples]
         axes.fill_between(x, low, high, color=color, alpha=0.25, linewidth=0)
         axes.plot(
-            x, [sample.center for sample in samples], color=color, marker="o", label=_LEGENDS.get(name, name)
+            x, [sample.center for sample in samples], color=color, marker="o", label=legends.get(name, name)
         )
 
 

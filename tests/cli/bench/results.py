@@ -7,7 +7,10 @@ from random import Random
 
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements
-from kvgossip.cli.bench.result import BenchmarkResult, Figures
+from kvgossip.cli.bench.metrics import (
+    Figures,
+)
+from kvgossip.cli.bench.result import BenchmarkResult
 from kvgossip.cli.bench.sides import Sides
 from kvgossip.cli.bench.workload import Workload, json_record
 
@@ -16,7 +19,7 @@ MECHANISMS = ("log", "rumors", "anti-entropy")
 
 
 def outcome() -> RunMeasurements:
-    """A heal that reconnects for 0.2 s, searches for 0.1 s and transfers for 0.3 s."""
+    """A heal that reconnects for 0.2 s, waits 0.1 s for the replay and transfers for 0.3 s."""
     samples = []
     for step, count in enumerate((0, 0, 0, 0, 400, 900, 1_000)):
         received: Counter[tuple[str, str]] = Counter()

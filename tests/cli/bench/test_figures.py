@@ -9,6 +9,9 @@ import pytest
 
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, HealSample, RunMeasurements, has_crossed
+from kvgossip.cli.bench.metrics import (
+    WAITS,
+)
 from kvgossip.cli.bench.node_client import NodeStatus, received_between
 from kvgossip.cli.bench.report import describe_setup, report_lines, sweep_lines
 from kvgossip.cli.bench.result import BenchmarkResult, figures_of
@@ -63,7 +66,7 @@ def status_of(counts: Mapping[str, int]) -> NodeStatus:
         ("0000000", "0000009", "0000000", (5, 0, 1)),
         ("01", "09", "00", (0, 0, 1)),
     ],
-    ids=["search", "loser first", "no search", "other clients", "no direct contact", "one interval"],
+    ids=["wait", "loser first", "no wait", "other clients", "no direct contact", "one interval"],
 )
 def test_the_phases_of_a_heal(connected: str, new: str, superseded: str, phases: tuple[int, ...]) -> None:
     """Each string has one digit per second."""
@@ -72,7 +75,7 @@ def test_the_phases_of_a_heal(connected: str, new: str, superseded: str, phases:
         for at_s, (c, n, s) in enumerate(zip(connected, new, superseded, strict=True))
     ]
     figures = figures_of(run_of(samples))
-    assert (figures["reconnect_s"], figures["search_s"], figures["transfer_s"]) == phases
+    assert (figures["reconnect_s"], figures["replay_wait_s"], figures["transfer_s"]) == phases
     assert sum(phases) == figures["converged_s"]
 
 
@@ -135,3 +138,31 @@ def test_a_sweep_fits_100_columns(interval: str) -> None:
     lines = list(sweep_lines(results, None))
     assert max(map(len, lines)) <= 100
     assert any("30,000,000" in line for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("mechanisms", "name", "title"),
+    [
+        ("log", "replay_wait_s", "wait for replay"),
+        ("rumors", "gossip_wait_s", "wait for gossip"),
+        ("anti-entropy rumors", "search_s", "search"),
+    ],
+)
+def test_the_second_phase_is_named_for_what_ended_it(mechanisms: str, name: str, title: str) -> None:
+    received = Counter({(each, "entries"): 5 for each in mechanisms.split()})
+    run = run_of([HealSample(0, Counter()), HealSample(2, Counter(), True), HealSample(3, received, True)])
+    result = replace(result_of(COUNTS), outcomes=[run], runs=[figures_of(run)])
+    assert {each: result.runs[0][each] for each in WAITS} == dict.fromkeys(WAITS, 0) | {name: 2}
+    text = " ".join(" ".join(report_lines(result, None, is_ascii=True)).split())
+    assert f"Time to converge 3.00 s reconnect 0.000 s {title} 2.00 s transfer 1.00 s" in text
+
+
+@pytest.mark.parametrize(("count", "is_shown"), [(50, False), (200, True)])
+def test_a_p99_is_shown_only_with_enough_samples(count: int, is_shown: bool) -> None:
+    result = result_of(COUNTS, nodes="5")
+    result.runs[0].update(replication_writes=count, replication_p50_ms=1.5, replication_p99_ms=7.5)
+    for lines in (report_lines(result, None, is_ascii=True), sweep_lines([result], None)):
+        text = " ".join(lines)
+        assert ("1.5 ms" in text, "7.5 ms" in text) == (True, is_shown)
+    assert result.csv_rows()[0]["replication_p99_ms"] == (7.5 if is_shown else None)
+    assert result.medians()["replication_p99_ms"] == 7.5

@@ -12,6 +12,7 @@ from matplotlib.figure import Figure
 
 from kvgossip.cli.bench import partition
 from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.load import HostLoad
 from kvgossip.cli.bench.plot import save_plot
 from kvgossip.cli.bench.plot_scales import positions_of
 from kvgossip.cli.bench.result import BenchmarkResult
@@ -59,12 +60,14 @@ def test_values_lie_where_their_units_put_them(name: str, texts: str, positions:
     [
         ({"duration": "30s,2s,10s"}, "linear", [2_000, 10_000, 30_000]),
         ({"keys": "100,200,20000"}, "log", [100, 200, 20_000]),
+        ({"nodes": "2,4,8"}, "log", [2, 4, 8]),
+        ({"nodes": "3,6,9"}, "linear", [3, 6, 9]),
         ({"loss": "0%,0.1%,10%"}, "symlog", [0, 0.1, 10]),
         ({"differences": "10%,400"}, "linear", [200, 400]),
     ],
 )
 def test_a_numeric_axis_is_to_scale(varied, scale, xs, monkeypatch):
-    axes = panels(sweep(varied), monkeypatch)["Time to heal"]
+    axes = panels(sweep(varied), monkeypatch)["Time to converge"]
     assert (axes.get_xscale(), list(axes.lines[0].get_xdata())) == (scale, xs)
     assert axes.get_xlim()[0] < xs[0] < xs[-1] < axes.get_xlim()[1]
 
@@ -72,12 +75,12 @@ def test_a_numeric_axis_is_to_scale(varied, scale, xs, monkeypatch):
 def test_a_phase_of_zero_stays_visible_on_a_logarithmic_axis(monkeypatch: pytest.MonkeyPatch) -> None:
     small, large = sweep({"keys": "10,1000"})
     results = [replace(small, runs=[figures(1) | {"search_s": 0}]), replace(large, runs=[figures(100)])]
-    axes = panels(results, monkeypatch)["Time to heal"]
+    axes = panels(results, monkeypatch)["Time to converge"]
     assert (axes.get_yscale(), axes.get_ylim()[0]) == ("symlog", 0)
 
 
 def test_categories_get_bars_with_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
-    axes = panels(sweep({"mechanism": "log,rumors"}), monkeypatch)["Time to heal"]
+    axes = panels(sweep({"mechanism": "log,rumors"}), monkeypatch)["Time to converge"]
     heights = [bar.get_height() for bar in axes.patches]
     assert heights == pytest.approx([0.6, 1.2, 0.2, 0.4, 0.1, 0.2, 0.3, 0.6])
     assert not lines_of(axes)
@@ -88,7 +91,7 @@ def test_categories_get_bars_with_ranges(monkeypatch: pytest.MonkeyPatch) -> Non
     ("texts", "rotation"), [("log,rumors,anti-entropy", 0), ("log,rumors-and-log,anti-entropy", 45)]
 )
 def test_categories_are_rotated_only_if_neighbors_would_collide(texts, rotation, monkeypatch):
-    labels = panels(sweep({"mechanism": texts}), monkeypatch)["Time to heal"].get_xticklabels()
+    labels = panels(sweep({"mechanism": texts}), monkeypatch)["Time to converge"].get_xticklabels()
     assert {label.get_rotation() for label in labels} == {rotation}
 
 
@@ -97,7 +100,12 @@ def test_the_phases_of_a_short_heal_are_not_rounded_to_zero(monkeypatch: pytest.
     run.converged_s, run.samples = 0.006, [each._replace(at_s=each.at_s / 100) for each in run.samples]
     (legend,) = drawn([replace(sweep({})[0], outcomes=[run] * 3)], monkeypatch).legends
     texts = [each.get_text() for each in (legend.get_title(), *legend.get_texts())]
-    assert texts == ["Time to heal: 0.006 s", "reconnect: 0.002 s", "search: 0.001 s", "transfer: 0.003 s"]
+    assert texts == [
+        "Time to converge: 0.006 s",
+        "reconnect: 0.002 s",
+        "wait for replay: 0.001 s",
+        "transfer: 0.003 s",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -105,9 +113,14 @@ def test_the_phases_of_a_short_heal_are_not_rounded_to_zero(monkeypatch: pytest.
 )
 def test_ordinary_writes_are_shown_only_if_the_parameter_affects_them(name, is_shown, monkeypatch):
     shown = panels(sweep({name: "2,4"}), monkeypatch)
-    assert any("ordinary write" in title for title in shown) is is_shown
-    assert list(lines_of(shown["Time to heal"])) == ["total", "reconnect", "search", "transfer"]
-    assert lines_of(shown["Share of new entries, by mechanism"]) == {
+    assert ("Replication latency" in shown) is is_shown
+    assert list(lines_of(shown["Time to converge"])) == [
+        "time to converge",
+        "reconnect",
+        "search",
+        "transfer",
+    ]
+    assert lines_of(shown["Healed by"]) == {
         "replication log": [3 / 4, 6 / 7],
         "anti-entropy": [1 / 4, 1 / 7],
     }
@@ -115,8 +128,8 @@ def test_ordinary_writes_are_shown_only_if_the_parameter_affects_them(name, is_s
 
 def test_of_two_parameters_the_numeric_one_gets_the_axis(monkeypatch: pytest.MonkeyPatch) -> None:
     incomplete = sweep({"mechanism": "log,rumors", "nodes": "4,8"})[:3]
-    axes = panels(incomplete, monkeypatch)["Time to heal: search phase"]
-    assert lines_of(axes) == {"mechanism=log": [0.1, 0.2], "mechanism=rumors": [pytest.approx(0.3)]}
+    axes = panels(incomplete, monkeypatch)["Time to converge"]
+    assert lines_of(axes) == {"mechanism=log": [0.6, 1.2], "mechanism=rumors": [pytest.approx(1.8)]}
 
 
 @pytest.mark.parametrize("varied", [{}, {"write-rate": "1,2,3,900,950,1000", "duration": "1s,2s"}])
@@ -129,7 +142,30 @@ def test_no_text_overlaps_and_the_link_is_described(varied, monkeypatch):
     assert not any(one.overlaps(other) for one, other in combinations(boxes, 2))
     assert all(0 <= box.x0 < box.x1 <= figure.bbox.x1 for box in boxes)
     text = " ".join(each.get_text() for each in figure.texts)
-    assert re.search("emulated link: .*130 ms RTT.* real TCP took", text)
+    assert re.search("emulated link: .*130 ms RTT.* CUBIC is far slower", text)
+
+
+def test_constants_and_a_few_stray_duplicates_get_one_line_instead_of_panels(monkeypatch):
+    results = sweep({"duration": "1s,2s"})
+    for result, duplicates in zip(results, (0, 0.02), strict=True):
+        for run in result.runs:
+            run.update(anti_entropy_entries=0, duplicates_per_missing_entry=duplicates)
+    figure = drawn(results, monkeypatch)
+    assert [axes.get_title(loc="left") for axes in figure.axes] == [
+        "Time to converge",
+        "Traffic, before compression",
+    ]
+    line = "Nearly constant: healed by replication log 100%; duplicates per missing entry 0.01"
+    assert line in [each.get_text() for each in figure.texts]
+
+
+def test_all_caveats_together_take_two_lines(monkeypatch):
+    (result,) = sweep({}, LinkShape(0.13, loss=0.05))
+    result.outcomes[0].host_load = HostLoad(2, 20.0, 0.8)
+    result.outcomes[0].verification.wrong_count = 1
+    figure = drawn([replace(result, is_simulated=True)], monkeypatch)
+    below = [each for each in figure.texts if each.get_position()[1] < 0.5]
+    assert [each.get_text().split()[0] for each in below] == ["No", "CPU", "WARNING:"]
 
 
 @pytest.fixture

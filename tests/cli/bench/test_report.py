@@ -110,7 +110,8 @@ def sweep(scale: int, **varied: str) -> list[str]:
     units = {"entries": 10, "duplicates": 2, "bytes": 300}
     received = Counter({(name, unit): 0 for name in ("log", "anti-entropy") for unit in units})
     runs = [
-        {"partition_s": 1.0} | {f"anti_entropy_{unit}": n * scale * count for unit, count in units.items()}
+        {"partition_s": 1.0, "converged_s": 1.0}
+        | {f"anti_entropy_{unit}": n * scale * count for unit, count in units.items()}
         for n in (1, 2, 3)
     ]
     results = []
@@ -149,7 +150,9 @@ def test_the_phases_of_a_short_heal_add_up_as_printed() -> None:
 
 
 def test_a_table_that_would_be_too_wide_omits_its_ranges() -> None:
-    assert "rumors 1s anti-entropy 200,000 40,000 6 MB" in sweep(10_000, **{"anti-entropy-interval": "1s"})
+    assert "rumors 1s anti-entropy 200,000 (100,000-300,000) 40,000 6 MB" in sweep(
+        10_000, **{"anti-entropy-interval": "1s"}
+    )
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """``bench partition --simulate``: it is deterministic, obeys the link flags, and agrees with real nodes."""
 
 import asyncio
+import csv
 import json
 import multiprocessing
 from collections import Counter
@@ -10,13 +11,18 @@ from typing import Any
 
 import pytest
 
+from kvgossip.cli.bench import partition, tasks
 from kvgossip.cli.bench.clock import SimulatedLoop, now_s
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.measurements import ExperimentPlan, RunMeasurements
+from kvgossip.cli.bench.metrics import (
+    Figures,
+)
 from kvgossip.cli.bench.replication import Replication
-from kvgossip.cli.bench.result import Figures, figures_of
+from kvgossip.cli.bench.result import figures_of
 from kvgossip.cli.bench.simulated.nodes import SimulatedNode
-from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate, simulate_all
+from kvgossip.cli.bench.simulated.target import SimulatedTarget, simulate
+from kvgossip.cli.bench.simulated.workers import simulate_all
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
@@ -80,12 +86,12 @@ def test_interrupted_sweep_keeps_runs_that_overtook_a_longer_one(monkeypatch: py
         submit=lambda _, target, *__: unfinished if target.node_count == 3 else finished,
         shutdown=unfinished.cancel,
     )
-    monkeypatch.setattr("kvgossip.cli.bench.simulated.target.ProcessPoolExecutor", lambda *_, **__: pool)
+    monkeypatch.setattr("kvgossip.cli.bench.simulated.workers.ProcessPoolExecutor", lambda *_, **__: pool)
     scenarios = [(SimulatedTarget(count, None, 1, Tuning()), PLAN, {}) for count in (2, 3)]
     outcomes: list[list[RunMeasurements]] = [[], []]
 
     async def interrupt() -> None:
-        task = asyncio.create_task(simulate_all(scenarios, 1, outcomes, Progress()))
+        task = asyncio.create_task(simulate_all(scenarios, [1], outcomes, Progress()))
         asyncio.get_running_loop().call_soon(task.cancel)
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -112,13 +118,13 @@ def test_link_delays_limits_compresses_and_loses() -> None:
 @pytest.mark.long
 def test_sweep_says_that_it_is_simulated_and_ends_its_workers(capsys: pytest.CaptureFixture[str]) -> None:
     children = set(multiprocessing.active_children())
-    sweep = benchmark("--simulate --vary nodes=2,3 --runs 2 --keys 20 --duration 1s --fanout 1", capsys)
+    sweep = benchmark("--simulate --vary nodes=2,3 --runs 1 --keys 20 --duration 1s --fanout 1", capsys)
     assert set(multiprocessing.active_children()) <= children
     assert (sweep["source"], sweep["is_complete"], sweep["is_correct"]) == ("simulated", True, True)
     for node_count, point in zip((2, 3), sweep["points"], strict=True):
         assert (point["parameters"]["nodes"], point["parameters"]["tuning"]["fanout"]) == (node_count, 1)
         assert "does not model CPU time" in point["parameters"]["note"]
-        assert [run["replication_writes"] for run in point["runs"]] == [10, 10]
+        assert [run["replication_writes"] for run in point["runs"]] == [200]
         assert not {"read_p50_ms", "write_p50_ms", "load_average"} & point["median"].keys()
 
 
@@ -138,3 +144,53 @@ def test_real_and_simulated_nodes_agree_on_entries_and_bytes(capsys: pytest.Capt
 
     # Timing decides whether both nodes start an exchange. That only adds bytes, so compare the best runs.
     assert min(map(bytes_per_arrival, real)) == pytest.approx(min(map(bytes_per_arrival, simulated)), rel=0.2)
+
+
+@pytest.mark.parametrize(
+    ("flags", "counts"),
+    [
+        ("--simulate", (1, 200)),
+        ("--simulate --vary nodes=2,32", (10, 200)),
+        ("--simulate --vary nodes=2,64", (5, 50)),
+        ("--keys 500 --vary nodes=2,3", (3, 50)),
+    ],
+)
+def test_the_default_numbers_of_runs_and_timed_writes(flags, counts, monkeypatch):
+    def check(scenarios, run_count, **_):
+        assert {(run_count, each.plan.timed_write_count) for each in scenarios} == {counts}
+        return []
+
+    monkeypatch.setattr(partition, "run_partition", check)
+    assert main(["bench", "partition", *flags.split()]) == 0
+
+
+@pytest.mark.long
+def test_a_seed_has_the_same_wait_for_a_redial_at_every_point() -> None:
+    targets = [SimulatedTarget(2, None, 1, Tuning(exchange_interval_ms=ms)) for ms in (500, 10_000)]
+    for seed in (1, 2):
+        often, seldom = (simulate(target, ExperimentPlan(20, 20, 6), seed).reconnect_s for target in targets)
+        assert often == pytest.approx(seldom, abs=0.02)
+
+
+@pytest.mark.long
+def test_the_link_carries_the_handshakes_of_a_reconnection() -> None:
+    run = simulate(SimulatedTarget(2, LinkShape(0.1), 2, Tuning()), ExperimentPlan(20, 20, 6), 1)
+    assert run.link_bytes == pytest.approx(run.frame_bytes + 11_000, rel=0.1)
+
+
+@pytest.mark.long
+def test_a_row_of_the_csv_can_be_repeated_from_its_seed(capsys):
+    def rows(flags):
+        assert main(f"bench partition --simulate --nodes 2 --duration 1s -o csv {flags}".split()) == 0
+        return list(csv.DictReader(capsys.readouterr().out.splitlines()))
+
+    swept = rows("--vary keys=20,30 --runs 2 --seed 7")
+    assert [f"{row['keys']} {row['seed']}" for row in swept] == ["20 7", "20 8", "30 7", "30 8"]
+    assert rows("--keys 30 --seed 8") == swept[-1:]
+
+
+@pytest.mark.long
+def test_a_long_run_reports_its_steps(capsys, monkeypatch):
+    monkeypatch.setattr(tasks, "REPORT_INTERVAL_S", 0)
+    assert main(["bench", "partition", "--simulate", "--nodes", "2", "--keys", "20", "--duration", "1s"]) == 0
+    assert "\n  Verifying every key on all 2 nodes, 100%\n" in capsys.readouterr().err

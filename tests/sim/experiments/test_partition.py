@@ -110,3 +110,4 @@ def test_result_of_an_earlier_release_is_still_reported(tmp_path: Path) -> None:
     (tmp_path / "partition.json").write_text(json.dumps({**heading, "took_s": 1, "rows": [row]}))
     assert main(["sim", "report", "--from", str(tmp_path), "--out", str(tmp_path / "page.md")]) == 0
     assert "Simulated, not measured" in (tmp_path / "page.md").read_text()
+    assert "| time to converge, ms |" in (tmp_path / "page.md").read_text()

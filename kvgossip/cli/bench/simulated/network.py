@@ -32,6 +32,10 @@ from kvgossip.sim.world.scheduler import SECOND, Scheduler
 
 HANDSHAKE_ROUND_TRIPS = 4
 """One each for TCP and the WebSocket upgrade, and two for authentication."""
+HANDSHAKE_BYTES = 2_740
+"""The TCP payload of a real handshake with TLS, in both directions together."""
+REDIAL_HANDSHAKES = 4
+"""The handshakes that a pair of real nodes performs in a heal, because both ends have overlapping dials."""
 _DELAY_US_MIN, _DELAY_US_MAX = NetworkQuality().delay_us
 
 
@@ -91,6 +95,7 @@ class Network:
     ) -> None:
         self._scheduler = scheduler
         self._rng = rng
+        self._redial_seed = rng.random()
         self._link = link
         self._compresses = has_zones or (link is not None and link.is_slow)
         self._streams: dict[Address, dict[Address, _Stream]] = {}
@@ -155,7 +160,10 @@ class Network:
             for stream in streams.values():
                 stream.is_silent = False
                 if stream.is_lost or (stream.queue and not stream.is_open):
-                    delay_us = self._rng.randrange(round(RETRY_S * SECOND))
+                    # This wait dominates a small heal. It depends on nothing but the seed and the pair of
+                    # nodes, so that it is the same at every point of a sweep.
+                    rng = Random(f"{self._redial_seed} {stream.source.address} {stream.target.address}")
+                    delay_us = rng.randrange(round(RETRY_S * SECOND))
                     self._scheduler.after(delay_us, partial(self._dial, stream))
         return now_s()
 
@@ -179,7 +187,10 @@ class Network:
         if dialed.is_open or (dialed.is_crossing and self._is_cut):
             return
         dialed.is_open = dialed.back.is_open = True
+        handshake_count = REDIAL_HANDSHAKES if dialed.is_lost or dialed.back.is_lost else 1
         for stream in (dialed, dialed.back):
+            if stream.lane is not None:
+                stream.lane.send(handshake_count * HANDSHAKE_BYTES // 2, self._scheduler.now_us / SECOND)
             was_lost, stream.is_lost = stream.is_lost, False
             if was_lost:
                 self._redial_all(stream.source.address)

@@ -1,0 +1,91 @@
+"""The name and the format of each figure, which all tables and plots share."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
+
+Figures = dict[str, float]
+"""The metrics of a run, by their names in the JSON output."""
+MECHANISM_TITLES = {"log": "replication log", "log-or-rumors": "log or rumors"}
+"""The mechanisms whose names need more words in a table or a legend."""
+WAITS = ("replay_wait_s", "gossip_wait_s", "search_s")
+"""The possible second phases of a heal, of which a run has one."""
+SAMPLES_MIN = {"p50": 10, "p99": 200}
+"""The samples that a percentile needs. With fewer, the p99 would be little more than the maximum."""
+_SAMPLE_COUNTS = {"replication": "replication_writes", "read": "reads", "write": "writes"}
+
+
+class Metric(NamedTuple):
+    title: str
+    show: Callable[[float], str]
+
+
+def format_scaled(number: float, unit: str) -> str:
+    for prefix in ("", "k", "M"):
+        if number < 999.5:
+            return f"{number:.3g} {prefix}{unit}"
+        number /= 1_000
+    return f"{number:.3g} G{unit}"
+
+
+def format_size(size: float) -> str:
+    return format_scaled(size, "B")
+
+
+def format_seconds(seconds: float) -> str:
+    """Show milliseconds below 0.1 s, where a phase may last only one polling interval."""
+    return f"{seconds:.3f} s" if seconds < 0.1 else f"{seconds:.2f} s"
+
+
+def format_count(count: float) -> str:
+    return f"{count:,.0f}"
+
+
+METRICS = {
+    "converged_s": Metric("time to converge", format_seconds),
+    "reconnect_s": Metric("reconnect", format_seconds),
+    "replay_wait_s": Metric("wait for replay", format_seconds),
+    "gossip_wait_s": Metric("wait for gossip", format_seconds),
+    "search_s": Metric("search", format_seconds),
+    "transfer_s": Metric("transfer", format_seconds),
+    "members_alive_s": Metric("time until all members are alive", format_seconds),
+    "lacked_bytes": Metric("missing data", format_size),
+    "differing_bytes": Metric("differing data", format_size),
+    "full_copy_bytes": Metric("full copy", format_size),
+    "uncompressed_bytes": Metric("traffic", format_size),
+    "sent_bytes": Metric("traffic after compression", format_size),
+    "link_bytes": Metric("traffic on the link", format_size),
+    "missing_entries": Metric("missing entries", format_count),
+    "duplicates": Metric("duplicates", format_count),
+    "duplicates_per_missing_entry": Metric("duplicates per missing entry", "{:.2f}".format),
+    "duplicates_per_write": Metric("duplicates per write", "{:.1f}".format),
+    "duplicates_per_write_per_node": Metric("per node", "{:.3f}".format),
+    **{
+        f"{kind}_{rank}_ms": Metric(f"{kind} latency, {rank}", "{:.1f} ms".format)
+        for kind in _SAMPLE_COUNTS
+        for rank in SAMPLES_MIN
+    },
+    "client_errors": Metric("client errors", format_count),
+    "lost_writes": Metric("writes lost to a concurrent write", format_count),
+    "lost_deletes": Metric("of which deletes", format_count),
+}
+
+
+def figure_name(mechanism: str, unit: str) -> str:
+    return f"{mechanism.replace('-', '_')}_{unit}"
+
+
+def phases_of(runs: Iterable[Mapping[str, float]]) -> list[str]:
+    """Return the names of the phases that occurred in any of the runs, in their order."""
+    occurred = {name for run in runs for name in WAITS if run.get(name)}
+    return ["reconnect_s", *(name for name in WAITS if name in occurred), "transfer_s"]
+
+
+def reliable_figures(run: Figures) -> Figures:
+    """Return the figures of a run without the percentiles that have too few samples."""
+    unreliable = {
+        f"{kind}_{rank}_ms"
+        for kind, count_name in _SAMPLE_COUNTS.items()
+        for rank, count_min in SAMPLES_MIN.items()
+        if run.get(count_name, count_min) < count_min
+    }
+    return {name: value for name, value in run.items() if name not in unreliable}
