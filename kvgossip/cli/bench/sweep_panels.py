@@ -90,7 +90,7 @@ def _measured_panels(points: Sequence[Point]) -> Iterator[Panel]:
     healers = [
         name
         for name in MECHANISM_COLORS
-        if max(_medians(figure_name(name, "share"), points), default=0) >= 0.01
+        if max(_medians(figure_name(name, "share"), points), default=0) > TOLERANCE
     ]
     phases = phases_of(run for _, runs in points for run in runs)
     for panel in _possible_panels(varied, healers, [name for name in phases if any(_medians(name, points))]):
