@@ -21,6 +21,8 @@ WRITES_HZ = 50.0
 COOLING_S_MAX = 3.0
 """How long to wait for the last rumors to end. They never do while other clients are writing."""
 COOLING_POLL_S = 0.1
+EXCHANGE_END_S = 0.6
+"""Time for an acknowledgment to cross the slowest emulated link."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +77,9 @@ async def measure_replication(
     except TimeoutError:
         reason = f"writes did not reach every node within {timeout_s:.0f} s, even before the partition"
         raise CommandError(reason, ExitCode.UNHEALTHY) from None
+    if any(status.tuning and status.tuning["mechanism"] == "anti-entropy" for status in before):
+        # No queue shows that the last exchange is still open. If it were cut, the heal would repeat it.
+        await asyncio.sleep(EXCHANGE_END_S)
     after = await statuses_of(nodes)
     with suppress(TimeoutError):
         async with asyncio.timeout(COOLING_S_MAX):

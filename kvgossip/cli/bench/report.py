@@ -39,12 +39,8 @@ _SOURCE_TITLES = {
     "simulated": "simulated",
 }
 _DELIVERIES = "What each mechanism delivered in the heal (bytes before compression)"
-_REPLICATION = (
-    "replication_p50_ms",
-    "replication_p99_ms",
-    "duplicates_per_write",
-    "duplicates_per_write_per_node",
-)
+_LATENCIES = ("replication_p50_ms", "replication_p99_ms")
+_REDUNDANCY = ("duplicates_per_write", "duplicates_per_write_per_node")
 
 _Column = tuple[str, str, Callable[[float], str]]
 """A heading, the name of a metric, and the function that formats it."""
@@ -85,7 +81,8 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
             "missing_entries", "duplicates", "duplicates_per_missing_entry"
         ),
         _DELIVERIES: _unit_columns(results),
-        "Replication of ordinary writes, before the partition": _columns(*_REPLICATION),
+        "Replication of ordinary writes, before the partition": _columns(*_LATENCIES),
+        "Duplicates of those writes": _columns(*_REDUNDANCY),
     }
     for title, columns in tables.items():
         if title != _DELIVERIES:
@@ -228,7 +225,7 @@ def _rows(result: BenchmarkResult) -> Iterator[tuple[str, ...]]:
     for name in (
         *("converged_s", *phases, "members_alive_s"),
         *(("differing_bytes", "link_bytes") if result.shape else ("lacked_bytes", "sent_bytes")),
-        *("missing_entries", "duplicates_per_missing_entry", *_REPLICATION),
+        *("missing_entries", "duplicates_per_missing_entry", *_LATENCIES, *_REDUNDANCY),
         *("read_p50_ms", "read_p99_ms", "write_p50_ms", "write_p99_ms"),
         *("client_errors", "lost_writes", "lost_deletes"),
     ):

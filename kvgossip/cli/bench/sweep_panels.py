@@ -29,8 +29,10 @@ PHASE_COLORS = {
     "search_s": "tab:purple",
     "transfer_s": "tab:olive",
 }
-TOLERANCE = 0.05
+TOLERANCE = 0.1
 """A figure is constant if its medians differ by at most this share of the height of its panel."""
+SHARE_MIN = 0.05
+"""A mechanism is omitted unless it delivered this share of the entries at some point."""
 _AMOUNTS = {"keys", "differences", "divergence"}
 _WORKLOAD = {*_AMOUNTS, "duration", "write-rate", "one-way"}
 """These parameters cannot affect the ordinary writes, which are timed before the keys are loaded."""
@@ -90,7 +92,7 @@ def _measured_panels(points: Sequence[Point]) -> Iterator[Panel]:
     healers = [
         name
         for name in MECHANISM_COLORS
-        if max(_medians(figure_name(name, "share"), points), default=0) > TOLERANCE
+        if max(_medians(figure_name(name, "share"), points), default=0) >= SHARE_MIN
     ]
     phases = phases_of(run for _, runs in points for run in runs)
     for panel in _possible_panels(varied, healers, [name for name in phases if any(_medians(name, points))]):

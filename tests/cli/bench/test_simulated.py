@@ -26,7 +26,7 @@ from kvgossip.cli.bench.simulated.workers import simulate_all
 from kvgossip.cli.bench.tasks import Progress
 from kvgossip.cli.bench.workload import Digests, TypedKey
 from kvgossip.cli.main import main
-from kvgossip.config import Tuning
+from kvgossip.config import Mechanism, Tuning
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
 from tests.cli.bench.results import outcome
 
@@ -194,3 +194,10 @@ def test_a_long_run_reports_its_steps(capsys, monkeypatch):
     monkeypatch.setattr(tasks, "REPORT_INTERVAL_S", 0)
     assert main(["bench", "partition", "--simulate", "--nodes", "2", "--keys", "20", "--duration", "1s"]) == 0
     assert "\n  Verifying every key on all 2 nodes, 100%\n" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_the_timed_writes_are_not_sent_again_in_the_heal() -> None:
+    target = SimulatedTarget(2, None, 1, Tuning(mechanism=Mechanism.ANTI_ENTROPY))
+    plan = ExperimentPlan(2_000, 20, 5, times_replication=True)
+    assert [figures_of(simulate(target, plan, seed))["duplicates"] for seed in (1, 2)] == [0, 0]
