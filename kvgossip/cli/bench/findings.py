@@ -56,7 +56,7 @@ def _effect_sentence(results: Sequence[BenchmarkResult]) -> str:
         low, high = format_seconds(min(map(min, times))), format_seconds(max(map(max, times)))
         return f"No clear effect: the time to converge differs no more than the runs do ({low} to {high})."
     low, high = (format_seconds(pick(map(median, times))) for pick in (min, max))
-    others = "".join(f", but not with --{name}" for name in names if name not in effective)
+    others = "".join(f", but not clearly with --{name}" for name in names if name not in effective)
     causes = f" with --{' and --'.join(effective)}{others}" if len(names) > 1 else ""
     return f"The time to converge differs by more than the runs do{causes} (medians of {low} to {high})."
 

@@ -54,7 +54,7 @@ def test_two_parameters_are_judged_separately() -> None:
         replace(each, runs=results[index].runs) for each, index in zip(results, (0, 0, 3, 3), strict=True)
     ]
     effect, idle = findings_of(results)
-    assert "by more than the runs do with --nodes, but not with --mechanism" in effect
+    assert "by more than the runs do with --nodes, but not clearly with --mechanism" in effect
     assert idle == "Rumors delivered nothing in the heals with mechanism=rumors."
 
 
