@@ -201,3 +201,11 @@ def test_the_timed_writes_are_not_sent_again_in_the_heal() -> None:
     target = SimulatedTarget(2, None, 1, Tuning(mechanism=Mechanism.ANTI_ENTROPY))
     plan = ExperimentPlan(2_000, 20, 5, times_replication=True)
     assert [figures_of(simulate(target, plan, seed))["duplicates"] for seed in (1, 2)] == [0, 0]
+
+
+@pytest.mark.long
+def test_rumors_take_part_only_in_a_tiny_heal_as_the_guide_says() -> None:
+    target = SimulatedTarget(9, None, 1, Tuning(mechanism=Mechanism.RUMORS, fanout=2, own_fanout=2))
+    tiny, larger = (figures_of(simulate(target, ExperimentPlan(100, count, 3), 1)) for count in (50, 100))
+    assert tiny["rumors_entries"] > tiny["missing_entries"] / 4
+    assert larger["rumors_entries"] < larger["missing_entries"] / 10
