@@ -116,8 +116,8 @@ _NO_CACHE_LINE = format_headers(NO_CACHE_HEADERS)
 def json_response(document: Json, *, status: int = 200) -> BufferedResponse:
     """Respond with indented JSON.
 
-    With ``indent``, older versions of ``json`` fall back to an encoder written in Python. Frames from peers
-    would wait for it whenever the status is polled, so the indentation is added in a second pass.
+    With ``indent``, older versions of ``json`` fall back to an encoder written in Python. Adding the
+    indentation in a second pass takes a third of that time.
     """
     try:
         body = msgspec.json.format(json.dumps(document).encode(), indent=2)

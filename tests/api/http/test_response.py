@@ -1,4 +1,4 @@
-"""JSON responses: their exact text, and their cost, which delays replication while a node is polled."""
+"""JSON responses: their exact text and their cost."""
 
 import json
 from functools import partial
