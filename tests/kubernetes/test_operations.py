@@ -67,6 +67,7 @@ def test_a_pod_that_lost_its_volume_hides_no_key_and_accepts_no_default(
     cluster: Cluster, do_all_restart: bool
 ) -> None:
     """When all pods restart, DNS gives the empty pod only stale addresses."""
+    until(lambda: not has_replaced_member(cluster), "the replica of a lost volume is forgotten", pause_s=1.0)
     cluster.kvgossip("kvgossip-0", "set --replicas all setting real")
     old_replicas = replica_ids(cluster)
     with application(cluster, "default", "setting") as responses:
@@ -102,6 +103,11 @@ def lose_a_volume_and_restart_all(cluster: Cluster) -> None:
 
     until(are_all_replaced, "five new pods are Ready", pause_s=1.0)
     cluster.kvgossip("kvgossip-0", GATE)
+
+
+def has_replaced_member(cluster: Cluster) -> bool:
+    members = json.loads(cluster.kvgossip("kvgossip-0", "members -o json"))["members"]
+    return any(member["replaced_by"] for member in members)
 
 
 def is_ready(conditions: list[dict[str, str]]) -> bool:
