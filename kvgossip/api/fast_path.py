@@ -55,7 +55,7 @@ from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION
-from kvgossip.runtime.stream_budget import SLICE_S
+from kvgossip.runtime.streams.stream_budget import SLICE_S
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import BUG_DETAIL, OperationError

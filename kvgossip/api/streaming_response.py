@@ -4,8 +4,8 @@ They use chunked encoding, except in HTTP/1.0, where closing the connection ends
 unbounded, so it ends when the client closes its side.
 
 Large writes are split into chunks, and count against a memory budget that all of the node's streams share
-until the client has read them (``runtime/stream_budget.py``). A connection therefore copies at most one chunk
-at a time. Every stream sets ``X-Accel-Buffering: no``, so that nginx forwards it immediately.
+until the client has read them (``runtime/streams/stream_budget.py``). A connection therefore copies at most
+one chunk at a time. Every stream sets ``X-Accel-Buffering: no``, so that nginx forwards it immediately.
 
 A browser's ``EventSource`` reconnects when a stream ends, but gives up after any status other than 200.
 Transient errors, such as a restart, are therefore reported as a stream that ends immediately.

@@ -208,7 +208,7 @@ class InboundDispatcher:
             ):
                 self._components.gc_coordinator.receive(sender, message, self._clock.corrected(now))
             case messages.ChannelPush() | messages.ChannelProbe() | messages.ChannelAck():
-                pass  # pub/sub runs beside the replica (``runtime/pubsub.py``)
+                pass  # pub/sub runs beside the replica (``runtime/streams/pubsub.py``)
             case messages.SentinelReferral():
                 self._effects.notify(message)
             case messages.LedgerAsk() | messages.LedgerTold():

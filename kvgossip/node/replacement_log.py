@@ -1,7 +1,7 @@
 """A durable, node-local log of the names that Redis clients have most recently replaced, as by SET.
 
 If SET replaces a hash or set, older fields or members may still arrive from other nodes.
-``runtime/replaced_collections.py`` uses this log to recognize and remove them. After
+``runtime/writes/replaced_collections.py`` uses this log to recognize and remove them. After
 ``append(key, stamp, transaction)``, ``find(key)`` returns ``stamp``, even across a restart.
 
 The log is a ring buffer of *pages*, each of which is a metadata record of the store. An entry is committed

@@ -4,7 +4,7 @@ A message takes these steps:
 
 1. PUBLISH finds the channel and patterns that it matches, and *holds* it.
 2. The connection *releases* it once the client's earlier writes are durable, or discards it if they fail.
-3. A task delivers it to the local subscribers, and hands it to ``runtime/pubsub.py``.
+3. A task delivers it to the local subscribers, and hands it to ``runtime/streams/pubsub.py``.
 4. The broker of another node *receives* it, and delivers it once that node has the writes that preceded it.
 
 Step 4 makes ``SET price 5`` followed by ``PUBLISH changed price`` work: the message is faster than

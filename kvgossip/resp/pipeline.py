@@ -41,7 +41,7 @@ from kvgossip.resp.commands.pubsub import SUBSCRIPTION_COMMANDS
 from kvgossip.resp.replies import CHUNK_BYTES, EncodedReply, Reply
 from kvgossip.resp.reply_buffer import ReplyBuffer
 from kvgossip.resp.reply_encoder import with_encoding
-from kvgossip.runtime.write_batcher import ABANDONED, Slices
+from kvgossip.runtime.writes.write_batcher import ABANDONED, Slices
 from kvgossip.service.caller import check_ready
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, NoMemoryError, Steps

@@ -8,10 +8,10 @@ loop. Peers exchange *frames*, encoded messages that the transport does not pars
 
 In reading order: ``node`` is the public ``Node``, which starts, connects and stops all other parts. It is
 configured by ``settings``, and ``startup`` opens its ports and its store. ``engine`` drives the replica.
-Writes reach it through ``client_writes`` and ``write_batcher``, and commits go to ``disk``. ``peering``
+The methods in ``client_writes`` pass it requests, which wait in ``writes`` and end on ``disk``. ``peering``
 connects the engine to the ``transport``, with the help of ``addresses``. ``graceful_leave`` is the shutdown.
 ``health`` computes the verdict that all front ends read, and ``activities`` supervises the background tasks.
 
-The other modules are independent services of the node, such as ``read_cache``, ``pubsub``, ``backup``, and
-the streams of ``watch_feed`` and ``member_feed``, which share a ``stream_budget``.
+The rest are independent services of the node, such as ``accounts``, ``streams``, ``read_cache`` and
+``backup``.
 """

@@ -3,7 +3,7 @@
 Each ``begin_*`` method is the variant with a ``reply`` callback, which saves a future and a task per request,
 and may call it immediately. In all methods, ``context`` is the causal context from an earlier read,
 ``condition`` is an ``If-Match`` or ``If-None-Match`` precondition, and ``account`` names the author for the
-key's history. ``origin`` is the connection of a remote client (``abandoned_writes.py``).
+key's history. ``origin`` is the connection of a remote client (``writes/abandoned_writes.py``).
 """
 
 import asyncio
@@ -24,11 +24,11 @@ from kvgossip.node.interface.results import (
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
-from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.replaced_collections import ReplacedCollections
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
-from kvgossip.runtime.write_batcher import WRITE_OVERHEAD_BYTES, QueuedWrite, Reply, TransactionBody
+from kvgossip.runtime.writes.abandoned_writes import Origin
+from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
+from kvgossip.runtime.writes.write_batcher import WRITE_OVERHEAD_BYTES, QueuedWrite, Reply, TransactionBody
 
 _STOPPING = Rejected(RejectReason.OVERLOADED, "the node is stopping: use another node")
 _new_tuple = tuple.__new__

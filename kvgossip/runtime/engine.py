@@ -3,7 +3,7 @@
 Everything except ``store.write`` runs on one event loop. Each input schedules ``_pump``, which runs once in
 the next loop iteration. A PUT takes these steps:
 
-1. ``submit`` queues the write with its ``reply`` callback (``write_batcher.py``).
+1. ``submit`` queues the write with its ``reply`` callback (``writes/write_batcher.py``).
 2. ``_pump`` stages the queued writes on the replica, which returns a ticket. All writes of one iteration
    therefore share a commit. On a busy node, several iterations do (``disk/commit_delay.py``).
 3. The replica returns a ``Commit`` effect, which goes to the disk thread.
@@ -48,19 +48,19 @@ from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.watches.cursor import Watch
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.operations import Change, Write
-from kvgossip.runtime.abandoned_writes import AbandonedWrites, Origin
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.pause_detector import Pause
 from kvgossip.runtime.read_cache import ReadCache
-from kvgossip.runtime.replaced_collections import ReplacedCollections
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
-from kvgossip.runtime.write_batcher import (
+from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, Origin
+from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
+from kvgossip.runtime.writes.write_batcher import (
     WRITE_OVERHEAD_BYTES,
     QueuedBatch,
     QueuedTransaction,

@@ -22,8 +22,8 @@ from kvgossip.node.interface.results import Rejected
 from kvgossip.node.interface.status import ConvergenceReport, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.abandoned_writes import AbandonedWrites
-from kvgossip.runtime.accounts import NodeAccounts
+from kvgossip.runtime.accounts.enforcement import NodeAccounts
+from kvgossip.runtime.accounts.ledger_sync import LedgerSync
 from kvgossip.runtime.activities import Activities, Activity
 from kvgossip.runtime.addresses.address_monitor import AddressMonitor
 from kvgossip.runtime.addresses.endpoint import Endpoint
@@ -37,16 +37,13 @@ from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.disk.file_monitor import monitor_files
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.graceful_leave import leave_cluster, node_left_event
-from kvgossip.runtime.ledger_sync import LedgerSync
 from kvgossip.runtime.listeners.port_mover import MoveListener, PortMover
-from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.pause_detector import PauseDetector
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, choose_advertised_addresses
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.network import PeerNetwork
 from kvgossip.runtime.peering.seed_publisher import publish_seeds
-from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.startup import (
@@ -59,7 +56,10 @@ from kvgossip.runtime.startup import (
     warn_if_unauthenticated,
     warn_without_secret,
 )
-from kvgossip.runtime.stream_budget import StreamBudget
+from kvgossip.runtime.streams.member_feed import Hook, MemberEventKind, MemberFeed
+from kvgossip.runtime.streams.pubsub import ClusterPubSub
+from kvgossip.runtime.streams.stream_budget import StreamBudget
+from kvgossip.runtime.streams.watch_feed import WatchFeed
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter, VisibilityTrace
@@ -67,7 +67,7 @@ from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
 from kvgossip.runtime.telemetry.watchdog import Watchdog
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.peer_state import LinkState
-from kvgossip.runtime.watch_feed import WatchFeed
+from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
 from kvgossip.security.tls.contexts import ReloadableTls
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore

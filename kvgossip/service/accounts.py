@@ -1,11 +1,11 @@
 """Changes a replicated account, and finds out which members enforce the change."""
 
 from kvgossip.node.interface.results import Rejected, RejectReason
-from kvgossip.runtime.abandoned_writes import SETTLE_S, Origin
+from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
-from kvgossip.runtime.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.write_batcher import ABANDONED
+from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin
+from kvgossip.runtime.writes.write_batcher import ABANDONED
 from kvgossip.security.auth.ledger import AccountChange, Edit, EditError, NotFoundError
 from kvgossip.service import operations
 from kvgossip.service.access import Permit

@@ -11,9 +11,9 @@ from kvgossip.model.tokens.session_token import DotSpans, Session, encode_sessio
 from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.read_path.view import RowSource
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.runtime.abandoned_writes import Origin
 from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.writes.abandoned_writes import Origin
 from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.read_recorder import ReadRecorder

@@ -4,8 +4,9 @@ A member *confirms* a revocation by showing two things after the command began: 
 of the account, and it has no change to the account that this node lacks. Only then can this node tell that
 the command had its effect, because a change that it had missed may have given the account another credential.
 
-Members answer both in one round trip (``runtime/ledger_sync.py``). One of release 0.6.0 acknowledges the
-writes of the rows instead, and shows the rest by an anti-entropy exchange or by publishing the same accounts.
+Members answer both in one round trip (``runtime/accounts/ledger_sync.py``). One of release 0.6.0 acknowledges
+the writes of the rows instead, and shows the rest by an anti-entropy exchange or by publishing the same
+accounts.
 
 ``Poll`` gathers the evidence. The decisions are pure functions.
 """
@@ -23,8 +24,8 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import Member
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.runtime.ledger_rows import ChangeId, other_members
-from kvgossip.runtime.ledger_sync import Evidence, Inquiry
+from kvgossip.runtime.accounts.ledger_rows import ChangeId, other_members
+from kvgossip.runtime.accounts.ledger_sync import Evidence, Inquiry
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
 from kvgossip.security.auth.ledger import Edit, Ledger

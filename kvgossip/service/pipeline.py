@@ -22,7 +22,7 @@ from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
-from kvgossip.runtime.write_batcher import STAGING_GROUP_SIZE
+from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 from kvgossip.service.replica_wait import Confirmation, ReplicaWait

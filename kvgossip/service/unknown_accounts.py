@@ -8,8 +8,8 @@ accounts than this node. Otherwise the name is probably misspelled, which must n
 import asyncio
 
 from kvgossip.model.member import AccountMode
-from kvgossip.runtime.accounts import POLL_S
-from kvgossip.runtime.ledger_rows import other_members
+from kvgossip.runtime.accounts.enforcement import POLL_S
+from kvgossip.runtime.accounts.ledger_rows import other_members
 from kvgossip.runtime.node import Node
 
 SETTLE_S = 2.0

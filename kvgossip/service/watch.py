@@ -25,9 +25,9 @@ from kvgossip.node.watches.delivery import KeyUpdate, WatchStep
 from kvgossip.node.watches.resume import RESET_TOKEN_UNKNOWN
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.health import assess
-from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.watch_health import Problems
+from kvgossip.runtime.streams.member_feed import EndReason
+from kvgossip.runtime.streams.watch_health import Problems
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -978,7 +978,7 @@ class SnapshotBlock:
     data: bytes
 
 
-# -- replicated accounts (``runtime/ledger_sync.py``) ----------------------------------------------------
+# -- replicated accounts (``runtime/accounts/ledger_sync.py``) -----------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)

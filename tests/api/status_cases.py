@@ -626,7 +626,9 @@ OPERATORS_CAUSES = [
         503,
         "too-many-listeners",
         "The node has reached its limit of membership event streams.",
-        with_patch("kvgossip.runtime.member_feed.SUBSCRIPTIONS_MAX", 0, request("GET", "/v1/cluster/events")),
+        with_patch(
+            "kvgossip.runtime.streams.member_feed.SUBSCRIPTIONS_MAX", 0, request("GET", "/v1/cluster/events")
+        ),
     ),
     Cause(
         503,

@@ -6,8 +6,8 @@ from importlib import import_module
 
 import pytest
 
-from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.member_feed import MemberEventKind
 from tests.api.admin.test_members import QUICK, joined
 from tests.api.server import memory_node, serving
 from tests.docs.markdown import ROOT, read, rows, section

@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.api.keys import watch
 from kvgossip.config import Tuning
-from kvgossip.runtime import stream_budget
+from kvgossip.runtime.streams import stream_budget
 from tests.api.server import RunningServer, memory_node, read_to_end, serving
 from tests.waiting import DEADLINE_S, until
 

@@ -25,7 +25,7 @@ from kvgossip.client.http.request import Headers, HttpResponse
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 from kvgossip.model.health import Finding, HealthProblem, Reaction, Verdict
-from kvgossip.runtime import watch_health
+from kvgossip.runtime.streams import watch_health
 from kvgossip.service import watch
 from tests.api.server import memory_node, serving
 from tests.cli.bench.nodes import running_cluster

@@ -150,7 +150,7 @@ def test_other_work_runs_between_costly_matches(port, monkeypatch, command):
     for module in ("arguments", "commands.pubsub"):
         monkeypatch.setattr(f"kvgossip.resp.{module}.compile_glob", lambda _: match)
     if command == "event":
-        monkeypatch.setattr("kvgossip.runtime.stream_budget.SLICE_S", 0)
+        monkeypatch.setattr("kvgossip.runtime.streams.stream_budget.SLICE_S", 0)
         client("psubscribe", *(f"__key*{name}" for name in names))
         port.connect()("set k 1")
     else:

@@ -8,8 +8,8 @@ import pytest
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
 from kvgossip.resp.server import RedisConnections
-from kvgossip.runtime import write_batcher
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.writes import write_batcher
 from tests.api.fast_path_fuzzing import FakeTransport
 from tests.api.http.test_cost import count_calls
 from tests.api.server import memory_node

@@ -10,7 +10,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.member_feed import EndReason, MemberSubscription
+from kvgossip.runtime.streams.member_feed import EndReason, MemberSubscription
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, start_nodes
 from tests.store.rows import SEED

@@ -30,7 +30,6 @@ from kvgossip.node.interface.results import (
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import engine as engine_module
-from kvgossip.runtime.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.disk import commit_delay
 from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine, ReplicaTimer
 from kvgossip.runtime.event_loop import run
@@ -40,7 +39,8 @@ from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
-from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
+from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
+from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes

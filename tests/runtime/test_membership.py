@@ -10,8 +10,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import format_id
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.event_loop import run
-from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.settings import SettingsError
+from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry import resource_usage
 from tests.runtime.nodes import LoopbackNode, pair_on_disk, start_nodes
 from tests.waiting import until_async

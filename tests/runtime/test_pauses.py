@@ -9,12 +9,13 @@ import pytest
 import uvloop
 
 from kvgossip.model.health import HealthProblem
-from kvgossip.runtime import abandoned_writes, pause_detector
+from kvgossip.runtime import pause_detector
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.pause_detector import PAUSE_MS, PauseDetector
 from kvgossip.runtime.telemetry.watchdog import IDLE_HEARTBEAT_S
 from kvgossip.runtime.transport import tcp
+from kvgossip.runtime.writes import abandoned_writes
 from tests.api.replicating_server import ADMIN, replicating_server
 from tests.api.server import read_to_end
 from tests.resp.port import cluster, encode, redis_port

@@ -16,7 +16,7 @@ from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.model.member import AccountMode
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime.accounts import DAMAGED_REASON
+from kvgossip.runtime.accounts.enforcement import DAMAGED_REASON
 from kvgossip.security.auth.ledger import AccountChange, Edit
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller

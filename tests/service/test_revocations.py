@@ -12,8 +12,8 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import CommitRefusedError, StoreError
 from kvgossip.model.ledger_row import FULL_DISK_BYTES_MAX
-from kvgossip.runtime import ledger_rows
-from kvgossip.runtime.ledger_sync import LedgerSync
+from kvgossip.runtime.accounts import ledger_rows
+from kvgossip.runtime.accounts.ledger_sync import LedgerSync
 from kvgossip.security.auth.ledger import AccountChange, Edit, Ledger
 from kvgossip.service import accounts, confirmation
 from kvgossip.store.interface import Batch
@@ -226,5 +226,5 @@ def test_a_member_that_only_a_peer_knows_prevents_confirmation(
 ) -> None:
     first, _ = cluster.replicating(2)
     newcomer = SimpleNamespace(member=SimpleNamespace(replica=1))
-    monkeypatch.setattr("kvgossip.runtime.ledger_sync.other_members", lambda _: [newcomer])
+    monkeypatch.setattr("kvgossip.runtime.accounts.ledger_sync.other_members", lambda _: [newcomer])
     until(lambda: causes(first, "DELETE", APP + "?max-wait=0.1") == {"n1": "unknown-member"}, "n1 is named")

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvgossip.config import ACCOUNTS_SINCE
 from kvgossip.model.member import AccountMode, Member
-from kvgossip.runtime.accounts import SUSPENDED_REASON
+from kvgossip.runtime.accounts.enforcement import SUSPENDED_REASON
 from kvgossip.runtime.node import Node
 
 KINDS = ("open", "outdated", "differ", "suspended", "blocked")

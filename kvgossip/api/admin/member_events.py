@@ -18,8 +18,8 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Json, Response
 from kvgossip.api.streaming_response import EVENT_STREAM_TYPE, SSE_RETRY, StreamingResponse, sse_retry_on_503
-from kvgossip.runtime.member_feed import SUBSCRIPTIONS_MAX, EndReason, MemberEventKind
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.member_feed import SUBSCRIPTIONS_MAX, EndReason, MemberEventKind
 from kvgossip.service.caller import check_ready
 
 KEEP_ALIVE_S = 15.0

@@ -15,8 +15,8 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.runtime.addresses.seeds import SeedStatus
-from kvgossip.runtime.member_feed import kind_of
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.member_feed import kind_of
 from kvgossip.runtime.transport.peer_state import LinkState
 
 PHI_DIGITS = 2

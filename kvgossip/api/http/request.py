@@ -9,7 +9,7 @@ from kvgossip.api.http.body_stream import BodySource, BodyStream
 from kvgossip.api.http.session import SessionReply
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
-from kvgossip.runtime.abandoned_writes import Origin
+from kvgossip.runtime.writes.abandoned_writes import Origin
 from kvgossip.service.access import UNRESTRICTED
 from kvgossip.service.read_recorder import ReadRecorder
 from kvgossip.service.replica_wait import ReplicaWait

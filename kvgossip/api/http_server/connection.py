@@ -19,8 +19,8 @@ In every state, the client must read pending output within ``WRITE_TIMEOUT_S``; 
 progress suffices. The next request does not start while the write buffer is full.
 
 A client that half-closes the connection still receives all its responses, but its writes are rejected if they
-have waited through a pause (``runtime/abandoned_writes.py``). The node uses a lingering close, so that a
-request that races with the close does not cause a TCP reset.
+have waited through a pause (``runtime/writes/abandoned_writes.py``). The node uses a lingering close, so that
+a request that races with the close does not cause a TCP reset.
 """
 
 import asyncio

@@ -132,7 +132,7 @@ async def stream_json_lines(
     """Send one line per key of ``scan``, as formatted by ``describe``, with only one scan step in memory.
 
     Before each step, ``streams.admit`` waits for the memory and event loop time that all streams share
-    (``runtime/stream_budget.py``).
+    (``runtime/streams/stream_budget.py``).
 
     A stream can fail after it has started. Its last line is then a problem document, and the connection is
     closed without the final chunk, so the failure is visible both to the client and in a saved file.

@@ -25,7 +25,8 @@ The header ``Kv-Health`` is ``ok``, or names the node's problems for which a cli
 While there are any, ``present``, ``mark`` and ``reset`` list them as ``health``. A change causes a ``mark``.
 
 A large value is encoded once, and all its watchers send the same buffer. So that they cannot starve other
-requests, all watches share one slice of event loop time and one memory budget (``runtime/stream_budget.py``).
+requests, all watches share one slice of event loop time and one memory budget
+(``runtime/streams/stream_budget.py``).
 
 Source: WHATWG HTML, "Server-sent events".
 """
@@ -53,8 +54,8 @@ from kvgossip.model.causality.hlc import format_stamp
 from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, kind_of, make_element_key, name_of
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.service import watch
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError

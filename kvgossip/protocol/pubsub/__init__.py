@@ -12,5 +12,5 @@ In reading order: ``router`` is the entry point for subscribing, publishing and 
 ``subscriptions`` records which peers want which messages, ``stream`` has the two ends of one stream, and
 ``links`` drives all streams over the available links.
 
-Nothing here is stored, so it runs beside the replica rather than inside it (``runtime/pubsub.py``).
+Nothing here is stored, so it runs beside the replica rather than inside it (``runtime/streams/pubsub.py``).
 """

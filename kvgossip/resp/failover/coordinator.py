@@ -34,8 +34,8 @@ from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.addresses.address_discovery import normalize_ip
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.health import assess
-from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.streams.member_feed import MemberEventKind
 
 DEFAULT_SERVICE = b"mymaster"
 POLL_S = 1.0

@@ -7,7 +7,7 @@ from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.membership.seed_list import missing_addresses
 from kvgossip.runtime.addresses.seeds import DialResult, SeedResolver, SeedState, SeedStatus, seed_statuses
-from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
+from kvgossip.runtime.streams.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.transport.transport import Transport
 
 OTHER_CLUSTER = (

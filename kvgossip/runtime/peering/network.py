@@ -21,13 +21,13 @@ from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.invitations.server import InvitationServer, InviterInfo
-from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.peering.advertiser import AdvertisedAddresses, Advertiser
 from kvgossip.runtime.peering.join_status import JoinTracker
 from kvgossip.runtime.peering.seed_publisher import publish_seed_addresses
 from kvgossip.runtime.peering.unreachable_log import UnreachableLog
-from kvgossip.runtime.pubsub import ClusterPubSub
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.streams.member_feed import MemberEventKind, MemberFeed
+from kvgossip.runtime.streams.pubsub import ClusterPubSub
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.fault_injection import Faults

@@ -13,7 +13,7 @@
 
 An ``account`` line starts an account, and the following lines list its credentials and permissions.
 Indentation is ignored. A comment must be on its own line. The line ``replicate`` opts the cluster in to
-replicated accounts, starting with those above it (``runtime/accounts.py``).
+replicated accounts, starting with those above it (``runtime/accounts/enforcement.py``).
 
 An account may have several passwords and tokens, so that they can be rotated without downtime. An account
 without any is locked: it keeps its permissions, but cannot log in.

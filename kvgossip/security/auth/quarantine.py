@@ -10,7 +10,7 @@ what it grants is *quarantined* until one of these happens:
 * No member vouches, but all have shown that they have no revocation that this node lacks.
 * It turns out to grant nothing new, or an operator confirms the accounts.
 
-``runtime/ledger_sync.py`` asks the members.
+``runtime/accounts/ledger_sync.py`` asks the members.
 """
 
 from collections.abc import Collection, Iterable

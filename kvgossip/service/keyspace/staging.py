@@ -69,7 +69,7 @@ def record_replacement(keyspace: Keyspace, key: Key, stamp: Stamp) -> None:
     """Log a write, such as SET, that replaces any hash or set of the same name.
 
     Older fields of that hash may still arrive from other nodes. The node uses the log to delete them
-    (``runtime/replaced_collections.py``).
+    (``runtime/writes/replaced_collections.py``).
     """
     assert keyspace.transaction is not None, "only a transaction can write"
     by_savepoint = keyspace.uncommitted.replacements

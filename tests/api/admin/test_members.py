@@ -15,8 +15,8 @@ from kvgossip.config import FEATURES, Tuning
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
-from kvgossip.runtime import member_feed
-from kvgossip.runtime.member_feed import MemberEventKind
+from kvgossip.runtime.streams import member_feed
+from kvgossip.runtime.streams.member_feed import MemberEventKind
 from kvgossip.runtime.telemetry.resource_usage import ResourceMeter
 from tests.api.server import RunningServer, memory_node, serving
 from tests.waiting import DEADLINE_S, until

@@ -15,7 +15,7 @@ from kvgossip.model.ids import Kind, ReplicaId, make_key
 from kvgossip.model.tokens.watch_token import WatchToken, encode_token
 from kvgossip.node.watches.delivery import WatchStep
 from kvgossip.node.watches.target import WatchTarget
-from kvgossip.runtime import watch_feed
+from kvgossip.runtime.streams import watch_feed
 from kvgossip.service import watch
 from tests.api.server import RunningServer, memory_node, serving, stopped_wall_clock
 from tests.waiting import DEADLINE_S, until

@@ -16,7 +16,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberClaim, MemberState
-from kvgossip.runtime.member_feed import EndReason
+from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.wire.messages import Record
 from tests.api.admin.test_members import QUICK, joined, members_of
 from tests.api.server import RunningServer, memory_node, serving

@@ -22,7 +22,7 @@ from kvgossip.runtime.disk import disk_writer
 from kvgossip.runtime.disk.disk_writer import PAUSE_S, StoreWriter
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
-from kvgossip.runtime.write_batcher import STAGED_WRITES_MAX
+from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.client.conftest import connect, loop  # noqa: F401

@@ -19,10 +19,14 @@ from tests.security.accounts import token
 ADMISSION, LEDGER, MODES = "model/ledger_row.py", "security/auth/ledger.py", "security/auth/modes.py"
 AUTHENTICATOR, ROWS, RUNTIME = (
     "security/auth/authenticator.py",
-    "runtime/ledger_rows.py",
-    "runtime/accounts.py",
+    "runtime/accounts/ledger_rows.py",
+    "runtime/accounts/enforcement.py",
 )
-SYNC, CONFIRMATION, SERVICE = "runtime/ledger_sync.py", "service/confirmation.py", "service/accounts.py"
+SYNC, CONFIRMATION, SERVICE = (
+    "runtime/accounts/ledger_sync.py",
+    "service/confirmation.py",
+    "service/accounts.py",
+)
 QUARANTINE = "security/auth/quarantine.py"
 PERMISSION = "write app/"
 FILES = {

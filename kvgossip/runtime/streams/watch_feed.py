@@ -21,8 +21,8 @@ from kvgossip.node.watches.resume import RESET_NODE_BEHIND
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.member_feed import EndReason
-from kvgossip.runtime.watch_health import WatchHealth
+from kvgossip.runtime.streams.member_feed import EndReason
+from kvgossip.runtime.streams.watch_health import WatchHealth
 
 SYNC_AFTER_S = 0.05
 """Anti-entropy is triggered if the node stays behind a token for this long.

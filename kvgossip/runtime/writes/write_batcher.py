@@ -26,8 +26,8 @@ from kvgossip.node.interface.results import Rejected, RejectReason, Result, Tick
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.node.write_path.transaction import Transaction
-from kvgossip.runtime.abandoned_writes import AbandonedWrites, Origin
 from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, Origin
 
 STAGED_WRITES_MAX = 256
 """The limit on client writes that are staged but not yet durable, typically half in flight and half in the

@@ -13,10 +13,10 @@ from kvgossip.model.ids import ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.node.interface.results import Rejected, WriteOutcomes
 from kvgossip.node.replica import Replica
+from kvgossip.runtime.accounts.ledger_rows import ALL_REVOCATIONS, LedgerRows, other_members
 from kvgossip.runtime.client_writes import await_reply
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.ledger_rows import ALL_REVOCATIONS, LedgerRows, other_members
 from kvgossip.runtime.settings import Settings, SettingsError
 from kvgossip.security.auth.accounts_file import AccountsError
 from kvgossip.security.auth.authenticator import Authenticator, ReportEvent

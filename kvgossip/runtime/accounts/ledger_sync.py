@@ -33,10 +33,16 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import LedgerMessage
 from kvgossip.node.interface.results import Rejected, Result, WriteOutcomes, Written
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.accounts import NodeAccounts
+from kvgossip.runtime.accounts.enforcement import NodeAccounts
+from kvgossip.runtime.accounts.ledger_rows import (
+    ALL_REVOCATIONS,
+    ChangeId,
+    find_revocations,
+    other_members,
+    write_of,
+)
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.ledger_rows import ALL_REVOCATIONS, ChangeId, find_revocations, other_members, write_of
 from kvgossip.wire.messages import LedgerAsk, LedgerTold
 from kvgossip.wire.schema import LEDGER_IDS_MAX
 

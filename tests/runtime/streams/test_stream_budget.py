@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvgossip.runtime import stream_budget
+from kvgossip.runtime.streams import stream_budget
 
 
 def test_waiters_are_spread_over_iterations_and_cancellation_blocks_none(
