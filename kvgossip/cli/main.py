@@ -36,6 +36,11 @@ from kvgossip.client.nodes.node_url import redact_secrets
 from kvgossip.service.version_check import version_mismatch_reason
 
 GROUPS = {
+    "Run and measure": {
+        "serve": "host.serve",
+        "demo": "demo.command",
+        "bench": "bench.command",
+    },
     "Keys": {
         "set": "keys.set_text",
         "put": "keys.put",
@@ -84,7 +89,6 @@ GROUPS = {
         "gc": "cluster.gc",
     },
     "Single node": {
-        "serve": "host.serve",
         "status": "cluster.status",
         "leave": "cluster.leave",
         "compact": "host.compact",
@@ -96,8 +100,6 @@ GROUPS = {
         "certs": "host.certs",
     },
     "Tools": {
-        "demo": "demo.command",
-        "bench": "bench.command",
         "sim": "simulator.sim",
         "completion": "completion",
         "help": "help_command",
