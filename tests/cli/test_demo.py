@@ -59,6 +59,12 @@ def test_demo_verifies_all_keys_and_cleans_up(tmp_path: Path) -> None:
         "has 2 siblings",
     ):
         assert text in out
+    repair = out.partition("6. Repair")[2]
+    assert re.search(r" 10 of its [\d,]+ keys differ", repair), repair
+    assert re.search(r"replication log 0, rumors 0, anti-entropy [1-9]", repair), repair
+    total_kb, values_kb = (int(size.replace(",", "")) for size in re.findall(r"([\d,]+) kB", repair))
+    assert total_kb > values_kb > 0
+    assert 0 < float(re.search(r"([\d.]+)% of all data", repair)[1]) < 50
     assert out.splitlines()[-1].startswith("Verified: ")
     assert [line for line in out.splitlines() if len(line) > 80 and "/" not in line] == []
     check_nothing_is_left(tmp_path)

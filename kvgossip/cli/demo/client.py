@@ -54,6 +54,16 @@ class DemoClient(SingleNodeClient):
     async def delete(self, key: str) -> HttpResponse:
         return await self.send(calls.delete(key).request, 204)
 
+    def restart_node(self) -> None:
+        """Crash the node with SIGKILL, and start it again. It is not ready yet."""
+        self._node.kill()
+        self._node.start()
+
+    async def count_repair_bytes(self) -> int:
+        """Return what the node has sent and received for anti-entropy, including chunks of large values."""
+        status = await self.json("GET", "/v1/status")
+        return int(status["counters"]["exchange_bytes_sent"] + status["received"]["anti-entropy"]["bytes"])
+
     async def is_ready(self) -> bool:
         return await self._poll("/readyz") is not None
 

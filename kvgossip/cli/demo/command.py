@@ -11,9 +11,9 @@ def add_command(commands: Commands) -> None:
         "demo",
         help="run a local cluster through a network partition; `--lab` does it in a browser",
         description="Start a cluster of five nodes on this host and load Python's standard library into it."
-        " The demo then partitions the network, writes to both sides, heals the partition, and verifies"
-        " every value on every node. It takes less than 90 seconds, uses about 200 MB of temporary disk"
-        " space, and needs no network access.",
+        " The demo then partitions the network, writes to both sides, and heals the partition. It lets"
+        " anti-entropy repair a node that has missed writes, and verifies every value on every node. It takes"
+        " less than 90 seconds, uses about 200 MB of temporary disk space, and needs no network access.",
         epilog="example: kvgossip demo --lab",
     )
     parser.add_argument(

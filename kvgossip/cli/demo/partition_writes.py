@@ -16,6 +16,7 @@ OVERWRITTEN_PER_SIDE = 60
 DELETED_PER_SIDE = 30
 OVERWRITTEN_ON_BOTH = 20
 PUT_DELETE_CONFLICTS = 10
+EDITED_FILES = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,3 +79,12 @@ def plan_changes(keys: Sequence[str], left: PartitionSide, right: PartitionSide)
         change(put_side, key, text(put_side, key))
         change(delete_side, key, None)
     return changes
+
+
+def plan_edits(state: ExpectedState, writer: DemoClient) -> list[PlannedWrite]:
+    """Return writes that replace the first line of some files which the partition has left unchanged."""
+    keys = Random(1).sample(sorted(state.files.keys() - state.writes.keys()), EDITED_FILES)
+    return [
+        PlannedWrite(writer, key, b"# edited\n" + state.files[key].read_bytes().partition(b"\n")[2])
+        for key in keys
+    ]

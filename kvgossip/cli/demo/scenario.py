@@ -1,4 +1,4 @@
-"""The steps of the demo: start, load, partition, write to both sides, heal, resolve, verify."""
+"""The steps of the demo: start, load, partition, write to both sides, heal, resolve, repair, verify."""
 
 import asyncio
 import signal
@@ -9,7 +9,7 @@ from contextlib import ExitStack, asynccontextmanager, closing
 from shlex import quote
 
 from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoClient, DemoError
-from kvgossip.cli.demo.partition_writes import PartitionSide, new_key, plan_changes
+from kvgossip.cli.demo.partition_writes import PartitionSide, new_key, plan_changes, plan_edits
 from kvgossip.cli.demo.verification import ExpectedState, compare_all, find_corpus
 from kvgossip.cli.demo.view import DemoView, StatusRow, open_view
 from kvgossip.cli.local_cluster import ClusterError, LocalCluster
@@ -81,6 +81,7 @@ class _Scenario:
         await self._write_to_both_sides()
         await self._heal()
         await self._resolve()
+        await self._repair(await self._miss_writes())
         return await self._verify()
 
     # -- steps
@@ -123,6 +124,7 @@ class _Scenario:
         )
         elapsed_s = await self._wait_for_convergence(since_s=time.monotonic())
         self._view.log(f"Replication to all nodes finished {elapsed_s:.1f} s later.")
+        await self._log_new_entries(since=Counter())
 
     async def _partition(self) -> None:
         self._view.begin("3. Partition the network and write to both sides")
@@ -171,7 +173,10 @@ class _Scenario:
 
         await _wait_until("/v1/cluster/check reports convergence", is_converged)
         self._view.log(f"Converged {elapsed_s:.1f} s after the heal; /v1/cluster/check confirms it.")
-        new = await self._count_new_entries() - before
+        await self._log_new_entries(since=before)
+
+    async def _log_new_entries(self, *, since: Counter[str]) -> None:
+        new = await self._count_new_entries() - since
         self._view.log(
             f"New entries: replication log {new['log']:,}, rumors {new['rumors']:,},"
             f" anti-entropy {new['anti-entropy']:,}."
@@ -207,8 +212,53 @@ class _Scenario:
         await _wait_until(f"{CART} is resolved on every node", is_resolved_everywhere)
         self._view.log(f'One write replaced both with "{resolved.decode()}" on every node.')
 
+    async def _miss_writes(self) -> int:
+        """Leave the last node without some writes that no log or rumor holds. Return the values' size."""
+        self._view.begin("6. Repair missed writes with the Merkle tree")
+        *connected, isolated = self._clients
+        writer, edits = connected[0], plan_edits(self._expected_state, connected[0])
+        await isolated.json("POST", "/v1/faults", {"block": [client.name for client in connected]})
+        for edit in edits:
+            await edit.execute(self._expected_state)
+        self._view.log(f"{isolated.name} is cut off while {len(edits)} files are edited at {writer.name}.")
+
+        def have_edits() -> bool:
+            return all(row.root is not None and row.root == self._rows[0].root for row in self._rows[:-1])
+
+        await self._refresh_until("the connected nodes have the edits", have_edits)
+        writer.restart_node()
+        self._view.log(f"{writer.name} is killed and restarted, which erases its replication log.")
+        await _wait_until(f"{writer.name} is ready", writer.is_ready)
+        await self._refresh_until(
+            "the rumors have ended",
+            lambda: have_edits() and not any(row.hot_rumors for row in self._rows[:-1]),
+        )
+        self._view.log("The rumors have ended too, so only anti-entropy can deliver the edits.")
+        return sum(len(edit.body or b"") for edit in edits)
+
+    async def _repair(self, edited_bytes: int) -> None:
+        isolated = self._clients[-1]
+        stale = await compare_all([isolated], self._expected_state)
+        entries_before, bytes_before = await self._count_new_entries(), await isolated.count_repair_bytes()
+        await isolated.json("DELETE", "/v1/faults")
+        self._view.log(
+            f"{isolated.name} is reconnected. {len(stale.differences)} of its"
+            f" {stale.read_count - stale.deleted_count:,} keys differ."
+        )
+        await self._wait_for_convergence(since_s=time.monotonic())
+        repair_bytes = await isolated.count_repair_bytes() - bytes_before
+        await self._log_new_entries(since=entries_before)
+        self._view.log(
+            f"Finding and repairing them took {repair_bytes / 1e3:,.0f} kB"
+            f" (the values: {edited_bytes / 1e3:,.0f} kB)."
+        )
+        self._view.log(
+            f"That is {repair_bytes / stale.read_bytes:.1%} of all data"
+            f" ({stale.read_bytes / 1e6:.1f} MB), before compression."
+        )
+
     async def _verify(self) -> str:
-        self._view.begin("6. Verify every key on every node")
+        self._view.begin("7. Verify every key on every node")
         result = await compare_all(self._clients, self._expected_state)
         if result.differences:
             raise DemoError(
