@@ -186,7 +186,8 @@ def _table_row(member: dict[str, Any]) -> tuple[str, ...]:
 def _poll_until_converged(client: "Client", wait_s: float, member_count: int | None) -> dict[str, Any]:
     """Return the first report that shows convergence, or the last one within ``wait_s``.
 
-    A cluster whose size differs from ``member_count`` has not converged, whatever the node reports.
+    A cluster whose size differs from ``member_count`` has not converged, whatever the node reports. An
+    empty member that is still starting has, but would refuse the caller's next request, so it is waited for.
     """
     deadline_s = time.monotonic() + wait_s
     while True:
@@ -200,7 +201,8 @@ def _poll_until_converged(client: "Client", wait_s: float, member_count: int | N
             members = report["members"]  # release 0.4.0 lets incomplete members converge
             if member_count not in (None, len(members)) or _incomplete_names(members):
                 report = {**report, "converged": False}
-            if is_last or report["converged"]:
+            is_starting = any(HealthProblem.STARTING in member["troubles"] for member in members)
+            if is_last or (report["converged"] and not is_starting):
                 return report
         time.sleep(POLL_INTERVAL_S)
 

@@ -32,6 +32,19 @@ def test_missing_link_is_reported_even_when_converged(
     assert "this node has no link to n2: no answer in time" in out
 
 
+@pytest.mark.parametrize(("flags", "unused_count"), [(["--wait", "60"], 0), ([], 1)])
+def test_a_starting_member_is_waited_for_but_does_not_fail_the_check(monkeypatch, flags, unused_count):
+    member = {"name": "n1", "state": "alive", "troubles": [], "entries": 0, "root": "00", "link_trouble": ""}
+    responses = [
+        {"converged": True, "members": [member, {**member, "name": "n2", "troubles": troubles}], **JOINED}
+        for troubles in (["starting"], [])
+    ]
+    monkeypatch.setattr(check, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(Client, "request_json", lambda *_: responses.pop(0))
+    assert main(["check", *flags]) == ExitCode.OK
+    assert len(responses) == unused_count
+
+
 def test_wait_polls_until_converged(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
