@@ -1,5 +1,6 @@
 """Listings: keys in order of their bytes, page by page, by a cursor that survives writes."""
 
+import asyncio
 import json
 from collections.abc import Iterator
 from typing import cast
@@ -167,10 +168,11 @@ def test_page_over_scan_budget_is_short_and_resumable(
 
 
 def test_long_scan_yields_to_event_loop(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    pauses = []
+    pauses, sleep = [], asyncio.sleep
 
     async def pause(delay_s: float) -> None:
         pauses.append(delay_s)
+        await sleep(delay_s)  # the node's periodic tasks call this too, and would otherwise spin
 
     monkeypatch.setattr(scan, "STEP_ROWS", 3)
     monkeypatch.setattr("asyncio.sleep", pause)
