@@ -8,7 +8,7 @@ Reads are not grouped across writes, even to other keys, because the order of ex
 which operations arrived together.
 
 With ``copies``, the front end catches up before the first operation. If that has failed, each read fails, and
-each write is applied but ``Unconfirmed``. A run of writes waits for its replicas before the next run starts.
+each delete is applied but ``Unconfirmed``. A run of writes waits for its replicas before the next run starts.
 """
 
 import asyncio
@@ -170,8 +170,10 @@ class Pipeline(Generic[R]):
                 outcomes += await operations.write_each(self._caller, changes, replicas)
             except Exception as error:
                 outcomes += [error] * len(slots)
-        confirmation = await replicas.confirm()
+        confirmed_run = await replicas.confirm()
         for slot, outcome in zip(run, outcomes, strict=True):
+            assert slot.change is not None
+            confirmation = confirmed_run.of_change(slot.change)
             if confirmation.is_goal_reached or isinstance(outcome, Exception):
                 self._finish(slot, outcome)
             else:

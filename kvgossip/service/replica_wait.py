@@ -119,7 +119,7 @@ class ReplicaWait:
                 f"the delete may have missed writes on other nodes, so repeat it: {self.catch_up_error()}"
             )
         else:
-            failure = "" if acks is None or acks.is_goal_reached else describe_missing(acks)
+            failure = _explain_missed_goal(acks)
         return Confirmation(acks, self.catch_up_report, failure)
 
     async def _find_copies(self) -> list[WriteAckReport]:
@@ -167,6 +167,12 @@ class Confirmation(NamedTuple):
     def is_goal_reached(self) -> bool:
         return not self.failure
 
+    def of_change(self, change: Change) -> "Confirmation":
+        """Narrow this to one change of a batch. A failure to catch up concerns only the deletes."""
+        if _deletes_what_node_has_seen(change):
+            return self
+        return Confirmation(self.acks, None, _explain_missed_goal(self.acks))
+
     @property
     def counts(self) -> tuple[int, int] | None:
         """The number of nodes that are known to agree, and the number of members. None if unknown."""
@@ -179,6 +185,10 @@ class Confirmation(NamedTuple):
 
 def _deletes_what_node_has_seen(change: Change) -> bool:
     return isinstance(change, Write) and change.value is None and change.context is None
+
+
+def _explain_missed_goal(acks: WriteAckReport | None) -> str:
+    return "" if acks is None or acks.is_goal_reached else describe_missing(acks)
 
 
 def _explain_too_few(report: ReadQuorumReport, goal: AckGoal) -> str:

@@ -198,3 +198,11 @@ def test_each_line_of_a_batch_has_the_status_of_a_single_request(nodes):
     assert results[0]["problem"]["type"] == "/problems/too-few-replicas"
     assert results[2]["copies"] == "1/3"
     assert "so repeat it" in results[1]["missing"]
+    assert results[2]["missing"].startswith("missing on ")
+
+
+def test_a_batch_does_not_advise_repeating_an_increment(nodes):
+    with nodes.cutting_off_c():
+        (result,) = batch(nodes.c, NO_WAIT, {"op": "add", "key": "visits", "add": 1})
+    assert (result["status"], result["copies"]) == (202, "1/3")
+    assert "repeat" not in result["missing"]
