@@ -296,7 +296,7 @@ def _count_between(minimum: int, maximum: int) -> Callable[[str], int]:
 
 def _seed(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,15}", text):
-        raise argparse.ArgumentTypeError(f"{text!r} must be a whole number of at most 15 digits")
+        raise argparse.ArgumentTypeError(f"{text!r} must be a nonnegative integer of at most 15 digits")
     return int(text)
 
 

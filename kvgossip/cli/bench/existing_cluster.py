@@ -70,7 +70,8 @@ async def running_nodes(
     progress.begin(f"Using {len(nodes)} nodes and the prefix {prefix}")
     names = [status.name for status in await gather_all(node.status() for node in nodes)]
     groups = (", ".join(names[index] for index in group) for group in sides.groups)
-    progress.begin(f"The partition will separate {' from '.join(groups)}")
+    direction = ", dropping messages only from left to right" if sides.is_one_way else ""
+    progress.begin(f"The partition will separate {' | '.join(groups)}{direction}")
     history = HistoryPolicy(nodes, prefix)
     problems: list[str] = []
     try:

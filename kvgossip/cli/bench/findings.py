@@ -52,10 +52,15 @@ def _effect_sentence(results: Sequence[BenchmarkResult]) -> str:
         return f"Telling an effect on the time to converge from noise needs at least {RUNS_MIN} runs."
     names = list(results[0].varied)
     effective = [name for name in names if has_effect(_comparisons(results, name))]
+    low, high = (format_seconds(pick(map(median, times))) for pick in (min, max))
+    if not effective and max(map(min, times)) - min(map(max, times)) > RESOLUTION_S:  # disjoint ranges
+        return (
+            f"No clear effect: the time to converge differs (medians of {low} to {high}), but that could be"
+            " noise, so use more --runs."
+        )
     if not effective:
         low, high = format_seconds(min(map(min, times))), format_seconds(max(map(max, times)))
         return f"No clear effect: the time to converge differs no more than the runs do ({low} to {high})."
-    low, high = (format_seconds(pick(map(median, times))) for pick in (min, max))
     others = "".join(f", but not clearly with --{name}" for name in names if name not in effective)
     causes = f" with --{' and --'.join(effective)}{others}" if len(names) > 1 else ""
     return f"The time to converge differs by more than the runs do{causes} (medians of {low} to {high})."

@@ -74,7 +74,7 @@ def sweep_lines(results: Sequence[BenchmarkResult], width: int | None) -> Iterat
     phases = phases_of(run for result in results for run in result.runs)
     tables = {
         "Time to converge, and its phases": _columns("converged_s", *phases),
-        "Bytes of the heal, summed over all nodes (only the link's are compressed)": _columns(
+        "Bytes of the heal, summed over all nodes (before compression, except on a link)": _columns(
             "uncompressed_bytes", "lacked_bytes", "full_copy_bytes", "link_bytes"
         ),
         "Entries of the heal, summed over all nodes": _columns(

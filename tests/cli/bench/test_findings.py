@@ -61,3 +61,12 @@ def test_two_parameters_are_judged_separately() -> None:
 def test_single_runs_allow_no_conclusion() -> None:
     (sentence,) = findings_of([replace(each, runs=each.runs[:1]) for each in sweep({"nodes": "2,4"})])
     assert "needs at least 3 runs" in sentence
+
+
+def test_disjoint_ranges_that_prove_nothing_ask_for_more_runs() -> None:
+    results = [
+        replace(each, runs=[each.runs[0] | {"converged_s": time_s} for time_s in times])
+        for each, times in zip(sweep({"nodes": "2,4"}), ([0.03, 0.06, 0.1], [0.11, 0.14, 0.3]), strict=True)
+    ]
+    (sentence,) = findings_of(results)
+    assert sentence.endswith("(medians of 0.060 s to 0.14 s), but that could be noise, so use more --runs.")
