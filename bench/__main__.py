@@ -30,6 +30,7 @@ COMMANDS = {
     "sets": "bench.serving.sets",
     "soak": "bench.storage.soak",
     "tls": "bench.serving.tls",
+    "visibility": "bench.replication.visibility",
     "wan": "bench.wide_area.command",
     "watch": "bench.clients.watch",
     "workloads": "bench.comparison.applications",
@@ -46,7 +47,7 @@ REPLACEMENTS = {
     "merge": "join",
     "page": "endpoints",
     "serf": "watch",
-    "spread": "watch",
+    "spread": "visibility",
     "stall": "endpoints",
     "starts": "workloads",
 }

@@ -1,7 +1,7 @@
 """Measures watch latency, and the cost and benefit of session guarantees, on five nodes.
 
 * Latency: the first node receives PUTs at a fixed rate, each with its send time as the value, and a
-  client watches the last node.
+  client watches the last node. Five members of etcd then get the same load.
 * Stale reads: one client writes to a node and immediately reads from the next, with and without a session.
 * Session cost: GETs with and without a session alternate on one node.
 * Watch cost: the CPU time of a PUT, with and without a matching watch.
@@ -13,7 +13,7 @@ import json
 import resource
 import time
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 
 from bench.comparison.etcd_watch import etcd_members
 from bench.comparison.etcd_watch import time_events as time_etcd_events
@@ -26,6 +26,7 @@ from bench.harness.http_load import (
     load_keys,
     time_writes,
 )
+from bench.wide_area.sites import Loopback
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
@@ -50,7 +51,7 @@ def main(arguments: list[str]) -> None:
         time.sleep(3.0)
         nodes = [node.api for node in cluster.nodes]
         runs = []
-        with etcd_members() as members:
+        with etcd_members(Loopback(NODES)) as members:
             for _ in range(options.runs):
                 figures = asyncio.run(measure(nodes, options.rate, options.seconds))
                 etcd_latencies = asyncio.run(time_etcd_events(members, options.rate, options.seconds))
@@ -96,20 +97,28 @@ async def open_watch(address: str, prefix: str) -> tuple[asyncio.StreamReader, a
     return reader, writer
 
 
-async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
-    """Return the milliseconds from sending each PUT to receiving its event."""
-    reader, writer = await open_watch(nodes[-1], "timed/")
+@asynccontextmanager
+async def watch_values(address: str) -> AsyncIterator[AsyncIterator[float]]:
+    """Yield the numbers that are written under ``timed/`` from now on."""
+    reader, writer = await open_watch(address, "timed/")
 
     async def values() -> AsyncIterator[float]:
         async for line in reader:
             if line.startswith(b"{") and (event := json.loads(line))["event"] == "put":
                 yield float(event["value"])
 
+    with closing(writer):
+        yield values()
+
+
+async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
+    """Return the milliseconds from sending each PUT to receiving its event."""
+
     async def put(connection: Connection, key: str, value: str) -> None:
         await connection.put(key, value.encode())
 
-    with closing(writer):
-        return await time_writes(nodes[0], put, values(), rate_hz=rate_hz, seconds=seconds)
+    async with watch_values(nodes[-1]) as values:
+        return await time_writes(nodes[0], put, values, rate_hz=rate_hz, seconds=seconds)
 
 
 async def count_stale_reads(nodes: list[str], session: str) -> int:

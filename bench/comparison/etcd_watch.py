@@ -1,4 +1,4 @@
-"""The etcd baseline for watch latency: a PUT to the first of three members, watched on the last.
+"""The etcd baseline for replication latency: a cluster, its writes and its watches.
 
 Both use etcd's JSON gateway, because kvgossip is measured over HTTP too. etcd acknowledges a PUT once a
 majority of the members has it on disk.
@@ -11,22 +11,23 @@ import subprocess
 import time
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from tempfile import TemporaryDirectory
 
-from bench.harness.http_load import Connection, connections, time_writes
+from bench.harness.http_load import REQUEST_TIMEOUT_S, Connection, HttpResponse, connections, time_writes
+from bench.wide_area.sites import Loopback, Sites
 from kvgossip.cli.local_cluster import free_addresses
 
-MEMBERS = 3
 READY_S = 30.0
 
 
 @contextmanager
-def etcd_members() -> Iterator[list[str]]:
-    """Start a cluster and yield its client addresses. Raises ``SystemExit`` if etcd is not installed."""
+def etcd_members(sites: Sites | Loopback) -> Iterator[list[str]]:
+    """Start a member at each site, and yield their client addresses. Raises ``SystemExit`` on failure."""
     if shutil.which("etcd") is None:
-        raise SystemExit("etcd is not here: apt-get install etcd-server")
-    clients, peers = free_addresses(MEMBERS), free_addresses(MEMBERS)
+        raise SystemExit("etcd is not installed: run apt-get install etcd-server")
+    clients = free_addresses(len(sites.hosts))
+    peers = [free_addresses(1)[0].replace("127.0.0.1", host) for host in sites.hosts]
     cluster = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(peers))
     with ExitStack() as cleanup:
         directory = cleanup.enter_context(TemporaryDirectory(prefix="kvgossip-etcd-"))
@@ -37,21 +38,33 @@ def etcd_members() -> Iterator[list[str]]:
                 *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
                 *("--initial-cluster", cluster, "--log-level", "error"),
             ]
-            process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            with sites.inside(number):
+                process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             cleanup.callback(process.wait)
             cleanup.callback(process.kill)
-        asyncio.run(_wait_ready(clients[0]))
+        for number, client in enumerate(clients):
+            with sites.inside(number):
+                asyncio.run(_wait_ready(client))
         yield clients
 
 
-async def time_events(members: list[str], rate_hz: float, seconds: float) -> list[float]:
-    """Return the milliseconds from sending each PUT to receiving its event."""
-    host, port = members[-1].rsplit(":", 1)
+async def put(connection: Connection, key: str, value: str) -> HttpResponse:
+    pair = {"key": _base64(key), "value": _base64(value)}
+    return await connection.request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
+
+
+async def is_leader(connection: Connection) -> bool:
+    status = json.loads((await connection.request(b"POST", b"/v3/maintenance/status", b"{}")).body)
+    return bool(status["leader"] == status["header"]["member_id"])
+
+
+@asynccontextmanager
+async def watch_values(member: str) -> AsyncIterator[AsyncIterator[float]]:
+    """Yield the numbers that are written under ``timed/`` from now on."""
+    host, port = member.rsplit(":", 1)
     reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
     body = json.dumps({"create_request": {"key": _base64("timed/"), "range_end": _base64("timed0")}}).encode()
     writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
-    while b'"created":true' not in await reader.readline():
-        pass
 
     async def values() -> AsyncIterator[float]:
         async for line in reader:
@@ -59,12 +72,16 @@ async def time_events(members: list[str], rate_hz: float, seconds: float) -> lis
                 for event in json.loads(line)["result"].get("events", ()):
                     yield float(b64decode(event["kv"]["value"]))
 
-    async def put(connection: Connection, key: str, value: str) -> None:
-        pair = {"key": _base64(key), "value": _base64(value)}
-        await connection.request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
-
     with closing(writer):
-        return await time_writes(members[0], put, values(), rate_hz=rate_hz, seconds=seconds)
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            await reader.readuntil(b'"created":true')
+        yield values()
+
+
+async def time_events(members: list[str], rate_hz: float, seconds: float) -> list[float]:
+    """Return the milliseconds from sending each PUT to the first member until the last one reports it."""
+    async with watch_values(members[-1]) as values:
+        return await time_writes(members[0], put, values, rate_hz=rate_hz, seconds=seconds)
 
 
 async def _wait_ready(member: str) -> None:
@@ -72,8 +89,7 @@ async def _wait_ready(member: str) -> None:
     while True:
         try:
             async with connections([member]) as [opened]:
-                body = json.dumps({"key": _base64("ready"), "value": _base64("1")}).encode()
-                if (await opened.request(b"POST", b"/v3/kv/put", body)).status == 200:
+                if (await put(opened, "ready", "1")).status == 200:
                     return
         except OSError:
             pass

@@ -62,6 +62,18 @@ def wait_until(condition: Callable[[], bool], timeout_s: float) -> bool:
     return time.monotonic() - started_s <= timeout_s
 
 
+def move_to_sites(nodes: Sequence[NodeProcess], sites: Sites) -> None:
+    """Divide unstarted nodes evenly among the sites, in order, and give each its site's address and zone."""
+    placed = [(node, index * len(sites.hosts) // len(nodes)) for index, node in enumerate(nodes)]
+    address_map = {node.peer: node.peer.replace("127.0.0.1", sites.hosts[site]) for node, site in placed}
+    for node, site in placed:
+        node.peer = address_map[node.peer]
+        node.command = [
+            ",".join(address_map.get(part, part) for part in argument.split(",")) for argument in node.command
+        ]
+        node.command += ["--zone", f"site-{site + 1}"]
+
+
 class _SiteConnection(HTTPConnection):
     """Connects, and reconnects, from inside a site."""
 
@@ -153,18 +165,9 @@ class SiteCluster:
         self.initial_bytes = 0
         """The size of all initial keys and values."""
         self._filled = self._fill(row.keys)
-        address_map = {
-            node.process.peer: node.process.peer.replace("127.0.0.1", sites.hosts[node.site])
-            for node in self.nodes
-        }
+        move_to_sites(local.nodes, sites)
         for node in self.nodes:
             process = node.process
-            process.peer = address_map[process.peer]
-            process.command = [
-                ",".join(address_map.get(part, part) for part in argument.split(","))
-                for argument in process.command
-            ]
-            process.command += ["--zone", f"site-{node.site + 1}"]
             if "crossings" in row.figures:
                 process.command[1:3] = ["-P", str(_COUNTING_NODE), str(self._counts_of(node)), MARKER]
             use_checkout(process, checkout)

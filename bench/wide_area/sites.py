@@ -19,7 +19,7 @@ import subprocess
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from itertools import permutations
 from random import Random
@@ -163,6 +163,16 @@ class Sites:
                     direction = directions[source, device_of[packet[16:20]]]
                     if direction.send(packet, time.monotonic()):
                         self._carried_bytes.value += len(packet)
+
+
+class Loopback:
+    """Stands in for ``Sites`` when all nodes share the host's loopback interface."""
+
+    def __init__(self, count: int) -> None:
+        self.hosts = ["127.0.0.1"] * count
+
+    def inside(self, _site: int) -> AbstractContextManager[None]:
+        return nullcontext()
 
 
 def busiest_algorithm(listing: str) -> str | None:
