@@ -70,7 +70,7 @@ def draw_heal(result: Result, path: Path) -> None:
             each for point in points if point["parameters"]["store"] == store for each in point["trials"]
         ]
         labels.append(
-            f"{store} {parameters['versions'][store].split()[0]}\nwrites: {describe_writers(trials)}"
+            f"{store} {parameters['versions'][store].split()[0]}\nwrites: {describe_writers(store, trials)}"
         )
     fastest_s = min(trial["heal_s"] or timeout_s for point in points for trial in point["trials"])
     panels[0].set_yticks(range(len(stores)), labels)
@@ -91,8 +91,10 @@ def format_time(seconds: float | None, timeout_s: float) -> str:
     return f"{seconds:.2f} s" if seconds < 1 else f"{seconds:.1f} s"
 
 
-def describe_writers(trials: Sequence[Result]) -> str:
-    names = {(True, True): "both sides", (True, False): "majority only", (False, True): "minority only"}
+def describe_writers(store: str, trials: Sequence[Result]) -> str:
+    """Say who accepted writes. In Redis, that is the primary alone, which is on the larger side."""
+    larger_side = "primary only" if store == "Redis" else "majority only"
+    names = {(True, True): "both sides", (True, False): larger_side, (False, True): "minority only"}
     return " or ".join(sorted({names[each["majority_accepts"], each["minority_accepts"]] for each in trials}))
 
 
@@ -123,7 +125,7 @@ def _row(point: Result, timeout_s: float) -> str:
     cells = (
         point["parameters"]["store"],
         f"{point['parameters']['keys']:,}",
-        describe_writers(point["trials"]),
+        describe_writers(point["parameters"]["store"], point["trials"]),
         format_time(point["median"]["heal_s"], timeout_s),
         "–" if low == high else f"{low} to {high}",
         "–" if verified_s is None else format_time(verified_s, timeout_s),

@@ -2,7 +2,8 @@
 
 Everything between ``<!-- bench NAME -->`` and ``<!-- end -->`` is generated. NAME is a table that compares
 servers (``bench/reporting/comparisons.py``), ``workloads``, ``catch-up``, ``heal``, ``mirror``, ``soak``,
-``host``, or one of the README's: ``heal-summary``, ``latency`` and ``summary``.
+``visibility``, ``visibility-sites``, ``host``, or one of the README's: ``heal-summary``, ``sites``,
+``latency`` and ``summary``.
 
 ``--check`` writes nothing, and exits with status 1 if a page is out of date. ``--full DIR`` instead writes a
 report with every figure of every saved result, and the plots of the partition benchmarks.
@@ -17,9 +18,10 @@ from pathlib import Path
 
 from bench.harness.environment import RESULTS, Result, describe_machine
 from bench.reporting.comparisons import COMPARISONS, render_comparison, render_workloads
-from bench.reporting.headlines import render_heal_summary, render_latency, render_throughput
+from bench.reporting.headlines import render_heal_summary, render_latency, render_sites, render_throughput
 from bench.reporting.heal import draw_heal, render_heal
 from bench.reporting.soak_table import render_soak
+from bench.reporting.visibility import render_visibility
 from bench.wide_area.tables import render_wan
 from kvgossip.cli.bench import plot
 from kvgossip.cli.bench.metrics import format_size
@@ -155,10 +157,12 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
             return render_throughput(results["peers"], results["workloads"])
         case "heal-summary":
             return render_heal_summary(results["heal"], results["catch-up"])
-        case "latency" if "watch" not in results:
-            return "Not measured yet: run `python -m bench watch`.\n"
+        case "sites":
+            return render_sites(results["visibility-sites"])
         case "latency":
-            return render_latency(results["watch"])
+            return render_latency(results["visibility"], results["visibility-simulated"])
+        case "visibility" | "visibility-sites":
+            return render_visibility(results[name])
         case "workloads" | "soak" | "mirror" | "catch-up" | "heal" if name not in results:
             return f"Not measured yet: run `python -m bench {name}`.\n"
         case "workloads":
@@ -176,20 +180,23 @@ def _render_block(name: str, results: dict[str, Result]) -> str:
 
 
 def _hosts(results: dict[str, Result]) -> str:
-    """Name each date and machine on which a result of the benchmark page was measured, and its load."""
-    shown = results.keys() & {*COMPARISONS, "workloads", "soak", "mirror", "catch-up", "heal", "watch"}
+    """Name the version, date and machine of each result on the benchmark page."""
+    shown = {
+        *COMPARISONS,
+        "workloads",
+        "soak",
+        "mirror",
+        "catch-up",
+        "heal",
+        "visibility",
+        "visibility-sites",
+    }
     names_by_host: dict[str, list[str]] = {}
-    for name in sorted(shown):
-        names_by_host.setdefault(describe_machine(results[name]["environment"]), []).append(f"`{name}`")
-    hosts = [
-        f"{host}, for {', '.join(names)}" if len(names_by_host) > 1 else host
-        for host, names in names_by_host.items()
-    ]
-    loads = [f"`{name}` {results[name]['environment']['load_average'][0]:.1f}" for name in sorted(shown)]
-    return (
-        f"Date and hardware: {'; '.join(sorted(hosts))}.\n"
-        f"Load average at the end of each benchmark, including its own processes: {', '.join(loads)}.\n"
-    )
+    for name in sorted(results.keys() & shown):
+        environment = results[name]["environment"]
+        host = f"kvgossip {environment['kvgossip']}, {describe_machine(environment)}"
+        names_by_host.setdefault(host, []).append(f"`{name}`")
+    return "".join(f"* {', '.join(names)}: {host}.\n" for host, names in names_by_host.items())
 
 
 def _catch_up_table(result: Result) -> str:

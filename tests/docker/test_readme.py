@@ -80,6 +80,11 @@ def test_the_story_gives_the_responses_shown_from_top_to_bottom(trial: TrialClus
         assert api.get("cart", kind="mv").body == b"milk, eggs"
 
 
+def test_the_tour_finds_the_write_that_lost(trial: TrialCluster) -> None:
+    (step,) = steps(section(read("docs/start/tour.md"), "See which write lost"))
+    trial.follow(*step)
+
+
 def test_the_containers_page_starts_from_the_cluster_of_the_readme() -> None:
     assert scripts(PAGE)[0] == START
 

@@ -111,7 +111,7 @@ def result_with_timeouts() -> dict[str, object]:
 def test_the_table_has_timeouts_versions_and_extended_partitions() -> None:
     results = {"heal": result_with_timeouts()}
     for text in (render_page("<!-- bench heal -->\n<!-- end -->", results), render_full_report(results)):
-        assert "| Redis | 100 | majority only | 2.0 s | 0.50 s to over 60 s | 3.0 s |" in text
+        assert "| Redis | 100 | primary only | 2.0 s | 0.50 s to over 60 s | 3.0 s |" in text
         assert "| Garage | 100 | both sides | over 60 s | 3.0 s to over 60 s | – |" in text
         assert f"| Redis | 1.2.3 | {Redis.settings} |" in text
         assert "to Garage extended 3 of its partitions, by up to 2.0 s" in text

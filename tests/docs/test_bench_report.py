@@ -22,6 +22,7 @@ from bench.reporting.report import (
 )
 
 ENVIRONMENT = {
+    "kvgossip": "1.0",
     "load_average": [1.0],
     "date": "2026-11-21",
     "cores": 2,
@@ -76,8 +77,7 @@ def test_removed_benchmark_names_its_replacement(
 def test_only_the_generated_block_of_a_page_is_replaced() -> None:
     assert render_page("a\n<!-- bench host -->\nold\n<!-- end -->\nb", {"soak": RESULT}) == (
         "a\n<!-- bench host -->\n"
-        "Date and hardware: 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7.\n"
-        "Load average at the end of each benchmark, including its own processes: `soak` 1.0.\n<!-- end -->\nb"
+        "* `soak`: kvgossip 1.0, 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7.\n<!-- end -->\nb"
     )
 
 

@@ -7,6 +7,7 @@
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -26,25 +27,42 @@ BENCHMARK = "Measure convergence after a partition"
 def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
     api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
-    (tmp_path / ".venv/bin").mkdir(parents=True)
-    (tmp_path / ".venv/bin/activate").touch()  # the shell already has the program under test
     ((script, shown),) = steps(section(page, HTTP))
+    (get,) = re.findall(r"^curl -w.*", script, re.MULTILINE)
     with shell(tmp_path, settings) as terminal:
-        output = terminal.run(f"set -e\n{script}")
+        # On a busy host, the GET could overtake replication.
+        output = terminal.run("set -e\n" + script.replace(get, f"kvgossip check --wait 60\n{get}"))
         assert is_shown(output, shown), output
+        assert '"status": 404' in terminal.run(get)
         (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
         assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
 
 
 @pytest.mark.long
-def test_the_plotted_benchmark_heals_without_the_replication_log(tmp_path: Path) -> None:
-    command = [*scripts(section(PAGE, BENCHMARK))[-1].split(), "--nodes", "3", "--duration", "1s"]
+def test_the_plotted_benchmark_heals_with_the_default_settings(tmp_path: Path) -> None:
+    command = [
+        *scripts(section(PAGE, BENCHMARK))[-1].split(),
+        "--nodes",
+        "3",
+        "--keys",
+        "500",
+        "--duration",
+        "1s",
+    ]
     done = subprocess.run(
         [sys.executable, "-m", *command], cwd=tmp_path, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
     assert (tmp_path / "heal.png").is_file()
-    assert is_shown(done.stdout, "… mechanism rumors … replication log 0 0 0 … OK: …"), done.stdout
+    assert is_shown(done.stdout, "… OK: …"), done.stdout
+    assert re.search(r"replication log +[1-9]", done.stdout), done.stdout
+
+
+def test_the_pip_line_installs_what_the_plot_needs() -> None:
+    (extra,) = re.findall(r"^pip install -e '\.\[(\w+)\]'$", PAGE, re.MULTILINE)
+    assert "matplotlib" in str(
+        tomllib.loads(read("pyproject.toml"))["project"]["optional-dependencies"][extra]
+    )
 
 
 def test_every_step_in_docker_shows_its_response() -> None:

@@ -26,7 +26,7 @@ def test_both_stores_heal_and_only_kvgossip_accepts_writes_on_both_sides() -> No
         assert 0 < trial.heal_s <= trial.verified_s
     table = render_heal(summarize(measured, plan))
     assert "| kvgossip | 300 | both sides |" in table
-    assert "| Redis | 300 | majority only |" in table
+    assert "| Redis | 300 | primary only |" in table
     for listing in ("netns", "link"):
         listed = subprocess.check_output(["ip", listing], text=True)
         assert not any(f"kvg{os.getpid() % 10_000}{suffix}" in listed for suffix in ("n", "br", "x"))
