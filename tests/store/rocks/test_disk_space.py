@@ -155,6 +155,7 @@ def mount_tmpfs(tmp_path: Path) -> Iterator[Callable[[int], Path]]:
 
 @pytest.mark.linux
 @pytest.mark.parametrize("mebibytes", [0, 8, 64, 128])
+@pytest.mark.long
 def test_a_small_or_unlimited_disk_takes_values(mount_tmpfs: Callable[[int], Path], mebibytes: int) -> None:
     path = mount_tmpfs(mebibytes)
     store = RocksStore(path, SEED)
@@ -169,6 +170,7 @@ def test_a_small_or_unlimited_disk_takes_values(mount_tmpfs: Callable[[int], Pat
 
 @pytest.mark.linux
 @pytest.mark.parametrize("mebibytes", [8, 64])
+@pytest.mark.long
 def test_a_small_disk_that_is_full_takes_deletes_and_recovers(
     mount_tmpfs: Callable[[int], Path], mebibytes: int
 ) -> None:
@@ -189,6 +191,7 @@ def test_a_small_disk_that_is_full_takes_deletes_and_recovers(
 
 
 @pytest.mark.linux
+@pytest.mark.long
 def test_a_disk_that_could_never_take_values_is_refused(mount_tmpfs: Callable[[int], Path]) -> None:
     with pytest.raises(StoreError, match="use a larger one"):
         RocksStore(mount_tmpfs(2), SEED)

@@ -13,6 +13,8 @@ from kvgossip.store.rocks.store import RocksStore
 from tests.faults.conftest import need
 from tests.store.rows import SEED, put, value
 
+pytestmark = pytest.mark.long
+
 SERVICE, ROOT = (4_321, 4_322), (0, 0)
 
 
