@@ -265,6 +265,7 @@ class _Scenario:
                 f"verification failed for {len(result.differences):,} of {result.read_count:,} reads,"
                 f" starting with {result.differences[0]}"
             )
+        await self._refresh_table()
         keys, nodes = len(self._expected_state.all_keys()), len(self._clients)
         self._view.log(
             f"Read {keys:,} keys from each of {nodes} nodes ({result.read_bytes / 1e6:.1f} MB in total)."
