@@ -25,7 +25,7 @@ def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[sub
         text=True,
         cwd=ROOT,
         env={**os.environ, **(env or {})},
-        preexec_fn=_restore_default_signals,
+        preexec_fn=restore_default_signals,
     )
     try:
         yield process
@@ -34,7 +34,7 @@ def command(*argv: object, env: Mapping[str, str] | None = None) -> Iterator[sub
         process.communicate()
 
 
-def _restore_default_signals() -> None:
+def restore_default_signals() -> None:
     """Stop ignoring the signals that a process ignores if it was started in the background or by nohup."""
     for signum in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
         signal.signal(signum, signal.SIG_DFL)

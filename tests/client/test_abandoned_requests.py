@@ -23,6 +23,7 @@ from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.transport import Transport
 from kvgossip.runtime.invitations import client as invitations
+from tests.cli.processes import restore_default_signals
 from tests.security.certificates import write_authority, write_certificate
 from tests.waiting import DEADLINE_S
 
@@ -219,7 +220,9 @@ def test_a_signal_discards_the_request_of_a_command(stalled, tmp_path, command, 
     words = ["set", "key", VALUE[:100_000]] if command == "set" else ["batch", lines]
     options = ["--url", stalled.url, "--ca-file", stalled.ca_file]
     with subprocess.Popen(
-        [sys.executable, "-m", "kvgossip", *words, *options], stdout=subprocess.PIPE
+        [sys.executable, "-m", "kvgossip", *words, *options],
+        stdout=subprocess.PIPE,
+        preexec_fn=restore_default_signals,
     ) as process:
         try:
             sock = stalled.wait_for_request()
