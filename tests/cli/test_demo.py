@@ -24,7 +24,7 @@ from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.client.http.request import HttpResponse
 from tests.api.server import RunningServer
 from tests.cli.processes import command, read_until, signal_and_wait
-from tests.waiting import DEADLINE_S
+from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
 
@@ -114,9 +114,11 @@ def test_keep_leaves_the_cluster_running_with_instructions(tmp_path: Path) -> No
     nodes = nodes_in(tmp_path)
     try:
         assert (process.returncode, err, len(nodes)) == (0, "", 5)
+        assert set(map(str, nodes)) == set(out.splitlines()[-1].partition(";")[0].split()[2:])
         assert "  curl http://127.0.0.1:" in out
         stopped = subprocess.run(["sh", "-c", out.splitlines()[-1]], capture_output=True, text=True)
         assert (stopped.returncode, stopped.stderr) == (0, "")
+        until(lambda: not nodes_in(tmp_path))  # kill returns before the processes have ended
         check_nothing_is_left(tmp_path)
     finally:
         for pid in nodes_in(tmp_path):
