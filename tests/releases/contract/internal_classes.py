@@ -25,6 +25,7 @@ from kvgossip.model.redis_offer import RedisRole
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.activities import Activity
 from kvgossip.runtime.memory_limit import MemorySizes
+from kvgossip.runtime.streams.member_feed import EndReason
 from kvgossip.runtime.telemetry.log import Level, Log
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.link import LinkCounters
@@ -81,6 +82,7 @@ INTERNAL_CLASSES = {
     "internal AccountMode": AccountMode,
     "internal Activity": Activity,
     "internal Cause": Cause,
+    "internal EndReason": EndReason,
     "internal HealthProblem": HealthProblem,
     "internal RedisRole": RedisRole,
     "internal Link": Link,
