@@ -1,7 +1,8 @@
 """Enumerates the merge rule over both sides' ages, data, seeds and releases, with whole replicas.
 
 The first node of cluster A is given a link to the first node of cluster B. Swapping the two sides covers the
-other direction. The last release runs in this process too, from a second copy of the package.
+other direction. The last release and 0.7.0, which has an older rule, run in this process too, from their own
+copies of the package.
 """
 
 import importlib
@@ -13,7 +14,7 @@ from types import ModuleType
 import pytest
 
 from tests.releases.nodes import Code
-from tests.releases.release import CURRENT, LAST
+from tests.releases.release import CURRENT, LAST, SEVENTH
 
 WEEK_MS = 7 * 86_400_000
 LINKS = ("seed", "shared seed", "join")
@@ -33,30 +34,28 @@ class Side:
     kind: str
     is_young: bool
 
-    def is_looking(self, *, is_last_release: bool) -> bool:
+    def is_looking(self, *, is_0_7_0: bool) -> bool:
         if self.kind == "dual stack":
-            return is_last_release
-        return self.kind == "no seed reached" or (
-            self.kind == "dead seed" and (self.is_young or is_last_release)
-        )
+            return is_0_7_0
+        return self.kind == "no seed reached" or (self.kind == "dead seed" and (self.is_young or is_0_7_0))
 
-    def is_settled(self, *, is_last_release: bool) -> bool:
-        return self.kind not in ("empty", "alone") and not self.is_looking(is_last_release=is_last_release)
+    def is_settled(self, *, is_0_7_0: bool) -> bool:
+        return self.kind not in ("empty", "alone") and not self.is_looking(is_0_7_0=is_0_7_0)
 
 
 SIDES = [Side(kind, is_young) for kind in KINDS for is_young in (True, False)]
 
 
-def should_merge(a: Side, link: str, b: Side, *, is_b_last_release: bool) -> bool:
+def should_merge(a: Side, link: str, b: Side, *, is_b_0_7_0: bool) -> bool:
     """The table in protocol.md."""
     if link == "join":
         return True
     if a.kind == "restored":
         return False
-    if not a.is_settled(is_last_release=False) or b.kind == "empty":
+    if not a.is_settled(is_0_7_0=False) or b.kind == "empty":
         return True
-    are_both_young = a.is_young and b.is_young and (b.kind != "restored" or is_b_last_release)
-    return are_both_young and (link == "shared seed" or b.is_looking(is_last_release=is_b_last_release))
+    are_both_young = a.is_young and b.is_young and (b.kind != "restored" or is_b_0_7_0)
+    return are_both_young and (link == "shared seed" or b.is_looking(is_0_7_0=is_b_0_7_0))
 
 
 class Version:
@@ -173,27 +172,42 @@ def last(shared) -> Version:
     return Version(LAST.build(shared))
 
 
+@pytest.fixture(scope="module")
+def seventh(shared) -> Version:
+    return Version(SEVENTH.build(shared))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("link", LINKS)
-@pytest.mark.parametrize("is_b_last_release", [False, True])
-def test_clusters_merge_exactly_as_the_table_says(current, last, link, is_b_last_release) -> None:
+@pytest.mark.parametrize(
+    ("name_a", "name_b"),
+    [
+        ("current", "current"),
+        ("current", "last"),
+        pytest.param("last", "current", marks=pytest.mark.extended),
+        pytest.param("current", "seventh", marks=pytest.mark.extended),
+    ],
+)
+def test_clusters_merge_exactly_as_the_table_says(request, link, name_a, name_b) -> None:
+    version_a, version_b = map(request.getfixturevalue, (name_a, name_b))
     wrong = [
         (a, b)
         for a, b in product(SIDES, SIDES)
-        if merges(current, a, link, last if is_b_last_release else current, b)
-        != should_merge(a, link, b, is_b_last_release=is_b_last_release)
+        if merges(version_a, a, link, version_b, b)
+        != should_merge(a, link, b, is_b_0_7_0=name_b == "seventh")
     ]
     assert not wrong, describe(wrong)
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("link", LINKS)
-def test_last_release_merges_whenever_the_table_says_so(current, last, link) -> None:
+def test_release_0_7_0_merges_whenever_the_table_says_so(current, seventh, link) -> None:
     """It also merges in cases that the table forbids, and the other side cannot prevent that.
 
     Its node that waits for a seed is left out, because a settled member can take it back from that seed.
     """
     sides = [a for a in SIDES if link == "join" or a.kind not in ("no seed reached", "dead seed")]
-    cases = [(a, b) for a, b in product(sides, SIDES) if should_merge(a, link, b, is_b_last_release=False)]
-    wrong = [(a, b) for a, b in cases if not merges(last, a, link, current, b)]
+    cases = [(a, b) for a, b in product(sides, SIDES) if should_merge(a, link, b, is_b_0_7_0=False)]
+    wrong = [(a, b) for a, b in cases if not merges(seventh, a, link, current, b)]
     assert not wrong, describe(wrong)

@@ -8,11 +8,17 @@ import pytest
 from tests.faults.calls import status
 from tests.releases.nodes import GC_INTERVAL_VARIABLE, Code, MixedCluster, check_no_errors
 from tests.releases.redis_values import check_redis_databases, check_redis_values, redis_flags
-from tests.releases.release import CURRENT, Release
+from tests.releases.release import CURRENT, RELEASES, Release, cases_of
 from tests.releases.test_data_directory import check_readings, check_rows
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long
+
+CASES = [
+    *(pytest.param(release, id=release.name) for release in RELEASES if not release.has_replicated_accounts),
+    *cases_of(release for release in RELEASES if release.has_replicated_accounts),
+]
+"""The directories of 0.6.0 and later releases hold the same kinds of data."""
 
 _WITH_LOW_THRESHOLD = (
     "import runpy, kvgossip.runtime.startup as startup; startup.SNAPSHOT_ROWS_MIN = 1;"
@@ -30,6 +36,7 @@ class EagerCode(Code):
 
 
 @pytest.mark.usefixtures("keeps_expired")
+@pytest.mark.parametrize("release", CASES)
 def test_both_kinds_of_copy_have_all_the_data_of_a_release(
     release: Release, data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

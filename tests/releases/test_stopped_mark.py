@@ -1,4 +1,4 @@
-"""An earlier release stores and relays the mark of a stopped member, and is itself never marked."""
+"""A release before 0.8.0 stores and relays the mark of a stopped member, and is itself never marked."""
 
 from pathlib import Path
 
@@ -6,8 +6,8 @@ import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import call
-from tests.releases.nodes import Code, MixedCluster
-from tests.releases.release import CURRENT
+from tests.releases.nodes import MixedCluster
+from tests.releases.release import CURRENT, SEVENTH, THIRD, Release
 from tests.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.long
@@ -19,7 +19,13 @@ def departed(node: NodeProcess) -> dict[str, bool | None]:
     return {member["name"]: member.get("is_stopped") for member in members if member["state"] == "left"}
 
 
-def test_the_mark_passes_through_an_earlier_release_and_its_disk(released: Code, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "earlier", [pytest.param(THIRD, marks=pytest.mark.extended), SEVENTH], ids=lambda release: release.name
+)
+def test_the_mark_passes_through_an_earlier_release_and_its_disk(
+    earlier: Release, shared: Path, tmp_path: Path
+) -> None:
+    released = earlier.build(shared)
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("stopped", tmp_path, tmp_path / "secret") as cluster:
         old, stopped = cluster.add("old", released), cluster.add("stopped", CURRENT)

@@ -1,4 +1,4 @@
-"""Nodes of a release beside the present code in a cluster with zones. Release 0.3.0 has no gateways."""
+"""A release beside the present code in a cluster with zones. 0.3.0 has no gateways, and 0.7.0 no groups."""
 
 import json
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ import pytest
 from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.faults.calls import call, has_key, members, put, status
 from tests.releases.nodes import MixedCluster
-from tests.releases.release import CURRENT, Release
+from tests.releases.release import CURRENT, LAST, SEVENTH, THIRD, Release, cases_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.long
@@ -23,15 +23,16 @@ BULK_KEYS = 40
     ["a-old-1 a-new-2 b-new-3 b-old-4", "a-old-1 a-old-2 b-new-3 b-new-4", "a-new-1 a-new-2 a-new-3 a-old-4"],
     ids=["mixed within each zone", "zone against zone", "a zone that needs groups"],
 )
+@pytest.mark.parametrize("earlier", cases_of([THIRD, SEVENTH, LAST]))
 def test_writes_of_either_version_reach_every_zone(
-    compatible: Release, names: str, shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    earlier: Release, names: str, shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A name gives the zone and the version of a node. Addresses ascend, as they rank possible gateways."""
     monkeypatch.setenv(f"{TUNING_PREFIX}EXCHANGE_INTERVAL_MS", "2000")
     monkeypatch.setenv(f"{TUNING_PREFIX}PROBE_INTERVAL_MS", "500")
     monkeypatch.setenv(f"{TUNING_PREFIX}OWN_FANOUT", "2")
     (tmp_path / "secret").write_text("a secret for this test")
-    codes = {"old": compatible.build(shared), "new": CURRENT}
+    codes = {"old": earlier.build(shared), "new": CURRENT}
     with MixedCluster("zones", tmp_path, tmp_path / "secret") as cluster:
         for name, peer in zip(names.split(), sorted(free_addresses(4)), strict=True):
             zone, version, _ = name.split("-")
@@ -39,7 +40,7 @@ def test_writes_of_either_version_reach_every_zone(
         cluster.wait_converged()
         nodes = cluster.nodes
         for node in nodes:
-            assert (status(node)["software"] == compatible.software) == ("old" in node.name)
+            assert (status(node)["software"] == earlier.software) == ("old" in node.name)
         wait_replicated(nodes, [key for node in nodes for key in write(node, "steady", 1)])
 
         a, b = nodes[:2], nodes[2:]
