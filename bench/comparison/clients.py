@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from bench.comparison.workload import TTL_S, Get, Increment, Miss, Put, Request
+from bench.harness.proxy_headers import next_proxy_headers
 
 _CONTENT_LENGTH = b"\r\nContent-Length: "
 _TTL_QUERY = b"?ttl=%d" % TTL_S
@@ -36,7 +37,7 @@ class Client(Protocol):
 
 
 class _HttpClient:
-    """Each request waits for the previous response."""
+    """Each request has a proxy's headers, and waits for the previous response."""
 
     streams = 1
     _request: Request
@@ -46,18 +47,19 @@ class _HttpClient:
     def __init__(self, address: str, get_query: bytes = b"", headers: bytes | None = None) -> None:
         headers = b"Host: %b\r\n" % address.encode() if headers is None else headers
         self._headers = headers
-        self._get_end = b"%b HTTP/1.1\r\n%b\r\n" % (get_query, headers)
+        self._after_get_key = b"%b HTTP/1.1\r\n%b" % (get_query, headers)
 
     def send(self, request: Request) -> None:
         self._request = request
         if isinstance(request, _READS):
-            self._output = b"GET /v1/kv/" + request.key + self._get_end
+            self._output = b"GET /v1/kv/%b%b%b\r\n" % (request.key, self._after_get_key, next_proxy_headers())
         elif isinstance(request, Put):
             query = _TTL_QUERY if request.has_ttl else b""
             self._output = self._encode_put(b"/v1/kv/" + request.key + query, request.value)
         elif isinstance(request, Increment):
             target = b"/v1/kv/%b%b&add=1" % (request.key, _TTL_QUERY)
-            self._output = b"POST %b HTTP/1.1\r\n%bContent-Length: 0\r\n\r\n" % (target, self._headers)
+            headers = self._headers + next_proxy_headers()
+            self._output = b"POST %b HTTP/1.1\r\n%bContent-Length: 0\r\n\r\n" % (target, headers)
         else:
             self._output = self._encode_batch(request.puts)
 
@@ -86,7 +88,8 @@ class _HttpClient:
         return output
 
     def _encode_put(self, target: bytes, body: bytes) -> bytes:
-        return b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (target, self._headers, len(body), body)
+        headers = self._headers + next_proxy_headers()
+        return b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (target, headers, len(body), body)
 
     def _encode_batch(self, puts: list[Put]) -> bytes:
         raise TypeError(f"{type(self).__name__} sends one key per request")
@@ -94,7 +97,7 @@ class _HttpClient:
 
 class KvgossipClient(_HttpClient):
     def __init__(self, address: str, headers: bytes | None = None) -> None:
-        """``headers`` replaces the default, which is only ``Host``. Each of its lines ends with CRLF."""
+        """``headers`` replaces ``Host``, and precedes the proxy's headers. Each line ends with CRLF."""
         super().__init__(address, headers=headers)
 
 

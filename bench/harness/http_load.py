@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
+from bench.harness.proxy_headers import next_proxy_headers
 from kvgossip.cli.remote.concurrency import for_all
 
 REQUEST_TIMEOUT_S = 20.0
@@ -49,7 +50,7 @@ class Connection:
 
         Raises ``OSError``, ``asyncio.IncompleteReadError`` or ``TimeoutError`` if the outcome is unknown.
         """
-        head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, target, self._host)
+        head = b"%b %b HTTP/1.1\r\nHost: %b\r\n%b" % (method, target, self._host, next_proxy_headers())
         if session:
             head += f"Kv-Session: {session}\r\n".encode()
         if body is not None:

@@ -120,6 +120,19 @@ def test_reads_of_etcd_are_serializable() -> None:
     assert encode_call(GET) == (b"/etcdserverpb.KV/Range", b"\0\0\0\0\5\x0a\1k\x38\1")
 
 
+@pytest.mark.parametrize("connect", [KvgossipClient, ConsulClient])
+def test_http_requests_have_the_headers_of_a_proxy_and_distinct_ids(connect) -> None:
+    ids = set()
+    for client in (connect("n:1"), connect("n:1")):
+        for request in (GET, GET, PUT, PUT):
+            client.send(request)
+            _, *lines = client.take_output().partition(b"\r\n\r\n")[0].decode().split("\r\n")
+            headers = dict(line.split(": ") for line in lines)
+            assert {"Host", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP"} <= set(headers)
+            ids.add(headers["X-Request-ID"])
+    assert len(ids) == 8
+
+
 def test_responses_to_h2load_must_be_large_enough_for_the_value() -> None:
     output = (
         "requests: 10 total, 74 started, 10 done, 10 succeeded, 0 failed, 0 errored, 0 timeout\n"
