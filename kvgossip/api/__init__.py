@@ -6,7 +6,7 @@ which the other front ends share, and whose overview defines *caller*, *permit*,
 A request takes the cheapest of three paths that can serve it, and gets the same bytes from each:
 
 * ``cached_gets`` replays a stored response, without parsing the request.
-* ``fast_path`` serves a *simple request*, a plain GET, HEAD or PUT of one key, without a task.
+* ``fast_path`` serves a *simple request*, a GET, HEAD, PUT or DELETE of one key, without a task.
 * ``router`` serves all others. It authenticates the client, and finds the handler in ``routes``.
 
 In reading order: ``server`` and ``connections`` accept clients, ``http_server`` parses their requests into

@@ -17,7 +17,7 @@ from kvgossip.api.http.cors import SAFE_METHODS
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import enforced_idle_timeout_s
 from kvgossip.api.http_server.connection import Connection
-from kvgossip.api.http_server.header_validation import HeadCache
+from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.router import Router
 from kvgossip.runtime.listeners.listener import (
     CONNECTIONS_MAX,
@@ -46,7 +46,7 @@ class Connections:
         self.handle = Router(service).handle
         self.head_cache = HeadCache()
         self.idle_timeout_s = enforced_idle_timeout_s(node.settings.tuning.connection_idle_ms)
-        self.fast_path = FastPath(service, self.head_cache, idle_timeout_s=self.idle_timeout_s)
+        self.fast_path = FastPath(service, idle_timeout_s=self.idle_timeout_s)
         self.is_shutting_down = False
         self.watches_max = watches_max()
         self.opened: set[Connection] = set()

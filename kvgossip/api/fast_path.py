@@ -1,10 +1,10 @@
 """The fast path, which serves simple single-key requests without a task or the router.
 
-The router and a task cost several times as much as the rest of a GET. A simple request needs neither: it is a
-GET, HEAD or PUT of one key that needs no percent-decoding, its body has arrived, and it has only common
-headers (``api/http_server/header_validation.py``). Only a PUT may have a query: the ``ttl`` of a key, its
-``copies`` and ``max-wait``, or the ``field`` or ``member`` of a map or set. The fast path builds responses
-with the same functions as the routed handlers, so they are identical byte for byte.
+The router and a task cost several times as much as the rest of a GET. One rule decides whether a request
+needs them: a GET, HEAD, PUT or DELETE of one key is *simple* unless the node must wait before it starts,
+refuse it, or add a hint or a cookie to the response. ``FastPath.begin`` applies that rule, and leaves all
+other requests untouched. Responses are built with the same functions as in the routed handlers, so they are
+identical byte for byte.
 
 The GETs of one event loop iteration are served together at its end, because a batched read costs half as much
 per row. Writes are batched in the same way (``runtime/engine.py``).
@@ -16,7 +16,6 @@ key is unreadable, a precondition fails, or an ``mv`` key has several large sibl
 
 import asyncio
 import logging
-import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -25,36 +24,40 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from kvgossip.api.cached_gets import CachedGets, HotKeys
-from kvgossip.api.collections.element import key_from_plain_target
-from kvgossip.api.http.cors import AllowedHosts
+from kvgossip.api.cached_gets import CachedGets, HotRequests, cache_key_of
+from kvgossip.api.collections.element import key_from_query
+from kvgossip.api.http.body import handle_expect_header
+from kvgossip.api.http.cors import AllowedHosts, check_origin, cors_headers
 from kvgossip.api.http.finalize import finalize_request
 from kvgossip.api.http.problem import Problem, ProblemError, problem_of
-from kvgossip.api.http.query import MAX_WAIT_PARAMETER, parse_query, read_max_wait
+from kvgossip.api.http.query import MAX_WAIT_PARAMETER, decode_name, parse_query, read_max_wait
 from kvgossip.api.http.request import FastPathHeaders, Request
 from kvgossip.api.http.response import CONNECTION_CLOSE, BufferedResponse, Response, keep_alive_lines
 from kvgossip.api.http.session import SESSION_HEADER
-from kvgossip.api.http_server.header_validation import HeadCache
 from kvgossip.api.http_server.interfaces import FastPathResponder
-from kvgossip.api.http_server.request_reader import KIND_BYTES, PLAIN_NAME
 from kvgossip.api.keys import kv, mv
+from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.mv import write_condition
 from kvgossip.api.keys.writes import (
     COPIES_PARAMETERS,
     add_acks,
+    build_delete_response,
     build_put_response,
     explain_failure,
     read_ack_goal,
 )
+from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import CLIENT_KINDS, Key, Kind
+from kvgossip.model.ids import CLIENT_KINDS, Key, Kind, make_collection_key, make_key
+from kvgossip.model.permissions import Action
 from kvgossip.node.interface.results import Written
 from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION
+from kvgossip.runtime import read_cache
 from kvgossip.runtime.streams.stream_budget import SLICE_S
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller
@@ -65,12 +68,12 @@ READ_BATCH_MAX = 32
 """Larger batches gain little. With maximum-size values, the rows and bodies of a batch take 64 MiB."""
 
 _KV_KIND_BYTE, _MV_KIND_BYTE, _SET_KIND_BYTE = int(Kind.KV), int(Kind.MV), int(Kind.SET)
-_READ_METHODS = ("GET", "HEAD")
 _PATH_LABELS: Mapping[int, str] = {int(kind): f"/v1/{kind.name.lower()}/" for kind in CLIENT_KINDS}
-_TARGET_WITH_COPIES = re.compile(
-    rb"/v1/(?P<kind>kv|mv)/(?P<name>%b)\?(?P<query>[\w.:&=-]{1,128})" % PLAIN_NAME
-)
-"""A target whose query may be an ``_AckWait``."""
+_KINDS = {label.encode(): Kind(kind) for kind, label in _PATH_LABELS.items()}
+_KEY_PREFIXES = {b"/v1/kv/": bytes([Kind.KV]), b"/v1/mv/": bytes([Kind.MV])}
+_NAME_START = len("/v1/kv/")
+_ESCAPE, _QUERY, _FRAGMENT = b"%?#"
+_PUT_PARAMETERS = ("ttl", *COPIES_PARAMETERS, MAX_WAIT_PARAMETER)
 
 _log = logging.getLogger("kvgossip.api")
 
@@ -91,19 +94,21 @@ class _PendingRequest(Struct):
     caller: Caller
     responder: FastPathResponder
     ack_wait: _AckWait | None = None
+    cache_key: bytes = b""
 
 
 class FastPath:
     """The fast path of one node, shared by all its connections."""
 
-    def __init__(self, service: Service, head_cache: HeadCache, *, idle_timeout_s: float) -> None:
+    def __init__(self, service: Service, *, idle_timeout_s: float) -> None:
         self._service = service
         self._node = service.node
         self._connection_headers = keep_alive_lines(idle_timeout_s)
         self._allowed_hosts = AllowedHosts(service.node)
+        self._has_tls = service.node.settings.tls_cert is not None
         self._anonymous_caller = Caller(service.node)
         """The caller of all requests without a session, unless the node has accounts or TLS."""
-        self._cached = CachedGets(service.node, head_cache, self._find_caller)
+        self._cached = CachedGets(service.node, self._find_caller)
         self.respond_from_cache = self._cached.respond
         self._pending_reads: list[_PendingRequest] = []
         """The GETs and HEADs received in this event loop iteration."""
@@ -115,20 +120,12 @@ class FastPath:
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool:
         """Start serving a request; ``responder`` is called later. Return False if it needs the router."""
-        headers, key, method = request.head.fast_path_headers, request.key, request.method
-        ack_wait = None
-        if key is None and method == "PUT" and headers is not None:
-            if match := _TARGET_WITH_COPIES.fullmatch(request.target):
-                ack_wait = _read_ack_wait(match["query"])
-                key = None if ack_wait is None else Key(KIND_BYTES[match["kind"]] + match["name"])
-            elif headers.condition is NO_CONDITION:
-                key = key_from_plain_target(request.target)  # a map field or a set member
-        if headers is None or key is None or request.body is None:
+        headers, method = request.head.fast_path_headers, request.method
+        if headers is None or (target := _parse_target(method, request.target)) is None:
             return False
+        key, ttl, ack_wait = target
         caller: Caller | None = self._anonymous_caller
-        has_accounts = self._node.guard is not None
-        has_tls = self._node.settings.tls_cert is not None
-        if headers.session or has_accounts or has_tls:
+        if headers.session or self._node.guard is not None or self._has_tls:
             caller = self._find_caller(headers, request.connection.client)
         if caller is None:
             return False
@@ -138,9 +135,12 @@ class FastPath:
             return False
         pending = _PendingRequest(request, key, headers, caller, responder, ack_wait)
         if method == "PUT":
-            return self._begin_put(pending, request.body)
-        if method not in _READ_METHODS or request.ttl is not None:
+            return self._begin_write(pending, ttl)
+        if request.body is None:  # the router discards a body that is still arriving
             return False
+        if method not in ("GET", "HEAD"):
+            return method == "DELETE" and self._begin_write(pending, None)
+        pending.cache_key = cache_key_of(request)
         if not self._pending_reads:
             asyncio.get_running_loop().call_soon(self._serve_pending_reads)
         self._pending_reads.append(pending)
@@ -157,8 +157,7 @@ class FastPath:
 
     def _find_caller(self, headers: FastPathHeaders, client: str) -> Caller | None:
         """Return None unless the host is allowed, the credentials are cached and the token is valid."""
-        node = self._node
-        checks_host = node.guard is not None or node.settings.tls_cert is not None
+        checks_host = self._node.guard is not None or self._has_tls
         if checks_host and not self._allowed_hosts.allows(headers.host):
             return None
         permit = self._service.access.authenticate_cached(headers.authorization, client)
@@ -186,10 +185,11 @@ class FastPath:
         views: Sequence[View | Exception]
         keys = [pending.key for pending in batch]
         callers = [pending.caller for pending in batch]
+        cache_keys = [pending.cache_key for pending in batch if pending.cache_key]
         # Cache nothing during shutdown, because a cache hit would not close the connection.
         is_shutting_down = self._connection_headers is CONNECTION_CLOSE
         try:
-            hot = None if is_shutting_down else self._cached.find_hot_keys(keys)
+            hot = None if is_shutting_down else self._cached.find_hot(cache_keys)
             views = operations.read_many(callers, keys)
         except Exception as error:
             hot, views = None, [error] * len(batch)
@@ -203,8 +203,8 @@ class FastPath:
             except Exception:
                 self._send_internal_error(pending)
 
-    def _finish_read(self, pending: _PendingRequest, view: View, hot: HotKeys | None) -> bool:
-        """Send the response, and cache it if the key is hot. Return False if the request needs the router."""
+    def _finish_read(self, pending: _PendingRequest, view: View, hot: HotRequests | None) -> bool:
+        """Send the response, and cache it if it is hot. Return False if the request needs the router."""
         request, key, condition = pending.request, pending.key, pending.headers.condition
         try:
             if key[0] == _KV_KIND_BYTE:
@@ -216,52 +216,79 @@ class FastPath:
                 response = siblings
         except (ProblemError, KvGossipError):
             return False
-        encoded = self._finalize(pending, response)
-        if hot is not None and key in hot.keys and request.method == "GET" and condition is NO_CONDITION:
-            self._cached.store(request.target, view, response.status, encoded, wall_ms=hot.wall_ms)
-        pending.responder.send_fast_response(encoded, is_last=False)
+        encoded = self._send(pending, response)
+        if (
+            hot is not None
+            and pending.cache_key in hot.cache_keys
+            and response.body_bytes <= read_cache.VALUE_BYTES_MAX
+        ):
+            path = _PATH_LABELS[key[0]]
+            self._cached.store(pending.cache_key, view, path, response.status, encoded, wall_ms=hot.wall_ms)
         return True
 
-    # -- PUT
+    # -- PUT and DELETE
 
-    def _begin_put(self, pending: _PendingRequest, body: bytes) -> bool:
-        """Submit a PUT. On any error, return False, so that the router repeats and reports it."""
+    def _begin_write(self, pending: _PendingRequest, ttl: str | None) -> bool:
+        """Submit a write. On any error, return False, so that the router repeats and reports it."""
         request, key, headers, caller = pending.request, pending.key, pending.headers, pending.caller
         condition, context = headers.condition, None
-        kind = key[0]
+        kind, body = key[0], request.body
+        if (request.head.content_length or 0) > VALUE_BYTES_MAX:
+            return False
         try:
+            if headers.is_from_browser:
+                hosts = self._allowed_hosts if self._allowed_hosts.is_enforced else None
+                check_origin(
+                    request.method, request.raw_path, request.headers, self._node.allowed_origins, hosts
+                )
             if kind == _MV_KIND_BYTE:
                 context = mv.read_context(self._node.secret, request, key)
                 condition = write_condition(condition)
             elif headers.context:
                 return False  # only ``mv`` keys take a causal context
-            expires_ms = 0
-            if request.ttl is not None:
-                expires_ms = validation.expiry_after(caller.wall_ms(), request.ttl.decode())
-            value = Value(body, headers.content_type, expires_ms)
-            if kind == _SET_KIND_BYTE:
-                if body:
-                    return False
-                value = Value(b"")  # a member has neither a body nor a content type
-            reply = partial(self._finish_put, pending)
+            elif kind != _KV_KIND_BYTE and (
+                condition is not NO_CONDITION or (body and kind == _SET_KIND_BYTE)
+            ):
+                return False
+            expires_ms = 0 if ttl is None else validation.expiry_after(caller.wall_ms(), ttl)
+            if body is None:
+                self._await_body(pending)
+                return True
+            reply = partial(self._finish_write, pending)
             caller.origin = request.connection.origin  # all connections share the anonymous caller
-            operations.begin_put(caller, key, value, context, condition, reply)
+            if request.method == "DELETE":
+                operations.begin_delete(caller, key, context, condition, reply)
+            else:
+                value = Value(body, "" if kind == _SET_KIND_BYTE else headers.content_type, expires_ms)
+                operations.begin_put(caller, key, value, context, condition, reply)
         except Exception:
             return False
         return True
 
-    def _finish_put(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> None:
+    def _await_body(self, pending: _PendingRequest) -> None:
+        """Wait for the body of a PUT, or raise the error that the router reports without waiting for it."""
+        request, permit = pending.request, pending.caller.permit
+        if permit.is_restricted:
+            permit.require_key(Action.WRITE, pending.key)
+        if not request.content.is_eof():
+            handle_expect_header(request)
+        pending.responder.await_body(request)
+
+    def _finish_write(self, pending: _PendingRequest, outcome: operations.WriteOutcome) -> None:
+        request, key, caller = pending.request, pending.key, pending.caller
         try:
-            if isinstance(outcome, Written):
-                response = build_put_response(pending.caller, pending.request, pending.key, outcome)
-                if pending.ack_wait is not None:
+            if request.method == "PUT" and isinstance(outcome, Written):
+                response = build_put_response(caller, request, key, outcome)
+                if pending.ack_wait is None:
+                    self._send(pending, response)
+                else:
                     # In the next iteration, so that the write itself is sent to the peers first.
                     asyncio.get_running_loop().call_soon(self._wait_for_acks, pending, outcome.dot, response)
-                    return
+            elif isinstance(outcome, Exception):
+                self._send_write_error(pending, outcome)
             else:
-                assert isinstance(outcome, Exception)  # a PUT always writes
-                response = self._failed_put_response(pending, outcome)
-            pending.responder.send_fast_response(self._finalize(pending, response), is_last=False)
+                written = outcome if isinstance(outcome, Written) else None
+                self._send(pending, build_delete_response(caller, key, written))
         except Exception:
             self._send_internal_error(pending)
 
@@ -279,11 +306,11 @@ class FastPath:
     ) -> None:
         try:
             add_acks(response, acks)
-            pending.responder.send_fast_response(self._finalize(pending, response), is_last=False)
+            self._send(pending, response)
         except Exception:
             self._send_internal_error(pending)
 
-    def _failed_put_response(self, pending: _PendingRequest, error: Exception) -> BufferedResponse:
+    def _send_write_error(self, pending: _PendingRequest, error: Exception) -> None:
         problem = problem_of(error)
         if problem.problem is Problem.PRECONDITION_FAILED:
             # The read fails if the key is absent and the node is incomplete. The generic message is then
@@ -291,17 +318,22 @@ class FastPath:
             with suppress(OperationError):
                 detail = explain_failure(pending.request, operations.read(pending.caller, pending.key))
                 problem = ProblemError(problem.problem, detail, headers=problem.headers)
-        return problem.to_response()
+        has_token = isinstance(error, OperationError) and problem.problem is not Problem.NOT_READY
+        self._send(pending, problem.to_response(), has_token=has_token)
 
     # -- responses
 
-    def _finalize(self, pending: _PendingRequest, response: BufferedResponse) -> bytes:
-        """Add the session token and the common headers, count the request, and encode the response."""
-        method = pending.request.method
-        if pending.headers.session:
+    def _send(self, pending: _PendingRequest, response: BufferedResponse, *, has_token: bool = True) -> bytes:
+        """Add the session token and the common headers, count the request, and return the bytes sent."""
+        method, head = pending.request.method, pending.request.head
+        if pending.headers.session and has_token:
             response.add_headers({SESSION_HEADER: pending.caller.token()})
-        finalize_request(self._node, _PATH_LABELS[pending.key[0]], method, response)
-        return response.encode(is_head=method == "HEAD", connection=self._connection_headers)
+        finalize_request(self._node, _PATH_LABELS[pending.key[0]], method, response, head.headers)
+        is_last = response.must_close or not head.keep_alive
+        connection = CONNECTION_CLOSE if is_last else self._connection_headers
+        encoded = response.encode(is_head=method == "HEAD", connection=connection)
+        pending.responder.send_fast_response(encoded, is_last=is_last)
+        return encoded
 
     def _send_internal_error(self, pending: _PendingRequest) -> None:
         """Log the exception that is being handled, and respond with a 500, as the router does."""
@@ -309,15 +341,41 @@ class FastPath:
         _log.exception("a request failed: %s %s", method, pending.request.raw_path)
         self._node.measures.requests[_PATH_LABELS[pending.key[0]], method, 500] += 1
         response = ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL, must_close=True).to_response()
+        response.add_headers(cors_headers(pending.request.headers, self._node.allowed_origins))
         encoded = response.encode(is_head=method == "HEAD", connection=CONNECTION_CLOSE)
         pending.responder.send_fast_response(encoded, is_last=True)
 
 
-def _read_ack_wait(raw_query: bytes) -> _AckWait | None:
-    """Return None unless the query has ``copies``, perhaps ``max-wait``, nothing else, and is valid."""
+def _parse_target(method: str, target: bytes) -> tuple[Key, str | None, _AckWait | None] | None:
+    """Return the key, the unchecked TTL and the wait for copies. None if the target is invalid or not simple.
+
+    Only a PUT may have a query: ``_PUT_PARAMETERS`` for a key, or the name of an element of a set or map.
+    """
+    base, name, raw_query = target[:_NAME_START], target[_NAME_START:], b""
+    if _QUERY in name:
+        name, _, raw_query = name.partition(b"?")
+    if _FRAGMENT in target or (raw_query and method != "PUT"):
+        return None
     try:
-        query = parse_query(raw_query.decode(), (*COPIES_PARAMETERS, MAX_WAIT_PARAMETER))
-        goal = read_ack_goal(query)
-        return None if goal is None else _AckWait(goal, int(read_max_wait(query) * 1_000))
-    except (ProblemError, OperationError):
+        if base not in _KEY_PREFIXES:
+            kind = _KINDS.get(base + name[:1])  # the paths of sets and maps are one byte longer
+            if kind is None or not (query := parse_query(raw_query.decode(), (ELEMENT_NOUNS[kind],))):
+                return None
+            return (
+                key_from_query(make_collection_key(kind, decode_name(name[1:].decode())), query),
+                None,
+                None,
+            )
+        if name and _ESCAPE not in name and not name[KEY_BYTES_MAX:]:
+            key = Key(_KEY_PREFIXES[base] + name)  # it is valid, because a target is ASCII
+        else:
+            key = make_key(_KINDS[base], decode_name(name.decode()))
+        if not raw_query:
+            return key, None, None
+        query = parse_query(raw_query.decode(), _PUT_PARAMETERS)
+        if {*query} == {"ttl"}:
+            return key, query["ttl"], None
+        goal, wait_s = read_ack_goal(query), read_max_wait(query)
+        return key, query.get("ttl"), None if goal is None else _AckWait(goal, int(wait_s * 1_000))
+    except (ProblemError, KvGossipError):
         return None

@@ -93,12 +93,14 @@ class ClientWrites:
         reply: Reply,
         context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
+        account: str = "",
+        origin: Origin | None = None,
     ) -> None:
         if self._is_stopping or self.is_handing_off:
             self._reject_after_handoff(reply)
         else:
-            write = Write(key, None, context, condition)
-            self._require_engine().submit(QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES))
+            write = _new_tuple(Write, (key, None, context, condition, account))
+            self._require_engine().submit(QueuedWrite(write, reply, WRITE_OVERHEAD_BYTES, origin))
 
     async def change(self, changes: Sequence[Change]) -> Sequence[WriteOutcome]:
         """Apply ``changes`` in a single commit, and return the outcome of each."""

@@ -68,6 +68,8 @@ class CachedResponse(Struct, gc=False):
     """The rest of an HTTP response."""
     metric_labels: tuple[str, str, int] = ("", "", 0)
     """The path, method and status under which an HTTP hit is counted."""
+    session_offset: int = 0
+    """Where in ``encoded`` an HTTP hit inserts its session token."""
     command_name: str = ""
     """The command under which a Redis hit is counted."""
     result: object = None

@@ -3,8 +3,8 @@
 A request is cached once it is *hot*, that is, when it misses for the second time within a short while.
 
 The HTTP and Redis front ends cache whole encoded responses, and set ``caller.recorder`` while they compute
-one. This module caches decoded results for the other reads: those of an embedded node, and HTTP requests with
-uncommon headers.
+one. This module caches decoded results for the other reads: those of an embedded node, and HTTP requests that
+need the router.
 """
 
 from kvgossip.model.ids import Key, collection_of, is_element, name_of

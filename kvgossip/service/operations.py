@@ -98,6 +98,31 @@ def begin_put(
     )
 
 
+def begin_delete(
+    caller: Caller,
+    key: Key,
+    context: VersionVector | None,
+    condition: Condition,
+    reply: Callable[[WriteOutcome], None],
+) -> None:
+    """A cheaper ``begin_writes`` for a single DELETE."""
+    if caller.node.replica.is_incomplete:
+        begin_writes(caller, [Write(key, None, context, condition)], lambda outcomes: reply(outcomes[0]))
+        return
+    account = ""
+    if caller.permit.is_restricted:
+        caller.permit.require_key(Action.WRITE, key)
+        account = caller.permit.account_name
+    caller.node.begin_delete(
+        key,
+        lambda result: reply(_to_outcome(caller, key, result)),
+        context,
+        condition,
+        account,
+        caller.origin,
+    )
+
+
 def begin_writes(caller: Caller, changes: Sequence[Change], reply: OutcomesCallback) -> None:
     """Submit changes in one commit. Each succeeds or fails independently.
 

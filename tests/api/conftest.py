@@ -6,15 +6,40 @@
 from collections.abc import Iterator
 
 import pytest
+from multidict import CIMultiDictProxy
 
 from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http import response as keep_alive
+from kvgossip.api.http.headers import READ_HEADERS
+from kvgossip.api.http_server import header_validation
 from tests.api.server import RunningServer, memory_node, serving
+
+
+class DeclaredHeaders(CIMultiDictProxy):
+    """Fails a request that reads an undeclared header, which would otherwise always seem to be absent."""
+
+    def __contains__(self, name):
+        return super().__contains__(declared(name))
+
+    def __getitem__(self, name):
+        return super().__getitem__(declared(name))
+
+    def get(self, name, *default):
+        return super().get(declared(name), *default)
+
+    def getall(self, name, *default):
+        return super().getall(declared(name), *default)
+
+
+def declared(name: str) -> str:
+    assert name.lower() in READ_HEADERS, f"declare {name} in api/http/headers.py"
+    return name
 
 
 @pytest.fixture(scope="module", autouse=True, params=["short", pytest.param("long", marks=pytest.mark.long)])
 def request_path_mode(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(header_validation, "CIMultiDictProxy", DeclaredHeaders)
         if request.param == "long":
             patch.setattr(FastPath, "begin", lambda *_: False)
         yield

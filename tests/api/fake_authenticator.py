@@ -25,6 +25,7 @@ def trusting_node(
     allow_host: tuple[str, ...] = (),
     open_metrics: bool = False,
     log_to: TextIO | None = None,
+    **settings,
 ) -> Node:
     node = memory_node(
         allow_faults=allow_faults,
@@ -32,6 +33,7 @@ def trusting_node(
         allow_host=allow_host,
         open_metrics=open_metrics,
         log_to=log_to,
+        **settings,
     )
     node.guard = TrustingAuthenticator()
     return node

@@ -1,13 +1,15 @@
 """Differential fuzzing of the fast path against the router, over in-memory connections.
 
     python -m tests.api.fast_path_fuzzing --seconds 1200              run by ``make fuzz-paths``
-    python -m tests.api.fast_path_fuzzing --rng-seed 7 --rounds 1     replays a failure
+    python -m tests.api.fast_path_fuzzing --rng-seed 7 --rounds 90    replays a failure
 
 A stream is a sequence of simple, unusual or corrupted requests from one client, split at arbitrary offsets.
-It is sent to two nodes, one with the fast path disabled. Their responses must be identical after timestamps,
-versions, contexts, expiry times and replica IDs are numbered in order of appearance. The nodes must also
-agree on closing the connection, on request counts and on the final values. Every other stream goes to a pair
-of nodes with accounts.
+It is sent to two nodes. One keeps its caches warm from stream to stream, and the other parses and routes
+every request. Their responses must be identical after timestamps, versions, tokens, expiry times and replica
+IDs are numbered in order of appearance. The nodes must also agree on closing the connection, on request
+counts and on the final values. Every other stream goes to a pair of nodes with accounts and CORS.
+
+In a request, ``<NAME>`` stands for that header's value in the node's latest response that had it.
 """
 
 import argparse
@@ -21,7 +23,7 @@ from typing import Any
 from kvgossip.api.connections import Connections
 from kvgossip.api.http.request import Request
 from kvgossip.api.http_server.interfaces import FastPathResponder
-from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.runtime.node import Node
 from tests.api.fake_authenticator import trusting_node
@@ -30,10 +32,14 @@ from tests.api.server import memory_node
 IDLE_ITERATIONS = 12
 """A node counts as idle after this many event loop iterations without output or pending writes."""
 REQUESTS_MAX = 6
+NO_GC = Tuning(frontier_interval_ms=10**10)
+"""Two nodes would collect their tombstones at different points of a stream."""
 _WRITE_IDENTIFIERS = re.compile(
     rb"\b(?:[0-9a-f]{16}){1,2}\b|(?<=Kv-Stamp: )[\d.]+|(?<=\"stamp\": \")[\d.]+"
-    rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Expires: )\d+"
+    rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Expires: )\d+|(?<=\"expires_ms\": )\d+"
+    rb"|(?<=Kv-Session: )[\w=-]+|(?<=kv-session=)[\w=-]+"
 )
+_ECHOED = re.compile(rb"\r\n(ETag|Kv-Context|Kv-Session): ([^\r]+)")
 DATE = re.compile(rb"Date: [^\r]+")
 
 
@@ -74,13 +80,20 @@ class FuzzTarget:
     """A node, with one connection to it at a time."""
 
     def __init__(self, *, has_fast_path: bool, has_accounts: bool) -> None:
-        self.node = trusting_node(allow_host=("n",)) if has_accounts else memory_node()
+        self.node = (
+            trusting_node(allow_host=("n",), allow_origin=("http://app",), tuning=NO_GC)
+            if has_accounts
+            else memory_node(tuning=NO_GC)
+        )
         self.fast_path_count = 0
         self._has_fast_path = has_fast_path
+        self._echoed: dict[bytes, bytes] = {}
 
     async def start(self) -> None:
         await self.node.start()
         self._connections = Connections(self.node)
+        if not self._has_fast_path:
+            self._connections.head_cache.find = lambda block: None
         fast_path = self._connections.fast_path
         begin = fast_path.begin
 
@@ -103,15 +116,19 @@ class FuzzTarget:
             if transport.is_closed:
                 break
             if piece:
-                connection.data_received(piece)
+                connection.data_received(self._fill_in(piece))
             elif not connection.eof_received():
                 transport.close()
             if settles:
                 await self._settle(transport)
+                self._echoed.update(_ECHOED.findall(bytes(transport.output)))
         await self._settle(transport)
         is_closed = transport.is_closed
         connection.connection_lost(None)
         return _normalize(bytes(transport.output)), is_closed
+
+    def _fill_in(self, piece: bytes) -> bytes:
+        return re.sub(rb"(?<=: )<([\w-]+)>(?=\r)", lambda match: self._echoed.get(match[1], match[0]), piece)
 
     async def _settle(self, transport: FakeTransport) -> None:
         quiet, output_size = 0, 0
@@ -145,7 +162,10 @@ async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
                 break
             stream = draw_stream(Random(rng_seed))
             outputs = [await target.run_stream(stream) for target in pairs[rng_seed % 2]]
-            replay = f"python -m tests.api.fast_path_fuzzing --rng-seed {rng_seed} --rounds 1"
+            first = rng_seeds.start
+            replay = (
+                f"python -m tests.api.fast_path_fuzzing --rng-seed {first} --rounds {rng_seed - first + 1}"
+            )
             assert outputs[0] == outputs[1], f"{replay}\n{stream}\nshort: {outputs[0]}\nlong:  {outputs[1]}"
             counts.update(streams=1, answers=outputs[0][0].count(b"HTTP/1.1 "))
         for fast, routed in pairs:
@@ -153,6 +173,7 @@ async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
             assert _values(fast.node) == _values(routed.node)
             label = "plain" if fast.node.guard is None else "plain_with_accounts"
             counts.update({label: fast.fast_path_count, "keys": len(_values(fast.node))})
+            counts.update(cache_hits=fast.node.read_cache.hit_count)
     finally:
         await asyncio.gather(*(target.node.stop() for target in targets))
     return counts
@@ -168,37 +189,58 @@ def _values(node: Node) -> dict[Key, object]:
 
 def draw_stream(rng: Random) -> list[tuple[bytes, bool]]:
     oddity = rng.choice([0.0, 0.0, 0.1, 0.4])
-    requests = [draw_request(rng, oddity) for _ in range(rng.randint(1, REQUESTS_MAX))]
+    targets = rng.choice([SIMPLE_TARGETS, [rng.choice(SIMPLE_TARGETS)]])
+    requests = []
+    for _ in range(rng.randint(1, REQUESTS_MAX)):
+        request = draw_request(rng, oddity, targets)
+        requests += [request] * (rng.choice([1, 3]) if request.startswith(b"GET") else 1)  # fills the cache
+        if rng.random() < 0.3:  # nearly the head that has just been cached
+            line = rng.choice(UNUSUAL_HEADERS if rng.random() < 2 * oddity else VARYING_HEADERS)
+            requests.append(request.replace(b"\r\n", b"\r\n%b\r\n" % line, 1))
     if rng.random() < oddity:
         last = rng.randrange(len(requests))
         requests[last] = _corrupt(rng, requests[last])
+    if oddity:  # with a wrong length, values that differ between the nodes could end up in a body
+        requests = [re.sub(rb"<[\w-]+>", b"*", request) for request in requests]
     pieces = requests
     if rng.random() < 0.3:
         data = b"".join(requests)
         cuts = sorted(rng.randrange(len(data) + 1) for _ in range(rng.choice([0, 0, 1, 3])))
         pieces = [data[start:end] for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
-    sent = [(piece, rng.random() < 0.7) for piece in pieces if piece]
+    elif rng.random() < 0.3:  # each body after its head
+        pieces = [piece for request in requests for piece in re.split(rb"(?<=\r\n\r\n)", request)]
+    # Whether a client gets 100 Continue if it does not wait for it depends on timing (RFC 9110, 10.1.1).
+    waits = any(b"Expect:" in request for request in requests)
+    sent = [(piece, rng.random() < 0.7 or waits) for piece in pieces if piece]
     return [*sent, (b"", True)] if rng.random() < 0.3 else sent
 
 
-def draw_request(rng: Random, oddity: float) -> bytes:
+def draw_request(rng: Random, oddity: float, targets: list[bytes]) -> bytes:
     """Generate a request, each part of which is unusual with probability ``oddity``."""
 
     def is_odd() -> bool:
         return rng.random() < oddity
 
-    method = rng.choice(METHODS) if is_odd() else rng.choice([b"GET", b"GET", b"HEAD", b"PUT", b"PUT"])
-    target = rng.choice(TARGETS if is_odd() else SIMPLE_TARGETS)
+    method = (
+        rng.choice(METHODS) if is_odd() else rng.choice([b"GET", b"GET", b"HEAD", b"PUT", b"PUT", b"DELETE"])
+    )
+    target = rng.choice(TARGETS if is_odd() else targets)
     version = rng.choice([b"HTTP/1.0", b"HTTP/2.0", b"HTTP/1.1 "]) if is_odd() else b"HTTP/1.1"
     fields = [
         rng.choice(ODD_HOSTS if is_odd() else HOSTS),
         *rng.sample(COMMON_HEADERS, rng.choice([0, 0, 1, 3])),
+        *rng.sample(VARYING_HEADERS, rng.choice([0, 0, 1, 2])),
+        *(b"%b: %x" % (rng.choice(UNREAD_NAMES), rng.getrandbits(32)) for _ in range(rng.choice([0, 1, 4]))),
         *rng.choice([[], *([[account] for account in (ODD_ACCOUNTS if is_odd() else ACCOUNTS)])]),
     ]
     body = b""
     if method in (b"PUT", b"POST"):
         body = GET_A if is_odd() else rng.randbytes(rng.choice([0, 1, 20, 50]))
-        fields.append(b"Content-Length: %d" % len(body))
+        if rng.random() < 0.1:
+            fields.append(b"Transfer-Encoding: chunked")
+            body = (b"%x\r\n%b\r\n" % (len(body), body) if body else b"") + b"0\r\n\r\n"
+        else:
+            fields.append(b"Content-Length: %d" % len(body))
     if is_odd():
         fields.append(rng.choice(UNUSUAL_HEADERS))
     if is_odd():
@@ -227,6 +269,7 @@ METHODS = [b"DELETE", b"DELETE", b"DELETE", b"POST", b"get", b"OPTIONS", b"PATCH
 SIMPLE_TARGETS = [
     *(b"/v1/kv/" + name for name in (b"a", b"b", b"c/d", b"e-_~.!$&'()*+,;=:@")),
     *(b"/v1/mv/a", b"/v1/mv/b", b"/v1/map/a?field=f", b"/v1/set/c/d?member=m"),
+    *(b"/v1/kv/%61", b"/v1/kv/c%2fd", b"/v1/mv/%62", b"/v1/kv/%C3%A9%20%00%3F%2561", b"/v1/mv/[a]|"),
 ]
 TARGETS = [
     b"/v1/kv/" + b"f" * 1_024,
@@ -236,10 +279,13 @@ TARGETS = [
     ),
     *(
         b"/v1/kv/" + name
-        for name in (b"a?ttl=60", b"a?ttl=0", b"a?x=1", b"a?", b"f" * 1_025, b"\\", b"[", b"^")
+        for name in (b"a?ttl=86400", b"a?ttl=0", b"a?x=1", b"a?", b"f" * 1_025, b"\\", b"[", b"^")
     ),
     *(b"/v1/kv/a?copies=1", b"/v1/mv/a?replicas=2&max-wait=1", b"/v1/kv/a?copies=0", b"/v1/kv/a?max-wait=1"),
     *(b"/v1/map/a?member=f", b"/v1/map/a?field=", b"/v1/map/a?field=f+g", b"/v1/map/a?field=f&x=1"),
+    *(b"/v1/kv/" + b"%66" * count for count in (1_024, 1_025)),
+    *(b"/v1/kv/a%", b"/v1/kv%2Fa", b"/v1/mv/%61?t%74l=9h&copies=1", b"/v1/kv/a?&", b"/v1/kv/?ttl=9h"),
+    *(b"/v1/map%2Fa?field=f", b"/v1/map/%00?field=f", b"/v1/map/?field=f", b"/v1/set/%61?member=%ff"),
     *(b"/v1/mv/a", b"/v1/kv", b"/v1/kw/a", b"/livez", b"/", b"*", b"http://n/v1/kv/a", b"//v1/kv/a"),
 ]
 HOSTS = [b"Host: n", b"host:127.0.0.1:7700"]
@@ -273,7 +319,37 @@ COMMON_HEADERS = [
     *(b"User-Agent: wrk/4", b"Accept: */*", b"Accept-Encoding: gzip, br", b"accept-language:en"),
     *(b"Connection: keep-alive", b"Content-Type: application/octet-stream"),
 ]
+VARYING_HEADERS = [
+    *(b"If-None-Match: <ETag>", b"if-match: <ETag>", b'If-None-Match: "a"', b"Kv-Context: <Kv-Context>"),
+    *(b"Kv-Session: new", b"kv-session: <Kv-Session>", b"Cookie: a=b", b"Cookie: a=b; kv-session=new"),
+    *(b"Accept: application/json", b"Origin: http://app", b"Idempotency-Key: 1", b"Expect: 100-continue"),
+]
+UNREAD_NAMES = [
+    b"X-Request-ID",
+    b"traceparent",
+    b"Via",
+    b"Hosts",
+    b"X-Host",
+    b"Content-Lengt",
+    b"!#$%&'*+.^_`|~",
+]
 UNUSUAL_HEADERS = [
+    *(
+        b"X : 1",
+        b"X(: 1",
+        b"X\xff: 1",
+        b"X: \x7f",
+        b"X: a\rb",
+        b"X: a\nHost: m",
+        b"X: a\r\n\tb",
+        b"X:",
+        b" X: 1",
+    ),
+    *(b"\r\n".join([b"X: 1"] * count) for count in (94, 97, 99, 100)),
+    *(b"X: " + b"x" * size for size in (32_700, 70_000)),
+    *(b"Kv-TTL: 1", b"kv-copies: 2", b"Kv-Session:", b"Kv-Session: x", b"Kv-Context:", b"Cookie: \xff"),
+    *(b"Max-Forwards: 1\r\nmax-forwards: 2", b"Proxy-Connection: close", b"Sec-Fetch-Site: cross-site"),
+    *(b"Content-Length: 1\t", b"Content-Length:1", b"Content-Length: 1 1", b"Content-Length: " + b"9" * 20),
     *(b"X-Other: 1", b"CONNECTION: Keep-Alive", b"Content-Type: text/plain; charset=utf-8"),
     *(b"Connection: close", b"Connection: keep-alive, close", b"Connection: upgrade\r\nUpgrade: websocket"),
     *(b"Content-Length: 3", b"Content-Length: 03", b"Content-Length: +3", b"Content-Length: -1"),

@@ -87,6 +87,44 @@ def test_fast_path_matches_router_on_random_streams() -> None:
     assert counts["plain"] > counts["answers"] / 16, "the fast path was hardly taken"
     assert counts["plain_with_accounts"] > counts["answers"] / 64
 
+    assert counts["cache_hits"] > counts["answers"] / 32
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "mutant"),
+    [
+        ("http_server.head_cache._WELL_FORMED", re.compile(rb"[01]\r\n(?:.+\r\n){1,100}\r\n")),
+        ("http_server.head_cache.without_varying", lambda head: head),
+        ("http_server.header_validation._VARYING_IN_VARIANT", {"if-match", "if-none-match"}),
+        ("http_server.header_validation._VARYING_IN_VARIANT", {"if-match", "kv-context"}),
+        ("fast_path.check_origin", lambda *_: None),
+        ("fast_path.decode_name", str.encode),
+    ],
+)
+def test_random_streams_catch_a_wrong_fast_path(monkeypatch: pytest.MonkeyPatch, name, mutant) -> None:
+    monkeypatch.setattr(f"kvgossip.api.{name}", mutant)
+    with pytest.raises(AssertionError, match="--rng-seed"):
+        asyncio.run(compare(range(3_000)))
+
+
+# -- bodies that arrive after their head
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_only_a_late_body_needs_the_router(
+    fast_responses: list[str], monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
+    monkeypatch.setattr(connection, "AWAITED_BODY_S", 0.0 if is_late else 3_600.0)
+    head = (PUT % (b"a", b"")).replace(b"Host: n", b"Host: n\r\nExpect: 100-continue")
+    with serving(memory_node()) as server, connected(server) as sock:
+        (opened,) = server.api._connections.opened
+        assert round_trip(sock, head) == b"HTTP/1.1 100 Continue\r\n\r\n"
+        until(lambda: (opened.routed_request is not None) == is_late)
+        assert round_trip(sock, b"x").startswith(b"HTTP/1.1 201 ")
+        assert len(fast_responses) == (0 if is_late else 1)
+        assert server.get("/v1/kv/a").body == b"x"
+
 
 # -- connection state
 
@@ -95,9 +133,9 @@ def test_connection_returns_to_fast_path_after_routed_request(fast_responses: li
     with serving(memory_node()) as server, connected(server) as sock:
         for request, status in (
             (PUT % (b"a", b"x"), b"201"),
-            (b"PUT /v1/kv/%61 HTTP/1.1\r\nHost: n\r\nContent-Length: 1\r\n\r\ny", b"204"),
+            (b"PUT /v1/kv/a HTTP/1.1\r\nHost: n\r\nKv-TTL: 1\r\nContent-Length: 1\r\n\r\ny", b"204"),
             (GET % b"a", b"200"),
-            (b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n", b"204"),
+            (b"DELETE /v1/kv/a?copies=1 HTTP/1.1\r\nHost: n\r\n\r\n", b"204"),
             (GET % b"a", b"404"),
         ):
             assert round_trip(sock, request).startswith(b"HTTP/1.1 " + status)
@@ -142,14 +180,14 @@ def test_failure_to_ask_for_copies_is_answered(monkeypatch: pytest.MonkeyPatch) 
         assert server.put("/v1/kv/a?copies=1", b"x").status == 500
 
 
-def test_put_of_a_plainly_named_element_uses_fast_path(fast_responses: list[str]) -> None:
+def test_put_of_an_element_uses_fast_path(fast_responses: list[str]) -> None:
     with serving(memory_node()) as server:
-        assert server.put("/v1/map/a?field=f+g", b"1").status == 201
+        assert server.put("/v1/map/a?field=f&ttl=9", b"1").status == 201
         assert server.put("/v1/map/a?member=f", b"1").status == 400
         assert server.put("/v1/set/a?member=m", b"1").status == 400
         assert fast_responses == []
 
-        assert server.put("/v1/map/a/b?field=f", b"2").status == 201
+        assert server.put("/v1/map/a%2Fb?field=%66", b"2").status == 201
         assert server.put("/v1/set/a?member=m", b"", Content_Type="text/plain").status == 201
         assert len(fast_responses) == 2
         assert server.get("/v1/map/a/b?field=f").body == b"2"

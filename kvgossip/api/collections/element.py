@@ -5,7 +5,6 @@ name would be ambiguous.
 """
 
 import json
-import re
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from math import isfinite
@@ -24,19 +23,13 @@ from kvgossip.api.keys import kv, writes
 from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.writes import read_condition
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, kind_of, make_element_key, make_key
+from kvgossip.model.ids import Key, Kind, kind_of, make_element_key
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 
 JSON_TYPE, TEXT_TYPE = "application/json", "text/plain"
 _NOT_FOUND_DETAIL = "the element was removed, has expired, or has not reached this node"
 _NOT_FOUND = encode_problem(problem_document(Problem.NOT_FOUND, _NOT_FOUND_DETAIL))
-_PLAIN_NAME = rb"([A-Za-z0-9._~:@/-]{1,500})"
-"""A name that needs no decoding. Two of them together stay within the key size limit."""
-_PLAIN_TARGETS = {
-    Kind.MAP: re.compile(rb"/v1/map/%b\?field=%b" % (_PLAIN_NAME, _PLAIN_NAME)),
-    Kind.SET: re.compile(rb"/v1/set/%b\?member=%b" % (_PLAIN_NAME, _PLAIN_NAME)),
-}
 
 
 async def get(caller: Caller, request: Request, collection: Key, query: Query) -> BufferedResponse:
@@ -131,15 +124,6 @@ def _encode_utf8(text: str) -> bytes:
         raise ProblemError(
             Problem.BAD_BODY, "a string contains an unpaired surrogate, which is not valid Unicode"
         ) from None
-
-
-def key_from_plain_target(target: bytes) -> Key | None:
-    """Return the element that a target names, or None if it needs decoding or has other parameters."""
-    for kind, pattern in _PLAIN_TARGETS.items():
-        if match := pattern.fullmatch(target):
-            name, element = match.groups()
-            return make_element_key(make_key(kind, name), element)
-    return None
 
 
 def key_from_query(collection: Key, query: Query) -> Key:

@@ -210,12 +210,13 @@ def handle_expect_header(request: Request) -> None:
     HTTP/1.0 has no interim responses, so its ``Expect`` is ignored (RFC 9110, section 10.1.1).
     """
     expectation = request.headers.get("Expect")
-    if expectation is None or request.version.minor == 0:
+    if expectation is None or request.version.minor == 0 or request.is_continue_sent:
         return
     if expectation.lower() != "100-continue":
         raise ProblemError(
             Problem.UNKNOWN_EXPECTATION, "the only supported value of Expect is 100-continue", must_close=True
         )
+    request.is_continue_sent = True
     request.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 

@@ -71,6 +71,9 @@ class BodyStream:
                 self._waiter = None
         if self._error is not None:
             raise self._error
+        return self.take_buffered()
+
+    def take_buffered(self) -> bytes:
         data = self._chunks[0] if len(self._chunks) == 1 else b"".join(self._chunks)
         self._clear()
         return data

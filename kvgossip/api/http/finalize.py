@@ -15,12 +15,12 @@ def finalize_request(
     path_label: str,
     method: str,
     response: Response,
-    request_headers: MultiMapping[str] | None = None,
+    request_headers: MultiMapping[str],
 ) -> None:
     """Count a request, and add the clock correction and CORS headers to its response.
 
-    ``path_label`` is the path without the key. ``request_headers`` may be None if the request has no origin.
-    A streaming response has already sent these headers itself (``api/streaming_response.py``).
+    ``path_label`` is the path without the key. A streaming response has already sent these headers itself
+    (``api/streaming_response.py``).
     """
     node.measures.requests[path_label, method, response.status] += 1
     correction_ms = node.replica.clock_correction_ms

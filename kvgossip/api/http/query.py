@@ -129,6 +129,8 @@ def read_seconds(query: Query, name: str, *, default: float | None, at_most: flo
 
 
 def _decode(encoded: str) -> str:
+    if "%" not in encoded and "+" not in encoded and encoded.isascii():
+        return encoded
     raw = decode_percent(encoded.replace("+", " "), Problem.BAD_PARAMETER)
     try:
         return raw.decode()

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct
 from multidict import CIMultiDictProxy
 
 from kvgossip.api.http.body_stream import BodySource, BodyStream
 from kvgossip.api.http.session import SessionReply
-from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.runtime.writes.abandoned_writes import Origin
-from kvgossip.service.access import UNRESTRICTED
+from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.read_recorder import ReadRecorder
 from kvgossip.service.replica_wait import ReplicaWait
 
@@ -23,7 +23,7 @@ class HttpVersion(NamedTuple):
 HTTP_1_1 = HttpVersion(1, 1)
 
 
-class FastPathHeaders(NamedTuple):
+class FastPathHeaders(Struct, frozen=True, gc=False):
     """The header values of a request that is eligible for the fast path. Missing ones are empty.
 
     ``session`` is the token in ``Kv-Session``, ``context`` the causal context in ``Kv-Context``, and
@@ -36,19 +36,21 @@ class FastPathHeaders(NamedTuple):
     session: str = ""
     condition: Condition = NO_CONDITION
     context: str = ""
+    is_from_browser: bool = False
 
 
-class RequestHead(NamedTuple):
+class RequestHead(Struct, frozen=True, gc=False):
     """Request headers and the properties derived from them, shared by requests with equal headers."""
 
     headers: CIMultiDictProxy[str]
     version: HttpVersion
     content_length: int | None
     is_chunked: bool
-    has_body: bool
     keep_alive: bool
     fast_path_headers: FastPathHeaders | None
     """None if the request has headers that the fast path cannot handle."""
+    variant: bytes | None
+    """The header values that can affect the response to a GET, or None if it must not be cached."""
 
 
 class ClientConnection(BodySource, Protocol):
@@ -90,61 +92,27 @@ class ClientConnection(BodySource, Protocol):
     def abort(self) -> None: ...
 
 
-class Request:
+class Request(Struct, eq=False):
     """An HTTP request, and what the router has found out about it."""
 
-    __slots__ = (
-        "_content",
-        "audit_details",
-        "body",
-        "connection",
-        "head",
-        "is_response_started",
-        "key",
-        "method",
-        "permit",
-        "recorder",
-        "replicas",
-        "session",
-        "target",
-        "ttl",
-    )
-
-    def __init__(
-        self,
-        connection: ClientConnection,
-        method: str,
-        target: bytes,
-        head: RequestHead,
-        key: Key | None = None,
-        ttl: bytes | None = None,
-        body: bytes | None = None,
-        content: BodyStream | None = None,
-    ) -> None:
-        """Create a request.
-
-        ``key`` is set if the target names a key that needs no decoding, and has no query parameter besides
-        ``ttl``, which is not validated yet. ``body`` is set if the entire body arrived with the headers;
-        otherwise it is streamed through ``content``.
-        """
-        self.connection = connection
-        self.method = method
-        self.target = target
-        self.head = head
-        self.key = key
-        self.ttl = ttl
-        self.body = body
-        self.is_response_started = False
-        """True once any part of the response has been sent."""
-        self._content = content
-        self.permit = UNRESTRICTED
-        self.session: SessionReply | None = None
-        self.recorder: ReadRecorder | None = None
-        """Set if the response to a routed request will be cached."""
-        self.replicas: ReplicaWait | None = None
-        """Set if a routed request has ``copies``."""
-        self.audit_details: Mapping[str, str | int] | None = None
-        """More fields for the audit log line (``operator-acted``) that follows a successful request."""
+    connection: ClientConnection
+    method: str
+    target: bytes
+    head: RequestHead
+    body: bytes | None = None
+    """Set if the entire body has arrived; otherwise it is streamed through ``content``."""
+    _content: BodyStream | None = None
+    is_continue_sent: bool = False
+    is_response_started: bool = False
+    """True once any part of the response has been sent."""
+    permit: Permit = UNRESTRICTED
+    session: SessionReply | None = None
+    recorder: ReadRecorder | None = None
+    """Set if the response to a routed request will be cached."""
+    replicas: ReplicaWait | None = None
+    """Set if a routed request has ``copies``."""
+    audit_details: Mapping[str, str | int] | None = None
+    """More fields for the audit log line (``operator-acted``) that follows a successful request."""
 
     def copies_headers(self) -> dict[str, str]:
         """Return ``Kv-Copies`` for a read: with how many members the node has caught up, out of how many."""

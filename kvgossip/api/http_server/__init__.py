@@ -1,11 +1,11 @@
 """The HTTP/1.1 server: connection handling and request parsing, with bounded time and memory.
 
 The *head* of a request is its request line and its headers. httptools (the Node.js parser) validates a head,
-unless the same headers have been seen before and are cached.
+unless an equivalent one is cached.
 
 In reading order: ``connection`` is the state machine of one client, and ``request_reader`` splits its input
-into requests, using ``head_parser`` and ``header_validation``. ``interfaces`` connects it to the listener and
-the fast path.
+into requests, using ``head_parser``, ``header_validation`` and ``head_cache``. ``interfaces`` connects it to
+the listener and the fast path.
 
 Source: RFC 9112. Each module cites the sections that it implements.
 """

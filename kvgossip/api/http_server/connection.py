@@ -32,6 +32,7 @@ from typing import cast
 
 from kvgossip.api.http.problem import Problem, ProblemError, drop_tracebacks, problem_of
 from kvgossip.api.http.request import Request
+from kvgossip.api.http_server.head_cache import VERSION_PREFIX
 from kvgossip.api.http_server.interfaces import Listener, encode_rejection, respond
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.runtime.listeners.lingering_close import LingeringClose, has_unread
@@ -43,6 +44,9 @@ WRITE_TIMEOUT_S = 60.0
 FIRST_REQUEST_S = 0.2
 """How long a stopping node waits for the first request on a new connection."""
 PIPELINED_BYTES_MAX = 64 << 10
+AWAITED_BODY_BYTES_MAX = 64 << 10
+AWAITED_BODY_S = 0.25
+"""A larger or later body is left to the router, which enforces its limits and notices revocations."""
 _GET_FIRST_BYTE = ord("G")
 
 
@@ -104,6 +108,8 @@ class Connection(asyncio.Protocol):
         """The running handler. The event loop holds only a weak reference to it."""
         self.routed_request: Request | None = None
         """The request that ``_task`` is handling."""
+        self._awaited_request: Request | None = None
+        """A request that the fast path will serve once its body has arrived."""
         self._is_held = False
         self._on_watch_disconnect: Callable[[], None] | None = None
         self._lingering_close: LingeringClose | None = None
@@ -126,7 +132,7 @@ class Connection(asyncio.Protocol):
             )
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._transport = None
+        self._transport = self._awaited_request = None
         self._enter(LOST, inf)
         self._stop_timer()
         self._listener.on_closed(self)
@@ -142,12 +148,16 @@ class Connection(asyncio.Protocol):
         state, reader = self._state, self._reader
         # Try the response cache before any parsing. To keep responses in order, this requires an idle
         # connection with no earlier input buffered, and a write buffer that is not full.
-        if data[0] == _GET_FIRST_BYTE:
-            line, _, rest = data.partition(b"\r\n")
-            cached = self._find_cached(line)
-            is_between_requests = state is IDLE and not reader.buffer
-            if cached is not None and is_between_requests and not self._write_timeout.is_buffer_full:
-                response = self._respond_from_cache(cached, rest, self.client)
+        if data[0] == _GET_FIRST_BYTE and state is IDLE and not reader.buffer:
+            line, _, block = data.partition(VERSION_PREFIX)
+            head = reader.last_head if block == reader.last_block else reader.find_head(block)
+            if (
+                head is not None
+                and head.variant is not None
+                and (cached := self._find_cached(line + head.variant)) is not None
+                and not self._write_timeout.is_buffer_full
+            ):
+                response = self._respond_from_cache(cached, head, self.client)
                 if response is not None and self._transport is not None:
                     self._transport.write(response)
                     self.free_since_s = now_s = self._loop.time()
@@ -156,6 +166,8 @@ class Connection(asyncio.Protocol):
         if state is CLOSING:
             return
         reader.receive(data)
+        if self._awaited_request is not None:
+            self._check_awaited_body(self._awaited_request)
         if state is IDLE or state is READING_HEADERS:
             self._start_next_request()
             if reader.buffer and reader.buffered_bytes > PIPELINED_BYTES_MAX:
@@ -178,6 +190,8 @@ class Connection(asyncio.Protocol):
         if is_tls or self._closes_on_eof or not has_pending_responses:
             return False
         self._reader.on_eof()
+        if self._awaited_request is not None:
+            self._check_awaited_body(self._awaited_request)
         return True
 
     def pause_writing(self) -> None:
@@ -336,19 +350,45 @@ class Connection(asyncio.Protocol):
             return
         if request is not None:
             self._enter(RESPONDING, inf)
-            try:
-                is_fast_path = self._fast_path.begin(request, self)
-            except Exception as error:
-                self._fail(error)
-                return
-            if not is_fast_path:
-                self.dispatch_to_router(request)
+            self._dispatch(request)
         elif self._has_received_eof:
             self.begin_lingering_close()
         elif state is IDLE and reader.buffer:
             self._enter(READING_HEADERS, self._loop.time() + HEAD_TIMEOUT_S)
         if not self._is_reading:
             self._update_flow_control()
+
+    def _dispatch(self, request: Request) -> None:
+        try:
+            is_fast_path = self._fast_path.begin(request, self)
+        except Exception as error:
+            self._fail(error)
+            return
+        if not is_fast_path:
+            self.dispatch_to_router(request)
+
+    def await_body(self, request: Request) -> None:
+        self._awaited_request = request
+        self._deadline_s = self._loop.time() + AWAITED_BODY_S
+        self._arm_timer(self._deadline_s)
+        self._check_awaited_body(request)
+
+    def _check_awaited_body(self, request: Request, *, is_late: bool = False) -> None:
+        content = request.content
+        is_large = content.fed_bytes > AWAITED_BODY_BYTES_MAX
+        if content.is_eof() and not is_large:
+            self._awaited_request, self._deadline_s = None, inf
+            request.body = content.take_buffered()
+            self._dispatch(request)
+        elif (
+            is_large
+            or is_late
+            or self._is_body_buffer_full
+            or self._has_received_eof
+            or self._reader.has_failed
+        ):
+            self._awaited_request, self._deadline_s = None, inf
+            self.dispatch_to_router(request)
 
     def send_fast_response(self, response: bytes, *, is_last: bool) -> None:
         """Send a response from the fast path, and close the connection if ``is_last`` is set."""
@@ -469,6 +509,8 @@ class Connection(asyncio.Protocol):
             if self._state is IDLE and self._has_pending_input:
                 # A request arrived just before the idle timeout, so allow time to read it.
                 self._deadline_s = now_s + HEAD_TIMEOUT_S
+            elif self._awaited_request is not None:
+                self._check_awaited_body(self._awaited_request, is_late=True)
             else:
                 self.begin_lingering_close()
         if not self.is_lost:

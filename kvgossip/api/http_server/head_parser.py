@@ -46,7 +46,6 @@ class ParsedHead(NamedTuple):
     method: str
     target: bytes
     head: RequestHead
-    headers_offset: int
 
 
 class HeadParser:
@@ -80,9 +79,8 @@ class HeadParser:
         method = line[1].decode()
         target = line[2]
         version = HTTP_1_1 if line[3] == b"1.1" else _version_of(line[3])
-        headers_offset = line.end()
-        head = parse_headers(data[headers_offset : -len(HEAD_TERMINATOR)], version, method)
-        return ParsedHead(method, target, head, headers_offset)
+        head = parse_headers(data[line.end() : -len(HEAD_TERMINATOR)], version, method)
+        return ParsedHead(method, target, head)
 
 
 def _version_of(text: bytes | None) -> HttpVersion:

@@ -1,4 +1,4 @@
-"""Validates request headers, decides whether the fast path can handle them, and caches the result.
+"""Validates request headers, and extracts the values that the fast path and the read cache need.
 
 httptools already rejects ambiguous framing, such as two lengths, a length with chunked encoding, folded lines
 and bare line feeds. This module adds two rules:
@@ -8,44 +8,34 @@ and bare line feeds. This module adds two rules:
 * The last transfer coding must be ``chunked``, and HTTP/1.0 allows none. Otherwise the length of the body
   is unknown.
 
-Clients tend to repeat the same headers, so results are cached by their raw bytes and later requests skip the
-parser. This is safe because body framing depends only on the headers: ``api/http_server/request_reader.py``
-reads the body in the same way for cached and freshly parsed heads.
+A head is built from its stable headers first, which ``head_cache.py`` keeps, and then from its varying ones.
 
 Sources: RFC 9112, sections 3.2 (``Host``), 6.1 and 6.3 (body length), 9.3 (persistence).
 """
+
+from collections.abc import Sequence
 
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from kvgossip.api.http.body import is_form
 from kvgossip.api.http.cors import is_valid_host
+from kvgossip.api.http.headers import ROUTER_HEADERS, SINGLETON_HEADERS, STABLE_HEADERS, VARYING_HEADERS
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import HTTP_1_1, FastPathHeaders, HttpVersion, RequestHead
+from kvgossip.api.http.session import SESSION_COOKIE
+from kvgossip.api.keys.items import JSON_LINES_TYPE
 from kvgossip.api.keys.writes import read_condition
 from kvgossip.service.errors import OperationError
 from kvgossip.service.validation import checked_content_type
 
-CACHED_HEADS_MAX = 512
-"""About 1 MB. A client that changes its headers each time gains nothing, and costs little."""
-CACHED_HEAD_BYTES_MAX = 1_024
 AMBIGUOUS_LENGTH = (
     "the length of the body is ambiguous; send either Content-Length or Transfer-Encoding: chunked"
 )
 
 _NOT_ONE_HOST = "the request must have exactly one Host header"
-_SINGLETON_HEADERS = frozenset(
-    {
-        *("content-length", "content-location", "content-range", "content-type", "host", "max-forwards"),
-        *("transfer-encoding", "user-agent"),
-    }
-)
-_FAST_PATH_HEADERS = frozenset(
-    {
-        *("host", "connection", "content-length", "content-type", "authorization", "kv-session"),
-        *("if-match", "if-none-match", "kv-context"),
-        *("user-agent", "accept", "accept-encoding", "accept-language"),
-    }
-)
+_PLAIN_VARIANT = b" HTTP/1.1"
+"""Every variant starts like this, so a method and a target followed by a variant are unambiguous."""
+_VARYING_IN_VARIANT = frozenset({"if-match", "if-none-match", "kv-context"})
 
 
 def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
@@ -66,33 +56,55 @@ def parse_headers(raw: bytes, version: HttpVersion, method: str) -> RequestHead:
         last = codings.rpartition(",")[2].strip(" \t").lower()
         if last != "chunked" or length is not None or version < HTTP_1_1:
             raise malformed(AMBIGUOUS_LENGTH)
-    headers = CIMultiDictProxy(CIMultiDict(fields))
-    is_simple = version == HTTP_1_1 and len(by_name) == len(fields) and raw.isascii()
+    head = _stable_head(fields, version, method)
+    return with_varying(head, [field for field in fields if field[0].lower() in VARYING_HEADERS])
+
+
+def with_varying(stable: RequestHead, fields: Sequence[tuple[str, str]]) -> RequestHead:
+    """Return a new head that also has the varying headers of one request. A length must be valid."""
+    headers, common, variant = stable.headers.copy(), stable.fast_path_headers, stable.variant
+    length = None
+    for name, padded in fields:
+        lowercase, text = name.lower(), padded.strip(" \t")
+        if lowercase == "content-length":
+            length = int(text.lstrip("0") or "0")
+        elif lowercase == "cookie":
+            if SESSION_COOKIE in text:
+                common = None
+        elif not text or not text.isascii() or name in headers:
+            common = None
+        elif variant is not None and lowercase in _VARYING_IN_VARIANT:
+            variant += f"\n{lowercase}:{text}".encode()
+        headers.add(name, text)
+    if common is not None:
+        try:
+            common = FastPathHeaders(
+                common.host,
+                common.content_type,
+                common.authorization,
+                headers.get("Kv-Session", ""),
+                read_condition(headers),
+                headers.get("Kv-Context", ""),
+                common.is_from_browser,
+            )
+        except ProblemError:
+            common = None
+    if common is None or length:
+        variant = None
     return RequestHead(
-        headers=headers,
-        version=version,
-        content_length=None if length is None else int(length.lstrip("0") or "0"),
-        is_chunked=codings is not None,
-        has_body=codings is not None or bool(length),
-        keep_alive=_keeps_alive(headers, version, method),
-        fast_path_headers=_parse_fast_path_headers(by_name, headers) if is_simple else None,
+        CIMultiDictProxy(headers),
+        stable.version,
+        length,
+        stable.is_chunked,
+        stable.keep_alive,
+        common,
+        variant,
     )
 
 
-class HeadCache:
-    """Recently parsed header blocks, shared by all connections of a node."""
-
-    def __init__(self) -> None:
-        self._heads: dict[bytes, RequestHead] = {}
-        self.find = self._heads.get
-
-    def store(self, raw: bytes, head: RequestHead) -> None:
-        if len(self._heads) >= CACHED_HEADS_MAX:
-            self._heads.clear()
-        self._heads[raw] = head
-
-    def __len__(self) -> int:
-        return len(self._heads)
+def without_varying(head: RequestHead) -> RequestHead:
+    """Return the part of a head that other requests may share."""
+    return _stable_head(list(head.headers.items()), head.version, "GET")
 
 
 def malformed(detail: str) -> ProblemError:
@@ -103,7 +115,7 @@ def malformed(detail: str) -> ProblemError:
 def _reject_duplicates(names: list[str]) -> None:
     """Raise ``ProblemError`` (400) if a single-valued header is repeated."""
     for name in names:
-        if name in _SINGLETON_HEADERS and names.count(name) > 1:
+        if name in SINGLETON_HEADERS and names.count(name) > 1:
             if name == "host":
                 raise malformed(_NOT_ONE_HOST)
             if name in ("content-length", "transfer-encoding"):
@@ -122,31 +134,34 @@ def _keeps_alive(headers: CIMultiDictProxy[str], version: HttpVersion, method: s
     return "close" not in options and (version >= HTTP_1_1 or "keep-alive" in options)
 
 
-def _parse_fast_path_headers(
-    fields: dict[str, str], headers: CIMultiDictProxy[str]
-) -> FastPathHeaders | None:
-    """Return the values for the fast path, or None if a header is unsupported there or may be invalid.
+def _stable_head(fields: Sequence[tuple[str, str]], version: HttpVersion, method: str) -> RequestHead:
+    headers = CIMultiDictProxy(CIMultiDict([field for field in fields if field[0].lower() in STABLE_HEADERS]))
+    is_chunked, keep_alive = "Transfer-Encoding" in headers, _keeps_alive(headers, version, method)
+    common = _parse_fast_path_headers(headers) if version.major == 1 else None
+    accept, origin = headers.get("Accept", "*/*"), headers.get("Origin", "")
+    variant = None
+    if common is not None and keep_alive and not is_chunked and JSON_LINES_TYPE not in accept.lower():
+        variant = _PLAIN_VARIANT
+        if origin or accept != "*/*":
+            variant += f"\naccept:{accept}\norigin:{origin}".encode()
+    return RequestHead(headers, version, None, is_chunked, keep_alive, common, variant)
 
-    ``fields`` maps lowercase names to values. No header may be repeated.
-    """
-    if not fields.keys() <= _FAST_PATH_HEADERS or "" in fields.values():
+
+def _parse_fast_path_headers(headers: CIMultiDictProxy[str]) -> FastPathHeaders | None:
+    """Return the stable values for the fast path, or None if a header may cause an error or a hint."""
+    names = {name.lower() for name in headers}
+    if len(names) < len(headers) or not names.isdisjoint(ROUTER_HEADERS):
         return None
-    host = fields["host"]
-    if not is_valid_host(host) or fields.get("connection", "keep-alive").lower() != "keep-alive":
+    host = headers.get("Host", "")
+    if not is_valid_host(host) or not all(text and text.isascii() for text in headers.values()):
         return None
-    get = fields.get
     try:
-        content_type = checked_content_type(get("content-type", ""))
-        condition = read_condition(headers)
-    except (ProblemError, OperationError):
+        content_type = checked_content_type(headers.get("Content-Type", ""))
+    except OperationError:
         return None
-    if is_form(content_type):
-        return None  # only the routed handler warns that a whole multipart form was stored
+    if is_form(content_type) or headers.get("Transfer-Encoding", "chunked") != "chunked":
+        return None
+    is_from_browser = "Origin" in headers or "Sec-Fetch-Site" in headers
     return FastPathHeaders(
-        host,
-        content_type,
-        get("authorization", ""),
-        get("kv-session", ""),
-        condition,
-        get("kv-context", ""),
+        host, content_type, headers.get("Authorization", ""), is_from_browser=is_from_browser
     )

@@ -6,9 +6,9 @@ from typing import Any, Protocol, TypeVar
 
 from kvgossip.api.http.cors import cors_headers
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.request import Request
+from kvgossip.api.http.request import Request, RequestHead
 from kvgossip.api.http.response import CONNECTION_CLOSE, Response
-from kvgossip.api.http_server.header_validation import HeadCache
+from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import CachedResponse
 from kvgossip.service.errors import BUG_DETAIL
@@ -26,6 +26,10 @@ class FastPathResponder(Protocol):
         """Send an encoded response, and close the connection if ``is_last`` is set."""
         ...
 
+    def await_body(self, request: Request) -> None:
+        """Offer the request again once its body has arrived, or route it if that is large, late or broken."""
+        ...
+
     def dispatch_to_router(self, request: Request) -> None:
         """Fall back to the router."""
         ...
@@ -34,14 +38,14 @@ class FastPathResponder(Protocol):
 class FastPathHandler(Protocol):
     """The fast path, as a connection sees it.
 
-    ``respond_from_cache`` takes a cached response, the bytes after the request line, and the client's
+    ``respond_from_cache`` takes a cached response, the head of the request that hit it, and the client's
     address. It returns the bytes to send, or None if the cache cannot be used. ``begin`` starts serving a
     parsed request, and returns False if the request needs the router. ``route`` calls the router for a GET,
     and may cache its response.
     """
 
     @property
-    def respond_from_cache(self) -> Callable[[CachedResponse, bytes, str], bytes | None]: ...
+    def respond_from_cache(self) -> Callable[[CachedResponse, RequestHead, str], bytes | None]: ...
 
     def begin(self, request: Request, responder: FastPathResponder) -> bool: ...
 

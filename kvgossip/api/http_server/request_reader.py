@@ -16,24 +16,15 @@ from collections.abc import Iterator
 from httptools import HttpParserError, HttpRequestParser
 
 from kvgossip.api.http.body_stream import BodyError, BodyStream, TruncatedBodyError
-from kvgossip.api.http.request import HTTP_1_1, ClientConnection, Request, RequestHead
+from kvgossip.api.http.request import ClientConnection, Request, RequestHead
+from kvgossip.api.http_server.head_cache import BLOCK_BYTES_MAX, HeadCache
 from kvgossip.api.http_server.head_parser import HEAD_TERMINATOR, TARGET_BYTES_MAX, HeadParser
-from kvgossip.api.http_server.header_validation import CACHED_HEAD_BYTES_MAX, HeadCache
-from kvgossip.model.ids import Key, Kind
 
-PLAIN_NAME = rb"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}"
-_TTL = rb"[0-9a-z.]{1,32}"
 _COMMON_REQUEST_LINE = re.compile(
-    rb"(?P<method>GET|HEAD|PUT|DELETE|POST)"
-    rb" (?P<target>/v1/(?P<kind>kv|mv)/(?P<name>%b)(?:|\?ttl=(?P<ttl>%b))|/[!-\"$-~]{0,%d})"
-    rb" HTTP/1\.1\r\n" % (PLAIN_NAME, _TTL, TARGET_BYTES_MAX - 1)
+    rb"(GET|HEAD|PUT|DELETE|POST) (/[!-\"$-~]{0,%d}+) HTTP/1\." % (TARGET_BYTES_MAX - 1)
 )
-"""A request line so plain that it needs no validation by httptools.
-
-``kind`` and ``name`` match only if the target names a key that needs no percent-decoding, and has either no
-query or only a ``ttl``.
-"""
-KIND_BYTES = {b"kv": bytes([Kind.KV]), b"mv": bytes([Kind.MV])}
+"""A request line, up to its minor version, that is so plain that it needs no validation by httptools."""
+_TERMINATOR_BYTES = len(HEAD_TERMINATOR)
 _NO_LINE_END = re.compile(rb"[^\r\n]")
 _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE", "POST")}
 
@@ -47,6 +38,8 @@ class RequestReader:
         "_offset",
         "_remaining_bytes",
         "buffer",
+        "last_block",
+        "last_head",
     )
 
     def __init__(self, head_cache: HeadCache) -> None:
@@ -60,6 +53,9 @@ class RequestReader:
         """The body being received, delimited by either ``_chunked_decoder`` or ``_remaining_bytes``."""
         self._chunked_decoder: ChunkedDecoder | None = None
         self._remaining_bytes = 0
+        self.last_block = b""
+        self.last_head: RequestHead | None = None
+        """The latest result of ``find_head``. It need not be called again for ``last_block``."""
 
     @property
     def buffered_bytes(self) -> int:
@@ -106,24 +102,30 @@ class RequestReader:
         data = self.buffer
         line = _COMMON_REQUEST_LINE.match(data, self._offset)
         if line is None:
-            return self._parse_uncached(connection, None) if data else None
-        headers_offset = line.end()
-        end = data.find(HEAD_TERMINATOR, headers_offset, headers_offset + CACHED_HEAD_BYTES_MAX)
-        head = self._head_cache.find(data[headers_offset:end]) if end > 0 else None
+            return self._parse_uncached(connection, b"") if data else None
+        start = line.end()
+        body_offset = data.find(HEAD_TERMINATOR, start, start + BLOCK_BYTES_MAX) + _TERMINATOR_BYTES
+        block = data[start:body_offset]  # empty if the end was not found
+        head = self.last_head if block == self.last_block else self.find_head(block)
         if head is None:
-            return self._parse_uncached(connection, line)
+            return self._parse_uncached(connection, block)
         self._head_parser = None
-        method, target, kind, name, ttl = line.groups()
-        key = None if name is None else Key(KIND_BYTES[kind] + name)
-        body_offset = end + len(HEAD_TERMINATOR)
+        method, target = line.groups()
         # A shortcut for the most common case: no body, and no pipelined request after this one.
-        if body_offset == len(data) and not head.has_body:
+        if body_offset == len(data) and not head.content_length and not head.is_chunked:
             self.buffer, self._offset = b"", 0
-            return Request(connection, _METHODS[method], target, head, key, ttl, b"")
-        return self._build_request(connection, _METHODS[method], target, head, key, ttl, body_offset)
+            return Request(connection, _METHODS[method], target, head, b"")
+        return self._build_request(connection, _METHODS[method], target, head, body_offset)
 
-    def _parse_uncached(self, connection: ClientConnection, line: re.Match[bytes] | None) -> Request | None:
-        """Parse a head that is not cached. ``line`` is the match of ``_COMMON_REQUEST_LINE``, if any."""
+    def find_head(self, block: bytes) -> RequestHead | None:
+        """Look a block up in the head cache."""
+        head = self._head_cache.find(block)
+        if head is not None:
+            self.last_block, self.last_head = block, head
+        return head
+
+    def _parse_uncached(self, connection: ClientConnection, block: bytes) -> Request | None:
+        """Parse a head, and cache it under ``block`` unless that is empty."""
         data = self.buffer
         if self._head_parser is None:
             if data[self._offset] in b"\r\n":  # old clients send an empty line after a body
@@ -132,7 +134,7 @@ class RequestReader:
                     return None
             self._head_parser = HeadParser()
         terminator_offset = data.find(HEAD_TERMINATOR, self._offset)
-        body_offset = terminator_offset + len(HEAD_TERMINATOR)
+        body_offset = terminator_offset + _TERMINATOR_BYTES
         is_head_complete = terminator_offset >= 0
         raw = data[self._offset : body_offset] if is_head_complete else data[self._offset :]
         # A partial head stays in the buffer until it is complete. The parser skips what it has seen.
@@ -140,14 +142,9 @@ class RequestReader:
         if parsed is None:
             return None
         self._head_parser = None
-        method, target, head, headers_offset = parsed
-        headers = raw[headers_offset : -len(HEAD_TERMINATOR)]
-        if head.version == HTTP_1_1 and method != "CONNECT" and len(headers) <= CACHED_HEAD_BYTES_MAX:
-            self._head_cache.store(headers, head)
-        key, ttl = None, None
-        if line is not None and line["name"] is not None:
-            key, ttl = Key(KIND_BYTES[line["kind"]] + line["name"]), line["ttl"]
-        return self._build_request(connection, method, target, head, key, ttl, body_offset)
+        method, target, head = parsed
+        self._head_cache.store(block, head)
+        return self._build_request(connection, method, target, head, body_offset)
 
     def _skip_empty_lines(self) -> None:
         first = _NO_LINE_END.search(self.buffer, self._offset)
@@ -157,14 +154,7 @@ class RequestReader:
             self._offset = first.start()
 
     def _build_request(
-        self,
-        connection: ClientConnection,
-        method: str,
-        target: bytes,
-        head: RequestHead,
-        key: Key | None,
-        ttl: bytes | None,
-        body_offset: int,
+        self, connection: ClientConnection, method: str, target: bytes, head: RequestHead, body_offset: int
     ) -> Request:
         """Create the request, and consume the buffered part of its body."""
         data = self.buffer
@@ -175,14 +165,14 @@ class RequestReader:
                 self.buffer, self._offset = b"", 0
             else:
                 self._offset = end
-            return Request(connection, method, target, head, key, ttl, data[body_offset:end])
+            return Request(connection, method, target, head, data[body_offset:end])
         self._body_stream = content = BodyStream(connection)
         self._chunked_decoder = ChunkedDecoder(content) if head.is_chunked else None
         self.buffer, self._offset = b"", 0
         self._remaining_bytes = length
         if body_offset < len(data):
             self.receive(data[body_offset:])
-        return Request(connection, method, target, head, key, ttl, content=content)
+        return Request(connection, method, target, head, None, content)
 
 
 # -- chunked bodies

@@ -76,6 +76,10 @@ async def delete(
     caller: Caller, request: Request, key: Key, condition: Condition, context: VersionVector | None = None
 ) -> BufferedResponse:
     written = await operations.write(caller, Write(key, None, context, condition), request.replicas)
+    return build_delete_response(caller, key, written)
+
+
+def build_delete_response(caller: Caller, key: Key, written: Written | None) -> BufferedResponse:
     return BufferedResponse(204, {}) if written is None else build_write_response(caller, key, written, 204)
 
 

@@ -129,7 +129,7 @@ class DataAdapter:
             prefix = query.get("prefix", "").encode()
             permit.require_range(route.permissions or (), prefix)
             return Key(bytes([self.kind]) + prefix), query
-        key = request.key or (make_key if scope is TargetScope.KEY else make_collection_key)(
+        key = (make_key if scope is TargetScope.KEY else make_collection_key)(
             self.kind, decode_name(path_suffix)
         )
         if permit.is_restricted:

@@ -37,11 +37,12 @@ VARIANTS = {
     "PUT if-match": (PUT, b"If-Match: *", 25),
     "PUT ttl": (PUT.replace(b" HTTP", b"?ttl=3600 HTTP"), b"Accept: */*", 25),
     "PUT field": (PUT.replace(b"/kv/", b"/map/m?field="), b"Accept: */*", 74),
-    "PUT session": (PUT, b"Kv-Session: new", 14),
+    "PUT session": (PUT, b"Kv-Session: new", 35),
 }
 """Request variants, each with its additional header and the extra calls allowed.
 
-Most of the extra calls for an ``mv`` key decode its entry.
+Most of the extra calls for an ``mv`` key decode its entry. The token of a session changes with each PUT, so
+it is extracted from every head.
 """
 _TOKEN = re.compile(rb"(?<=Kv-Session: )[^\r]+")
 

@@ -48,6 +48,7 @@ def test_every_rejection_maps_to_a_problem(
         reply(Rejected(reason, "why it was", context))
 
     monkeypatch.setattr(server.node, "begin_put", reject_put)
+    monkeypatch.setattr(server.node, "begin_delete", lambda key, *more: reject_put(key, None, *more))
     monkeypatch.setattr(
         server.node, "begin_writes", lambda _, reply, _origin: reply(Rejected(reason, "why it was", context))
     )

@@ -34,20 +34,20 @@ def test_common_headers_are_eligible_for_fast_path() -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        *("Connection: close", "Transfer-Encoding: chunked", "Expect: 100-continue", "If-Match: a"),
-        *(
-            "Content-Type: text",
-            "Content-Type: multipart/form-data",
-            "Content-Encoding: gzip",
-        ),
-        *(
-            "Origin: http://n",
-            "origin: null",
-            "Sec-Fetch-Site: same-origin",
-            "Range: bytes=0-",
-            "Cookie: a=b",
-        ),
-        *("Authorization: ", "Accept: \xff", "Upgrade: h2c", "Content-Range: bytes 0-0/2"),
+        *("Connection: close", "Transfer-Encoding: chunked", "Expect: 100-continue", "Origin: http://n"),
+        *("Sec-Fetch-Site: same-origin", "Range: bytes=0-", "Cookie: a=b", "Upgrade: h2c", "X: \xff\r\nX:"),
+    ],
+)
+def test_headers_of_proxies_and_browsers_are_eligible_for_fast_path(line: str) -> None:
+    assert head_of("Host: n", line).fast_path_headers is not None
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("Transfer-Encoding: gzip, chunked", "If-Match: a", "Cookie: kv-session=new", "Kv-TTL: 1"),
+        *("Content-Type: text", "Content-Type: multipart/form-data", "Content-Encoding: gzip"),
+        *("Authorization: ", "Kv-Context:", "Accept: \xff", "Content-Range: bytes 0-0/2"),
     ],
 )
 def test_other_headers_are_not_eligible_for_fast_path(line: str) -> None:

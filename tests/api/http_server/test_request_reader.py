@@ -10,13 +10,13 @@ import pytest
 
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import Request
+from kvgossip.api.http_server.head_cache import CACHED_HEADS_MAX, HeadCache
 from kvgossip.api.http_server.head_parser import (
     HEAD_BYTES_MAX,
     HEADER_BYTES_MAX,
     HEADERS_MAX,
     TARGET_BYTES_MAX,
 )
-from kvgossip.api.http_server.header_validation import CACHED_HEADS_MAX, HeadCache
 from kvgossip.api.http_server.request_reader import OVERHEAD_BYTES_MAX, RequestReader
 
 SMUGGLED = b"GET /hidden HTTP/1.1\r\nHost: n\r\n\r\n"
@@ -250,8 +250,13 @@ def test_head_cache_is_bounded_and_omits_rejected_heads() -> None:
         assert len(head_cache) <= CACHED_HEADS_MAX
     head_cache = HeadCache()
     read(b"GET /a HTTP/1.1\r\nHost: n\r\nHost: n\r\n\r\n", head_cache=head_cache)
-    read(b"GET /a HTTP/1.0\r\nA: b\r\n\r\n", head_cache=head_cache)
     assert len(head_cache) == 0
+
+
+def test_cached_head_applies_only_to_its_version() -> None:
+    head_cache = HeadCache()
+    assert read(b"GET /a HTTP/1.0\r\nA: b\r\n\r\n", head_cache=head_cache) == [("GET", b"/a", b"")]
+    assert read(b"GET /a HTTP/1.1\r\nA: b\r\n\r\n", head_cache=head_cache) == [400]
 
 
 def test_prefix_of_cached_head_is_incomplete() -> None:
