@@ -9,7 +9,7 @@ those types join it too, so that they do not overtake the older ones.
 """
 
 from collections import deque
-from typing import NamedTuple, get_args
+from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, RemoteError
 from kvgossip.model.ids import Address
@@ -18,20 +18,12 @@ from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import LedgerMessage, LedgerRowsDropped, Now
 from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.wire import codec, messages
+from kvgossip.wire.handling import Locking
 from kvgossip.wire.messages import Message
+from kvgossip.wire.schema import MESSAGE_TYPES
 
 _GOSSIP_MESSAGES = (messages.RumorPush, messages.RumorAnswer, messages.RelayReport)
-_WRITING_MESSAGES = (
-    messages.RumorPush,
-    messages.Chunk,
-    messages.ClockAsk,
-    messages.ClockTold,
-    messages.FrontierDraft,
-    messages.FrontierCovered,
-    messages.FrontierShare,
-    *get_args(messages.ExchangeMessage),
-)
-"""These may change rows or the HLC, so they wait while a transaction holds the write lock."""
+_WRITING_MESSAGES = tuple(row.cls for row in MESSAGE_TYPES if row.locking is Locking.WAITS)
 DEFERRED_STEP_BYTES = 16 << 10
 """How much of the deferred queue one step handles, so that draining it does not stall clients."""
 

@@ -4,14 +4,12 @@ from dataclasses import replace
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.node.components import Components
-from kvgossip.node.interface.effects import Lane, Now, Send
+from kvgossip.node.interface.effects import Now, Send
 from kvgossip.node.membership.handshake import MEMBER_TABLE_MESSAGES
 from kvgossip.node.membership.peer_registry import MESSAGES_WITH_RECORDS, has_full_disk, without_values
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.wire import codec, messages
+from kvgossip.wire.schema import lane_of
 
-_BULK = (messages.Compared, messages.Fetched, messages.Give, messages.Chunk, messages.SnapshotBlock)
-"""The anti-entropy messages that carry entries, and the chunks of offered entries."""
 _TIMESTAMPED = (messages.Ping, messages.Ack)
 _MEMBERSHIP_MESSAGES = (messages.Hello, *MEMBER_TABLE_MESSAGES)
 
@@ -53,7 +51,7 @@ class OutboundSender:
                 self._traffic.count_sent(ready, len(data), is_cross_zone=self._peers.is_cross_zone(to))
                 # A large frame occupies a slow link, which retransmission timeouts must allow for.
                 self._outbox.backlog.record_frame(to, len(data), now.monotonic_ms)
-                self._effects.add(Send(to, data, _lane_of(ready)))
+                self._effects.add(Send(to, data, lane_of(ready)))
 
     def _piggybacked_updates(self, message: messages.Message, now: Now) -> messages.MemberNews | None:
         """Return the SWIM updates to piggyback on ``message``, unless it is a membership message itself."""
@@ -61,14 +59,3 @@ class OutboundSender:
             return None
         updates = self._peers.membership.take_piggyback(self._piggyback_bytes_max)
         return None if updates is None else self._peers.absent_members.with_downtimes(updates, now)
-
-
-def _lane_of(message: messages.Message) -> Lane:
-    """Return the priority of a message.
-
-    Catch-up traffic and offered entries are bulk, so that they do not delay new writes. A push
-    numbered from ``REPLAY_SEQUENCE_BASE`` up is catch-up traffic: it replays writes that the peer missed.
-    """
-    if isinstance(message, messages.RumorPush):
-        return Lane.BULK if message.sequence >= REPLAY_SEQUENCE_BASE else Lane.WRITES
-    return Lane.BULK if isinstance(message, _BULK) else Lane.CONTROL

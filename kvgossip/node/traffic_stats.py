@@ -10,57 +10,15 @@ from dataclasses import dataclass
 from kvgossip.node.interface.effects import ArrivalPath
 from kvgossip.node.interface.status import Received
 from kvgossip.node.write_path.pending_batch import MergeJob, RumorOrigin
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.wire import messages
+from kvgossip.wire.handling import Traffic
+from kvgossip.wire.push_kinds import (
+    LOG_KINDS,
+    push_kind,
+)
+from kvgossip.wire.schema import traffic_of
 
-KINDS: dict[type, str] = {
-    messages.Hello: "hello",
-    messages.Ping: "probe",
-    messages.Ack: "probe",
-    messages.PingReq: "probe",
-    messages.Nack: "probe",
-    messages.MemberSyn: "member",
-    messages.MemberAck: "member",
-    messages.MemberAck2: "member",
-    messages.MemberNews: "member",
-    messages.SentinelReferral: "member",
-    messages.RumorPush: "rumor",
-    messages.RumorAnswer: "rumor",
-    messages.RumorPull: "rumor",
-    messages.RelayReport: "log",
-    messages.RouteAsk: "rumor",
-    messages.RouteAnswer: "rumor",
-    messages.ChunkAsk: "transfer",
-    messages.Chunk: "transfer",
-    messages.RootAsk: "check",
-    messages.RootAnswer: "check",
-    messages.WriteAsk: "check",
-    messages.RangeAsk: "check",
-    messages.WriteTold: "check",
-    messages.LedgerAsk: "check",
-    messages.LedgerTold: "check",
-    messages.HandoverAsk: "check",
-    messages.HandoverTold: "check",
-    messages.WriterAsk: "check",
-    messages.WriterAnswer: "check",
-    messages.ClockAsk: "frontier",
-    messages.ClockTold: "frontier",
-    messages.FrontierDraft: "frontier",
-    messages.FrontierCovered: "frontier",
-    messages.FrontierShare: "frontier",
-    messages.AggregatePush: "aggregate",
-    messages.AggregateAnswer: "aggregate",
-    messages.ChannelPush: "pubsub",
-    messages.ChannelProbe: "pubsub",
-    messages.ChannelAck: "pubsub",
-}
-"""The metric label of each message type. All other messages count as ``exchange`` (anti-entropy).
-
-``transfer`` is the chunked transfer of large entries, ``check`` is a query about which writes a peer has, and
-``frontier`` is the agreement on the GC horizon. The replication log uses the same types as rumors, but its
-pushes and their acknowledgments count as ``log``.
-"""
-KIND_NAMES = (*dict.fromkeys(KINDS.values()), "exchange")
+KIND_NAMES = tuple(traffic.value for traffic in Traffic)
 LOG, RUMORS, ANTI_ENTROPY = ("log", "rumors", "anti-entropy")
 """The log includes its replays, and rumors include the pushes between zones."""
 _MECHANISMS = {ArrivalPath.LOG: LOG, ArrivalPath.RUMOR: RUMORS, ArrivalPath.EXCHANGE: ANTI_ENTROPY}
@@ -135,14 +93,10 @@ class TrafficStats:
 def arrival_path(job: MergeJob) -> ArrivalPath:
     if not isinstance(job.origin, RumorOrigin):
         return ArrivalPath.EXCHANGE
-    return ArrivalPath.LOG if job.origin.sequence >= LOG_SEQUENCE_BASE else ArrivalPath.RUMOR
+    return ArrivalPath.LOG if push_kind(job.origin.sequence) in LOG_KINDS else ArrivalPath.RUMOR
 
 
 def _count(table: dict[str, _Totals], message: messages.Message, size: int) -> None:
-    if type(message) is messages.RumorPush:
-        is_log = message.sequence >= LOG_SEQUENCE_BASE or message.confirmation is not None
-    else:
-        is_log = type(message) is messages.RumorAnswer and message.sequence >= LOG_SEQUENCE_BASE
-    totals = table["log" if is_log else KINDS.get(type(message), "exchange")]
+    totals = table[traffic_of(message)]
     totals.message_count += 1
     totals.byte_count += size

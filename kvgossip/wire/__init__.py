@@ -1,7 +1,8 @@
 """The peer-to-peer wire format: versioned, positional MessagePack.
 
 * ``messages``: every message type, grouped by protocol.
-* ``schema``: the type number and field types of each message, built from those in ``fields``.
+* ``schema``: one row per message, with its type number, its ``handling`` and its ``fields``.
+* ``push_kinds``: the mechanisms that share ``RumorPush``, and how to tell them apart.
 * ``codec``: encoding and bounded decoding of frames.
 
 ``protocol`` and ``node`` produce and handle the messages, and ``runtime/transport`` carries the frames.

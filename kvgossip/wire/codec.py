@@ -47,13 +47,13 @@ if msgpack.Unpacker.__module__ == "msgpack.fallback":
 
 _VERSION = bytes([WIRE_VERSION])
 _pack = msgpack.Packer(use_bin_type=True, autoreset=True).pack
-_TYPE_NUMBERS: dict[type, int] = {cls: number for number, cls, _ in MESSAGE_TYPES}
-_WRITERS = {number: attribute_writer(cls.__match_args__, fields) for number, cls, fields in MESSAGE_TYPES}
+_TYPE_NUMBERS: dict[type, int] = {row.cls: row.number for row in MESSAGE_TYPES}
+_WRITERS = {row.number: attribute_writer(row.cls.__match_args__, row.fields) for row in MESSAGE_TYPES}
 _REQUIRED_COUNTS = {
-    number: sum(field.default is REQUIRED for field in fields) for number, _, fields in MESSAGE_TYPES
+    row.number: sum(field.default is REQUIRED for field in row.fields) for row in MESSAGE_TYPES
 }
 """How many fields of each message are always sent."""
-_READERS: dict[int, tuple[type, Fields]] = {number: (cls, fields) for number, cls, fields in MESSAGE_TYPES}
+_READERS: dict[int, tuple[type, Fields]] = {row.number: (row.cls, row.fields) for row in MESSAGE_TYPES}
 _CHANNEL_TYPE_NUMBERS = frozenset(_TYPE_NUMBERS[cls] for cls in get_args(messages.ChannelMessage))
 _SHORT_ARRAY_HEADERS = range(0x90, 0xA0)
 """The single bytes with which msgpack begins an array of up to 15 items."""

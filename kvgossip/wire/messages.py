@@ -302,7 +302,10 @@ on, a nonzero ``wait_ms`` announces more such writes within that time.
 class RumorPush:
     """Gossiped updates, which the receiver acknowledges with ``RumorAnswer`` once they are durable.
 
-    Without a ``confirmation`` they are ordinary rumors, which the receiver gossips in turn.
+    Rumors, the log, its replays and cross-zone replication share this message. ``sequence`` tells them apart
+    (``wire/push_kinds.py``).
+
+    Without a ``confirmation`` the updates are ordinary rumors, which the receiver gossips in turn.
 
     A push that carries only a ``confirmation`` is not acknowledged. ``relay_to`` lists the zones to which the
     receiver should forward the updates on the sender's behalf (from feature level ``RELAYS_SINCE`` on).

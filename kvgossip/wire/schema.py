@@ -1,4 +1,4 @@
-"""The wire layout of every peer message: its type number, and the type and bounds of each field.
+"""Every peer message: its type number, traffic class, lane and locking, and the type of each field.
 
 ``MESSAGE_TYPES``, at the end, drives both encoding and decoding in ``wire/codec.py``. Fields are sent by
 position, in the order of the attributes in ``wire/messages.py``, which also explains what they mean. For
@@ -64,6 +64,12 @@ from kvgossip.wire.fields import (
     trim_empty_fields,
     uint,
 )
+from kvgossip.wire.handling import Lane, Locking, Traffic
+from kvgossip.wire.push_kinds import (
+    LOG_KINDS,
+    PushKind,
+    push_kind,
+)
 
 _U64_MAX = (1 << 64) - 1
 MEMBER_ITEMS_MAX = 1_024
@@ -89,12 +95,24 @@ _new = tuple.__new__
 class MessageType(NamedTuple):
     number: int
     cls: Any
+    traffic: Traffic
+    lane: Lane
+    locking: Locking
     fields: Fields
 
 
-def _message(number: int, cls: Any, /, **fields: Field) -> MessageType:
-    assert tuple(fields) == cls.__match_args__, "the fields must match the attributes, in order"
-    return MessageType(number, cls, tuple(fields.values()))
+class _Row(NamedTuple):
+    """The columns before the fields. None has a default, so that a new message has to state them all."""
+
+    number: int
+    cls: Any
+    traffic: Traffic
+    lane: Lane
+    locking: Locking
+
+    def fields(self, /, **fields: Field) -> MessageType:
+        assert tuple(fields) == self.cls.__match_args__, "the fields must match the attributes, in order"
+        return MessageType(*self, tuple(fields.values()))
 
 
 @Field
@@ -266,9 +284,7 @@ _message_part = struct_of(messages.MessagePart, (_topic, _any_blob, flag, _write
 
 MESSAGE_TYPES: tuple[MessageType, ...] = (
     # The handshake and SWIM probes
-    _message(
-        1,
-        messages.Hello,
+    _Row(1, messages.Hello, Traffic.HELLO, Lane.CONTROL, Locking.NONE).fields(
         sender=_replica_info,
         receiver=_optional_replica_info,
         has_receiver_report=flag,
@@ -289,27 +305,31 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         requires_accounts=appended(flag, False),
         is_established=appended(flag, False),
     ),
-    _message(2, messages.Ping, sequence=_u64, target=_replica, wall_ms=_wall_ms),
-    _message(3, messages.Ack, sequence=_u64, table=_u64, wall_ms=_wall_ms),
-    _message(4, messages.PingReq, sequence=_u64, target=_replica),
-    _message(5, messages.Nack, sequence=_u64),
-    # The member table
-    _message(10, messages.MemberSyn, digests=_digests, is_complete=flag),
-    _message(
-        11,
-        messages.MemberAck,
-        digests=_digests,
-        records=_members,
-        claims=_claims,
-        requested=_requested,
-        has_more=flag,
+    _Row(2, messages.Ping, Traffic.PROBE, Lane.CONTROL, Locking.NONE).fields(
+        sequence=_u64, target=_replica, wall_ms=_wall_ms
     ),
-    _message(12, messages.MemberAck2, records=_members, claims=_claims),
-    _message(13, messages.MemberNews, records=_members, claims=_claims),
+    _Row(3, messages.Ack, Traffic.PROBE, Lane.CONTROL, Locking.NONE).fields(
+        sequence=_u64, table=_u64, wall_ms=_wall_ms
+    ),
+    _Row(4, messages.PingReq, Traffic.PROBE, Lane.CONTROL, Locking.NONE).fields(
+        sequence=_u64, target=_replica
+    ),
+    _Row(5, messages.Nack, Traffic.PROBE, Lane.CONTROL, Locking.NONE).fields(sequence=_u64),
+    # The member table
+    _Row(10, messages.MemberSyn, Traffic.MEMBER, Lane.CONTROL, Locking.NONE).fields(
+        digests=_digests, is_complete=flag
+    ),
+    _Row(11, messages.MemberAck, Traffic.MEMBER, Lane.CONTROL, Locking.NONE).fields(
+        digests=_digests, records=_members, claims=_claims, requested=_requested, has_more=flag
+    ),
+    _Row(12, messages.MemberAck2, Traffic.MEMBER, Lane.CONTROL, Locking.NONE).fields(
+        records=_members, claims=_claims
+    ),
+    _Row(13, messages.MemberNews, Traffic.MEMBER, Lane.CONTROL, Locking.NONE).fields(
+        records=_members, claims=_claims
+    ),
     # Gossip, and the chunks of large entries
-    _message(
-        20,
-        messages.RumorPush,
+    _Row(20, messages.RumorPush, Traffic.RUMOR, Lane.WRITES, Locking.WAITS).fields(
         sequence=_u64,
         entries=_entries,
         offers=_offers,
@@ -318,15 +338,19 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         relay_to=appended(_zones, ()),
         is_for_relay=appended(flag, False),
     ),
-    _message(21, messages.RumorAnswer, sequence=_u64, was_new=_any_blob),
-    _message(22, messages.RumorPull),
-    _message(23, messages.RelayReport, start=_u64, end=_u64),
-    _message(30, messages.ChunkAsk, key=_key, digest=_u128, offset=_size),
-    _message(31, messages.Chunk, key=_key, digest=_u128, offset=_size, data=_any_blob, successor=_successor),
+    _Row(21, messages.RumorAnswer, Traffic.RUMOR, Lane.CONTROL, Locking.NONE).fields(
+        sequence=_u64, was_new=_any_blob
+    ),
+    _Row(22, messages.RumorPull, Traffic.RUMOR, Lane.CONTROL, Locking.NONE).fields(),
+    _Row(23, messages.RelayReport, Traffic.LOG, Lane.CONTROL, Locking.NONE).fields(start=_u64, end=_u64),
+    _Row(30, messages.ChunkAsk, Traffic.TRANSFER, Lane.CONTROL, Locking.NONE).fields(
+        key=_key, digest=_u128, offset=_size
+    ),
+    _Row(31, messages.Chunk, Traffic.TRANSFER, Lane.BULK, Locking.WAITS).fields(
+        key=_key, digest=_u128, offset=_size, data=_any_blob, successor=_successor
+    ),
     # Anti-entropy
-    _message(
-        40,
-        messages.ExchangeOpen,
+    _Row(40, messages.ExchangeOpen, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
         session=_u64,
         salt=_u64,
         root=_u128,
@@ -335,9 +359,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         gc_horizon_id=appended(_u64, 0),
         is_behind=appended(flag, False),
     ),
-    _message(
-        41,
-        messages.ExchangeOpened,
+    _Row(41, messages.ExchangeOpened, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
         session=_u64,
         root=_u128,
         row_count=_u64,
@@ -345,18 +367,10 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         fingerprints=_fingerprints,
         clock=appended(_any_blob, b""),
     ),
-    _message(
-        42,
-        messages.Compare,
-        session=_u64,
-        sequence=_u64,
-        children=_children,
-        rows=_rows,
-        bytes_max=appended(_u32, 0),
+    _Row(42, messages.Compare, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
+        session=_u64, sequence=_u64, children=_children, rows=_rows, bytes_max=appended(_u32, 0)
     ),
-    _message(
-        43,
-        messages.Compared,
+    _Row(43, messages.Compared, Traffic.EXCHANGE, Lane.BULK, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         children=_children,
@@ -367,9 +381,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         undescribed=_hash_prefixes,
         outdated_count=appended(_u32, 0),
     ),
-    _message(
-        44,
-        messages.Fetch,
+    _Row(44, messages.Fetch, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         ranges=_hash_bounds,
@@ -377,9 +389,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         bytes_max=appended(_u32, 0),
         is_delta=appended(flag, False),
     ),
-    _message(
-        45,
-        messages.Fetched,
+    _Row(45, messages.Fetched, Traffic.EXCHANGE, Lane.BULK, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         entries=_entries,
@@ -390,9 +400,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         delta_after=appended(_position, b""),
         delta_remaining=appended(_u64, 0),
     ),
-    _message(
-        46,
-        messages.Give,
+    _Row(46, messages.Give, Traffic.EXCHANGE, Lane.BULK, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         entries=_entries,
@@ -401,25 +409,25 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         delta_after=appended(_position, b""),
         delta_remaining=appended(_u64, 0),
     ),
-    _message(
-        47,
-        messages.Given,
+    _Row(47, messages.Given, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         rejected_count=_u32,
         collisions=appended(_hashes, b""),
         stale_decisions=appended(_any_blob, b""),
     ),
-    _message(48, messages.ClockShare, session=_u64, sequence=_u64, index=_u32, clock=_any_blob, root=_u128),
-    _message(
-        49, messages.ClockShared, session=_u64, sequence=_u64, part_count=_u32, clock=_any_blob, root=_u128
+    _Row(48, messages.ClockShare, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
+        session=_u64, sequence=_u64, index=_u32, clock=_any_blob, root=_u128
     ),
-    _message(50, messages.ExchangeOver, session=_u64, is_busy=flag),
+    _Row(49, messages.ClockShared, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
+        session=_u64, sequence=_u64, part_count=_u32, clock=_any_blob, root=_u128
+    ),
+    _Row(50, messages.ExchangeOver, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
+        session=_u64, is_busy=flag
+    ),
     # Checks for convergence, and for the safe reuse of a writer ID
-    _message(60, messages.RootAsk, sequence=_u64),
-    _message(
-        61,
-        messages.RootAnswer,
+    _Row(60, messages.RootAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(sequence=_u64),
+    _Row(61, messages.RootAnswer, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
         sequence=_u64,
         root=_u128,
         row_count=_u64,
@@ -427,40 +435,44 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         stalled_peers=appended(list_of(_replica, items_max=messages.STALLED_PEERS_MAX), ()),
         problems=appended(_health_problems, ()),
     ),
-    _message(62, messages.WriterAsk, start_number=_u64, writer=_replica),
-    _message(63, messages.WriterAnswer, start_number=_u64, writer=_replica, counter=_u64, members=_u64),
+    _Row(62, messages.WriterAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        start_number=_u64, writer=_replica
+    ),
+    _Row(63, messages.WriterAnswer, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        start_number=_u64, writer=_replica, counter=_u64, members=_u64
+    ),
     # Agreement on tombstone GC
-    _message(64, messages.ClockAsk, number=_u32, clock_hash=_u128),
-    _message(
-        65,
-        messages.ClockTold,
-        number=_u32,
-        members=_u64,
-        until=_u64,
-        clock=_any_blob,
-        cleared_ms=appended(_wall_ms, 0),
+    _Row(64, messages.ClockAsk, Traffic.FRONTIER, Lane.CONTROL, Locking.WAITS).fields(
+        number=_u32, clock_hash=_u128
     ),
-    _message(66, messages.FrontierDraft, number=_u32, clock=_any_blob),
-    _message(67, messages.FrontierCovered, number=_u32),
-    _message(68, messages.FrontierShare, gc_horizon=_any_blob),
+    _Row(65, messages.ClockTold, Traffic.FRONTIER, Lane.CONTROL, Locking.WAITS).fields(
+        number=_u32, members=_u64, until=_u64, clock=_any_blob, cleared_ms=appended(_wall_ms, 0)
+    ),
+    _Row(66, messages.FrontierDraft, Traffic.FRONTIER, Lane.CONTROL, Locking.WAITS).fields(
+        number=_u32, clock=_any_blob
+    ),
+    _Row(67, messages.FrontierCovered, Traffic.FRONTIER, Lane.CONTROL, Locking.WAITS).fields(number=_u32),
+    _Row(68, messages.FrontierShare, Traffic.FRONTIER, Lane.CONTROL, Locking.WAITS).fields(
+        gc_horizon=_any_blob
+    ),
     # Cluster-wide aggregates
-    _message(
-        70,
-        messages.AggregatePush,
-        epoch=_epoch,
-        starter=_replica,
-        sequence=_u32,
-        remaining_ms=uint(EPOCH_MS_MAX),
-        mass=_mass,
+    _Row(70, messages.AggregatePush, Traffic.AGGREGATE, Lane.CONTROL, Locking.NONE).fields(
+        epoch=_epoch, starter=_replica, sequence=_u32, remaining_ms=uint(EPOCH_MS_MAX), mass=_mass
     ),
-    _message(71, messages.AggregateAnswer, epoch=_epoch, starter=_replica, sequence=_u32),
+    _Row(71, messages.AggregateAnswer, Traffic.AGGREGATE, Lane.CONTROL, Locking.NONE).fields(
+        epoch=_epoch, starter=_replica, sequence=_u32
+    ),
     # Whether a peer has certain writes (80 to 83, 86), and routing between zones (84, 85, 87, 88)
-    _message(80, messages.WriteAsk, number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX)),
-    _message(81, messages.WriteTold, number=_u64, has_write=flag),
-    _message(82, messages.HandoverAsk, number=appended(_u32, 0), lists_absent=appended(flag, False)),
-    _message(
-        83,
-        messages.HandoverTold,
+    _Row(80, messages.WriteAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX)
+    ),
+    _Row(81, messages.WriteTold, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=_u64, has_write=flag
+    ),
+    _Row(82, messages.HandoverAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=appended(_u32, 0), lists_absent=appended(flag, False)
+    ),
+    _Row(83, messages.HandoverTold, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
         generation=_u32,
         stays=flag,
         clock=_any_blob,
@@ -470,20 +482,21 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         gc_horizon_id=appended(_u64, 0),
         absent=appended(_requested, ()),
     ),
-    _message(84, messages.GatewayAsk, zone=_zone, waited_ms=_u32),
-    _message(
-        85,
-        messages.GatewayAnswer,
-        zone=_zone,
-        outcome=enum_of(messages.GatewayOutcome, "a gateway outcome"),
+    _Row(84, messages.GatewayAsk, Traffic.EXCHANGE, Lane.CONTROL, Locking.NONE).fields(
+        zone=_zone, waited_ms=_u32
     ),
-    _message(86, messages.RangeAsk, number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX), first=_u64),
-    _message(87, messages.RouteAsk, zone=_zone),
-    _message(88, messages.RouteAnswer, zone=_zone, is_reachable=flag),
+    _Row(85, messages.GatewayAnswer, Traffic.EXCHANGE, Lane.CONTROL, Locking.NONE).fields(
+        zone=_zone, outcome=enum_of(messages.GatewayOutcome, "a gateway outcome")
+    ),
+    _Row(86, messages.RangeAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=_u64, dot=_dot, wait_ms=uint(WRITE_WAIT_MS_MAX), first=_u64
+    ),
+    _Row(87, messages.RouteAsk, Traffic.RUMOR, Lane.CONTROL, Locking.NONE).fields(zone=_zone),
+    _Row(88, messages.RouteAnswer, Traffic.RUMOR, Lane.CONTROL, Locking.NONE).fields(
+        zone=_zone, is_reachable=flag
+    ),
     # Pub/sub
-    _message(
-        90,
-        messages.ChannelPush,
+    _Row(90, messages.ChannelPush, Traffic.PUBSUB, Lane.PUBSUB, Locking.NONE).fields(
         stream=_stream,
         sequence=_u64,
         counts=list_of(struct_of(messages.TopicCount, (_topic, _u32)), items_max=CHANNEL_ITEMS_MAX),
@@ -491,20 +504,28 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         parts=list_of(_message_part, items_max=CHANNEL_ITEMS_MAX),
         via=_via,
     ),
-    _message(91, messages.ChannelProbe, stream=_stream, next_sequence=_u64, attempt=_u64, via=_via),
-    _message(92, messages.ChannelAck, stream=_stream, next_sequence=_u64, failed_attempt=_u64, via=_via),
-    # Snapshot transfer
-    _message(93, messages.SnapshotAsk, session=_u64, zone=_zone, received_count=_u32, allowed_count=_u32),
-    _message(94, messages.SnapshotBlock, session=_u64, index=_u32, checksum=_u64, data=_any_blob),
-    # Redis Sentinel
-    _message(95, messages.SentinelReferral, host=_address, service=blob(SERVICE_BYTES_MAX), is_named=flag),
-    # Replicated accounts
-    _message(
-        96, messages.LedgerAsk, number=_u64, account=_address, ids=_change_ids, changes=list_of(_any_blob)
+    _Row(91, messages.ChannelProbe, Traffic.PUBSUB, Lane.PUBSUB, Locking.NONE).fields(
+        stream=_stream, next_sequence=_u64, attempt=_u64, via=_via
     ),
-    _message(
-        97,
-        messages.LedgerTold,
+    _Row(92, messages.ChannelAck, Traffic.PUBSUB, Lane.CONTROL, Locking.NONE).fields(
+        stream=_stream, next_sequence=_u64, failed_attempt=_u64, via=_via
+    ),
+    # Snapshot transfer
+    _Row(93, messages.SnapshotAsk, Traffic.EXCHANGE, Lane.CONTROL, Locking.NONE).fields(
+        session=_u64, zone=_zone, received_count=_u32, allowed_count=_u32
+    ),
+    _Row(94, messages.SnapshotBlock, Traffic.EXCHANGE, Lane.BULK, Locking.NONE).fields(
+        session=_u64, index=_u32, checksum=_u64, data=_any_blob
+    ),
+    # Redis Sentinel
+    _Row(95, messages.SentinelReferral, Traffic.MEMBER, Lane.CONTROL, Locking.NONE).fields(
+        host=_address, service=blob(SERVICE_BYTES_MAX), is_named=flag
+    ),
+    # Replicated accounts
+    _Row(96, messages.LedgerAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=_u64, account=_address, ids=_change_ids, changes=list_of(_any_blob)
+    ),
+    _Row(97, messages.LedgerTold, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
         number=_u64,
         unstored=_change_ids,
         changes=list_of(_any_blob),
@@ -512,10 +533,10 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         disk_problem=text(HEALTH_PROBLEM_CHARS_MAX),
     ),
     # The delta transfer of anti-entropy
-    _message(98, messages.DeltaOpen, session=_u64, sequence=_u64, clock=_any_blob, after=_position),
-    _message(
-        99,
-        messages.DeltaOpened,
+    _Row(98, messages.DeltaOpen, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
+        session=_u64, sequence=_u64, clock=_any_blob, after=_position
+    ),
+    _Row(99, messages.DeltaOpened, Traffic.EXCHANGE, Lane.CONTROL, Locking.WAITS).fields(
         session=_u64,
         sequence=_u64,
         clock=_any_blob,
@@ -523,3 +544,20 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         entry_count=_u64,
     ),
 )
+_BY_CLASS = {row.cls: row for row in MESSAGE_TYPES}
+
+
+def traffic_of(message: messages.Message) -> Traffic:
+    """Return the row's traffic class, except that the log's pushes and acknowledgments count as ``LOG``."""
+    if type(message) is messages.RumorPush:
+        is_log = message.confirmation is not None or push_kind(message.sequence) in LOG_KINDS
+    else:
+        is_log = type(message) is messages.RumorAnswer and push_kind(message.sequence) in LOG_KINDS
+    return Traffic.LOG if is_log else _BY_CLASS[type(message)].traffic
+
+
+def lane_of(message: messages.Message) -> Lane:
+    """Return the row's lane, except that a replay is bulk traffic, so that it does not delay new writes."""
+    if type(message) is messages.RumorPush and push_kind(message.sequence) is PushKind.REPLAY:
+        return Lane.BULK
+    return _BY_CLASS[type(message)].lane

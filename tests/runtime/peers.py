@@ -9,7 +9,7 @@ from types import TracebackType
 
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Event, Lane
+from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.resolver import DnsResolver
 from kvgossip.runtime.event_loop import run
@@ -20,6 +20,7 @@ from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.transport.wan.tuning import LinkPolicy
 from kvgossip.runtime.transport.websocket import PeerSocket, bind
 from kvgossip.security.tls.contexts import PortTls
+from kvgossip.wire.handling import Lane
 from tests.waiting import DEADLINE_S, until_async
 
 NEVER_S = 20 * DEADLINE_S

@@ -17,7 +17,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Done, Effect, Lane, Now, Send
+from kvgossip.node.interface.effects import Done, Effect, Now, Send
 from kvgossip.node.interface.results import (
     NoChange,
     Rejected,
@@ -43,6 +43,7 @@ from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
+from kvgossip.wire.handling import Lane
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes
 from tests.runtime.peers import NEVER_S
 from tests.waiting import DEADLINE_S, until_async

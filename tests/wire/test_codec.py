@@ -52,7 +52,7 @@ def raw_fields(message: m.Message) -> list[Any]:
 
 def test_every_message_has_a_number_and_is_in_this_suite() -> None:
     assert set(MESSAGES) == leaves(m.Message)
-    assert {cls for _, cls, _ in schema.MESSAGE_TYPES} == set(MESSAGES)
+    assert {cls for _, cls, *_ in schema.MESSAGE_TYPES} == set(MESSAGES)
     numbers = [number for number, *_ in schema.MESSAGE_TYPES]
     assert len(set(numbers)) == len(numbers)
 
@@ -130,7 +130,7 @@ def test_a_record_may_end_before_a_field_that_was_appended() -> None:
 
 
 def test_appended_fields_come_last() -> None:
-    for number, _, fields in schema.MESSAGE_TYPES:
+    for number, *_, fields in schema.MESSAGE_TYPES:
         assert all(field.default is not REQUIRED for field in fields[codec._REQUIRED_COUNTS[number] :])
 
 

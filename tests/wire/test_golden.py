@@ -243,7 +243,7 @@ GOLDEN: dict[str, str] = {
 
 
 def test_every_message_type_has_golden_bytes() -> None:
-    assert {type(message) for message in MESSAGES.values()} == {cls for _, cls, _ in schema.MESSAGE_TYPES}
+    assert {type(message) for message in MESSAGES.values()} == {cls for _, cls, *_ in schema.MESSAGE_TYPES}
     assert set(GOLDEN) == set(MESSAGES)
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum, IntEnum
+from enum import Enum
 from typing import NamedTuple
 
 from kvgossip.errors import CorruptRowError, EncodingError, ReadFailedError
@@ -11,6 +11,7 @@ from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import Member, MemberClaim
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.store.interface import Batch
+from kvgossip.wire.handling import Lane
 from kvgossip.wire.messages import InlineEntry, LedgerAsk, LedgerTold, SentinelReferral
 
 
@@ -53,19 +54,6 @@ class Done:
 
     ticket: Ticket
     result: Result
-
-
-class Lane(IntEnum):
-    """The priority of a frame. A frame may overtake those in the lanes listed after its own."""
-
-    CONTROL = 0
-    """Small frames: probes, requests and acknowledgments."""
-    WRITES = 1
-    """New writes, which clients of the peer are waiting to see."""
-    BULK = 2
-    """Anti-entropy, the backlog of a returning peer, and the chunks of offered entries."""
-    PUBSUB = 3
-    """Published messages. They get at most half of a link that replication needs too."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,11 +30,13 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.pending_batch import MergeJob, RumorOrigin, StagedRow
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, VersionId
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
+from kvgossip.wire.push_kinds import (
+    PushKind,
+    push_kind,
+)
 
 SAMPLE_INTERVAL_MS = 1_000
 
@@ -421,10 +423,10 @@ CATCH_UP_ROUTES = (Route.REPLAY, Route.REPAIR)
 def route_of(job: MergeJob) -> Route:
     if not isinstance(job.origin, RumorOrigin):
         return Route.REPAIR
-    # The other routes share one message type, and each has its own range of sequence numbers.
-    if job.origin.sequence >= REPLAY_SEQUENCE_BASE:
+    kind = push_kind(job.origin.sequence)
+    if kind is PushKind.REPLAY:
         return Route.REPLAY
-    return Route.LOG if job.origin.sequence >= LOG_SEQUENCE_BASE else Route.RUMOR
+    return Route.LOG if kind is PushKind.LOG else Route.RUMOR
 
 
 def inline_bytes(route: Route, entry_sizes: list[int], tuning: Tuning) -> int:

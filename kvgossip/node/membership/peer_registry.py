@@ -35,6 +35,9 @@ from kvgossip.protocol.swim.membership import FORGET_AFTER_PROBES, Membership
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 from kvgossip.wire.messages import MemberMessage, RumorPush
+from kvgossip.wire.push_kinds import (
+    NO_ACK_SEQUENCE,
+)
 
 META_MEMBERS = "member/"
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
@@ -391,10 +394,6 @@ class AbsentMembers:
 # -- members with a full disk
 
 
-_UNTRACKED_SEQUENCE = 0
-"""The sequence number of a push whose acknowledgment the sender ignores."""
-
-
 def has_full_disk(peers: PeerRegistry, address: Address) -> bool:
     """True if the member at ``address``, which may be this node, has announced that its disk is full."""
     table = peers.membership.table
@@ -423,6 +422,4 @@ def without_values(push: RumorPush) -> RumorPush | None:
         for item in push.superseded
         if item.item_index in new_indexes
     )
-    return RumorPush(
-        _UNTRACKED_SEQUENCE, tuple(push.entries[index] for index in delete_indexes), (), superseded
-    )
+    return RumorPush(NO_ACK_SEQUENCE, tuple(push.entries[index] for index in delete_indexes), (), superseded)

@@ -44,11 +44,13 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.pending_batch import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
 from kvgossip.node.write_path.staging_area import RowSummaries
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, TransferOutcome
-from kvgossip.protocol.cross_zone.remote_zone import ZONE_SEQUENCE_BASE
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import Chunk, InlineEntry, Offer, SupersededWrites
+from kvgossip.wire.push_kinds import (
+    ZONE_KINDS,
+    push_kind,
+)
 
 SUCCESSORS_MAX = 8
 """The most successors per offer. One is normally enough, because the sender keeps it for this node."""
@@ -267,8 +269,7 @@ def _is_acked_without_entry(origin: Origin, *, was_overwritten: bool) -> bool:
 
 
 def _is_cross_zone(push: RumorOrigin) -> bool:
-    """Cross-zone pushes have a range of sequence numbers to themselves."""
-    return ZONE_SEQUENCE_BASE <= push.sequence < LOG_SEQUENCE_BASE
+    return push_kind(push.sequence) in ZONE_KINDS
 
 
 def _is_repeated_by(earlier: MergeJob, job: MergeJob) -> bool:

@@ -19,11 +19,12 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.cross_zone.remote_zone import PROBE, PROBED_MAX
+from kvgossip.protocol.cross_zone.remote_zone import PROBED_MAX
 from kvgossip.protocol.cross_zone.reservations import ZoneReservations
 from kvgossip.protocol.cross_zone.zone_map import Reachability, ZoneMap, ZoneMember
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import GATEWAY_WAIT_MS_MAX, GatewayAnswer, GatewayAsk, GatewayOutcome
+from kvgossip.wire.push_kinds import PROBE
 
 POLL_MS = 250
 SILENT_TIMEOUTS = 2

@@ -11,19 +11,9 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.cross_zone.zone_map import ZoneMember
 from kvgossip.protocol.cross_zone.zone_queue import ZonePush, ZoneQueue
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import RumorPush
-
-ZONE_SEQUENCE_BASE = 1 << 61
-"""The first sequence number of cross-zone pushes, which distinguishes their acks from gossip acks."""
-PROBE = RumorPush(ZONE_SEQUENCE_BASE, entries=(), offers=())
-"""Every release acknowledges this empty push, unless the node cannot accept entries."""
-BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, entries=(), offers=())
-"""An empty push that announces a large push.
-
-The receiver then delays anti-entropy, which would fetch the same entries while they are in transit.
-"""
-BACKLOG_DELIVERED = RumorPush(ZONE_SEQUENCE_BASE + 2, entries=(), offers=())
-"""Tells a gateway that the announced push has arrived at another receiver in its zone."""
+from kvgossip.wire.push_kinds import (
+    PROBE,
+)
 
 
 @dataclass(slots=True)

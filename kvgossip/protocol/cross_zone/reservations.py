@@ -16,9 +16,12 @@ from enum import Enum, auto
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.cross_zone.remote_zone import BACKLOG_DELIVERED, BACKLOG_NOTICE
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
 from kvgossip.wire import messages
+from kvgossip.wire.push_kinds import (
+    PushKind,
+    push_kind,
+)
 
 OPENED_TIMEOUTS = 2
 """How long a reservation lasts after an exchange opens, in multiples of ``exchange_timeout_ms``."""
@@ -71,9 +74,13 @@ class ZoneReservations:
 
     def observe(self, peer: ZoneMember, message: messages.Message, now_ms: int) -> None:
         match message:
-            case messages.RumorPush(sequence=BACKLOG_NOTICE.sequence) if peer.is_live:
+            case messages.RumorPush(sequence) if (
+                push_kind(sequence) is PushKind.BACKLOG_NOTICE and peer.is_live
+            ):
                 self._record_backlog_notice(peer, now_ms)
-            case messages.RumorPush() if message.entries or message.sequence == BACKLOG_DELIVERED.sequence:
+            case messages.RumorPush(sequence, entries) if (
+                entries or push_kind(sequence) is PushKind.BACKLOG_DELIVERED
+            ):
                 self._record_push(peer, now_ms)
             # A chunk only shows that the peer is active. The offer of its entry counts as the transfer.
             case messages.Compare() | messages.ChunkAsk() | messages.Chunk():

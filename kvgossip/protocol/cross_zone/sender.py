@@ -31,9 +31,6 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.version_lineage import VersionLineage
 from kvgossip.protocol.cross_zone.remote_zone import (
-    BACKLOG_DELIVERED,
-    BACKLOG_NOTICE,
-    PROBE,
     ProbeResult,
     ReceiverRace,
     RemoteZone,
@@ -46,6 +43,13 @@ from kvgossip.protocol.cross_zone.zone_queue import SendWindow, Update, ZonePush
 from kvgossip.protocol.gossip.pushes import Coalescer, ReadRow
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RouteAnswer, RouteAsk, RumorAnswer
+from kvgossip.wire.push_kinds import (
+    BACKLOG_DELIVERED,
+    BACKLOG_NOTICE,
+    FIRST_CROSS_ZONE_SEQUENCE,
+    PushKind,
+    push_kind,
+)
 
 
 class ZoneSender:
@@ -58,7 +62,7 @@ class ZoneSender:
         self._map = ZoneMap()
         self._zones: dict[str, RemoteZone] = {}
         self._zone_by_address: dict[Address, RemoteZone] = {}
-        self._sequences = count(BACKLOG_DELIVERED.sequence + 1)
+        self._sequences = count(FIRST_CROSS_ZONE_SEQUENCE)
         """Numbers the pushes. Lower numbers identify the empty pushes, such as ``PROBE``."""
         self._coalescer = Coalescer(tuning)
         self._flush_ms: int | None = None
@@ -138,7 +142,7 @@ class ZoneSender:
         zone = self._zone_by_address.get(sender)
         if zone is None:
             return
-        if ack.sequence == PROBE.sequence:
+        if push_kind(ack.sequence) is PushKind.ZONE_PROBE:
             zone.receivers.handle_probe_response(sender, now_ms)
             while zone.relay_seekers:
                 self._outbox.send(zone.relay_seekers.pop(), RouteAnswer(zone.name, is_reachable=True))

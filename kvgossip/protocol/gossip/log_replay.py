@@ -26,16 +26,14 @@ from kvgossip.protocol.flow_control.allowance import Allowance
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
 from kvgossip.protocol.flow_control.repair_batch import replay_message_limits, replay_pushes_max
 from kvgossip.protocol.flow_control.retransmission import SLOW_BYTES_PER_MS, STALL_MS_MAX, PushTimer
-from kvgossip.protocol.gossip.pushes import NO_ACK_SEQUENCE
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, DeliveryConfirmation, InlineEntry, RumorAnswer, RumorPush
+from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE
 
 LOG_BYTES_MAX = 32 << 20
 """The size limit of the replication log, and of a replay to one peer."""
 SMALL_BACKLOG_BYTES_MAX = 256 << 10
 """Under a bandwidth limit, a backlog of more bytes is not replayed, however few entries it has."""
-REPLAY_SEQUENCE_BASE = 1 << 63
-"""Replay pushes are numbered from here up, which tells their acknowledgments from those of other pushes."""
 WINDOW_BYTES_MAX = 2 << 20
 TRIES_MAX = 3
 CONNECT_GRACE_MS = 1_500

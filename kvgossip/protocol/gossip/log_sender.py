@@ -35,13 +35,7 @@ from kvgossip.protocol.flow_control.repair_batch import HIGH_LATENCY_BATCHES_MAX
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.gossip.log_buffer import LogBuffer, LogPacer
 from kvgossip.protocol.gossip.log_replay import WINDOW_BYTES_MAX, LogReplay, bytes_of
-from kvgossip.protocol.gossip.pushes import (
-    BUSY_DELAY_MS,
-    NO_ACK_SEQUENCE,
-    PUSHES_MAX,
-    TIMEOUTS_MAX,
-    encode_superseded,
-)
+from kvgossip.protocol.gossip.pushes import BUSY_DELAY_MS, PUSHES_MAX, TIMEOUTS_MAX, encode_superseded
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import (
     NOT_ALL_REACHABLE,
@@ -51,6 +45,7 @@ from kvgossip.wire.messages import (
     RumorAnswer,
     RumorPush,
 )
+from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE
 
 PARTIAL_BATCH_DELAY_MS = 20
 """Keeps a steady stream of writes from filling a peer's window with tiny pushes."""

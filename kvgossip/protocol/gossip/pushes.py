@@ -9,8 +9,6 @@ from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Key
 from kvgossip.wire.messages import InlineEntry, Offer, SupersededWrites
 
-NO_ACK_SEQUENCE = 0
-"""The sequence number of an empty push that the peer does not acknowledge."""
 PUSHES_MAX = 2
 """The most unacknowledged pushes per peer."""
 TIMEOUTS_MAX = 2

@@ -15,14 +15,15 @@ from kvgossip.config import PUBSUB_SINCE
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address
 from kvgossip.model.pubsub import ProcessId, Publication, Topic, TopicKind
-from kvgossip.node.interface.effects import Lane, MemberEvent
+from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replica import Replica
 from kvgossip.protocol.pubsub.router import PubSubRouter, divide_budget
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.wire import codec
-from kvgossip.wire.messages import ChannelAck, ChannelMessage
+from kvgossip.wire.messages import ChannelMessage
+from kvgossip.wire.schema import lane_of
 
 PAUSE_S_MAX = 1.0
 """How long publishers pause for a congested peer. After that its queue may fill up and drop messages."""
@@ -172,10 +173,9 @@ class ClusterPubSub:
 
     def _send(self, to: Address, message: ChannelMessage) -> None:
         if not self._replica.is_foreign_node(to):
-            lane = Lane.CONTROL if isinstance(message, ChannelAck) else Lane.PUBSUB
             frame = codec.encode(message)
             self._replica.count_traffic(to, message, len(frame), is_sent=True)
-            self._transport.send(to, frame, lane)
+            self._transport.send(to, frame, lane_of(message))
 
 
 def _process_id(status: MemberStatus) -> ProcessId:

@@ -11,7 +11,7 @@ Pub/sub frames take turns with replication, byte for byte, and can use only half
 from collections import deque
 from dataclasses import dataclass
 
-from kvgossip.node.interface.effects import Lane
+from kvgossip.wire.handling import Lane
 
 CONTROL_BYTES_MAX = 1 << 20
 WRITES_BYTES_MAX = 4 << 20

@@ -18,7 +18,6 @@ import socket
 from dataclasses import asdict
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.addresses.seeds import DialResult, SeedState
 from kvgossip.runtime.clock import aligned_delay_s, wait_until
 from kvgossip.runtime.transport.connection_log import ConnectionLog
@@ -30,6 +29,7 @@ from kvgossip.runtime.transport.peer_state import REDIAL_WINDOW_S, LinkState, Pe
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
 from kvgossip.runtime.transport.remote_lookup import RemoteNameLookup
 from kvgossip.runtime.transport.websocket import PeerListener
+from kvgossip.wire.handling import Lane
 
 FLUSH_TIMEOUT_S = 1.0
 _TICK_S = 0.1

@@ -5,8 +5,6 @@ from collections.abc import Sequence
 from itertools import count
 
 from kvgossip.model.ids import Key
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.frames import FrameContents
@@ -14,6 +12,10 @@ from kvgossip.sim.world.history import History
 from kvgossip.sim.world.oracle.disk_oracle import DiskOracle, DurableBatch
 from kvgossip.sim.world.scheduler import MS, SECOND
 from kvgossip.wire.messages import DeliveryConfirmation, RumorAnswer, RumorPush
+from kvgossip.wire.push_kinds import (
+    PushKind,
+    push_kind,
+)
 
 _LOG_BITS = 40
 """The positions of one log differ only in this many low bits, and different logs start far apart."""
@@ -45,7 +47,7 @@ class AllHaveIt(Checker):
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
         message = contents.gossip
-        if message is None or not LOG_SEQUENCE_BASE <= message.sequence < REPLAY_SEQUENCE_BASE:
+        if message is None or push_kind(message.sequence) is not PushKind.LOG:
             return
         if isinstance(message, RumorPush):
             self._record_push(node, to, message)

@@ -11,7 +11,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import Commit, Done, Event, Lane, Notify, Now, Send, Visible
+from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.node.replica import Replica
 from kvgossip.protocol.gossip.groups import Groups, split_into_groups
@@ -30,6 +30,7 @@ from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.codec import decode
+from kvgossip.wire.handling import Lane
 from kvgossip.wire.messages import RumorPush
 
 ROWS_MAX = 100_000

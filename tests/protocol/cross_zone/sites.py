@@ -8,9 +8,10 @@ from itertools import count
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.interface.effects import Lane, Send
+from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import codec, messages
+from kvgossip.wire.handling import Lane
 from tests.node.manual_replica import WALL_MS, ManualReplica, kv, roots
 
 DELAY_MS = 75

@@ -14,9 +14,10 @@ from kvgossip.protocol.flow_control.repair_batch import (
     exchange_message_limits,
     replay_message_limits,
 )
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE, LogReplay
+from kvgossip.protocol.gossip.log_replay import LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages
+from kvgossip.wire.push_kinds import REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import ExchangePeer, Wire, assert_converged, kv
 
 BATCH_ROWS = Tuning().batch_rows_max

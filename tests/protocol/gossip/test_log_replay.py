@@ -6,15 +6,10 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.repair_batch import BATCHES_IN_FLIGHT_MAX
-from kvgossip.protocol.gossip.log_replay import (
-    CONNECT_GRACE_MS,
-    REPLAY_GRACE_MS,
-    REPLAY_SEQUENCE_BASE,
-    TRIES_MAX,
-    LogReplay,
-)
+from kvgossip.protocol.gossip.log_replay import CONNECT_GRACE_MS, REPLAY_GRACE_MS, TRIES_MAX, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, RumorPush
+from kvgossip.wire.push_kinds import REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import kv, with_tuning
 
 

@@ -6,14 +6,13 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.protocol.gossip.log_replay import REPLAY_SEQUENCE_BASE
 from kvgossip.protocol.gossip.log_sender import (
     BURST_MS_MAX,
     PARTIAL_BATCH_DELAY_MS,
     WAIT_ROUND_TRIPS,
     LogPeer,
 )
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCE_BASE, ReplicationLog
+from kvgossip.protocol.gossip.replication_log import ReplicationLog
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import (
     NOT_ALL_REACHABLE,
@@ -22,6 +21,7 @@ from kvgossip.wire.messages import (
     RumorAnswer,
     RumorPush,
 )
+from kvgossip.wire.push_kinds import LOG_SEQUENCE_BASE, REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import kv, with_tuning
 
 A, B, C = (LogPeer(Address(f"{name}:1"), ReplicaId(ord(name))) for name in "abc")

@@ -13,12 +13,12 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.transport import frame_scheduler, tcp, transport
 from kvgossip.runtime.transport import link as link_module
 from kvgossip.runtime.transport.link import KeepaliveAction
 from kvgossip.runtime.transport.websocket import DialedSocket
+from kvgossip.wire.handling import Lane
 from tests.runtime.peers import NEVER_S, LoopbackPeer, run_with_two
 from tests.suites import long
 from tests.waiting import until_async

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.telemetry.watchdog import LoopLag
 from kvgossip.runtime.transport import peer_state
 from kvgossip.runtime.transport.connector import DIALS_PER_S_MAX, HALF_RATE_LAG_S, DialBudget
+from kvgossip.wire.handling import Lane
 from tests.runtime.peers import NEVER_S, LoopbackPeer, hang_dials, run_with_two
 from tests.waiting import until_async
 

@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from kvgossip.node.interface.effects import Lane
 from kvgossip.runtime.transport.send_queue import (
     BULK_BYTES_MAX,
     CONTROL_BYTES_MAX,
@@ -14,6 +13,7 @@ from kvgossip.runtime.transport.send_queue import (
     ByteBudget,
     SendQueue,
 )
+from kvgossip.wire.handling import Lane
 
 
 def drain(queue: SendQueue) -> list[bytes]:

@@ -1,0 +1,55 @@
+"""The kinds of ``RumorPush``. The wire format has no field for them, so each has its own sequence numbers.
+
+A ``RumorAnswer`` echoes the number, and thus has the kind of its push. Every sender also probes with empty
+pushes of its own kind. The ranges are part of the wire format, and only ``push_kind`` decodes them.
+"""
+
+from enum import Enum, auto
+
+from kvgossip.wire.messages import RumorPush
+
+NO_ACK_SEQUENCE = 0
+"""The number of a push whose sender expects no acknowledgment. It lies in the range of rumors."""
+ZONE_SEQUENCE_BASE = 1 << 61
+LOG_SEQUENCE_BASE = 1 << 62
+REPLAY_SEQUENCE_BASE = 1 << 63
+
+PROBE = RumorPush(ZONE_SEQUENCE_BASE, entries=(), offers=())
+BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCE_BASE + 1, entries=(), offers=())
+BACKLOG_DELIVERED = RumorPush(ZONE_SEQUENCE_BASE + 2, entries=(), offers=())
+FIRST_CROSS_ZONE_SEQUENCE = ZONE_SEQUENCE_BASE + 3
+
+
+class PushKind(Enum):
+    RUMOR = auto()
+    ZONE_PROBE = auto()
+    """Every release acknowledges this empty push, unless the node cannot accept entries."""
+    BACKLOG_NOTICE = auto()
+    """Announces a large push. The receiver delays anti-entropy, which would fetch the same entries."""
+    BACKLOG_DELIVERED = auto()
+    """Tells a gateway that the announced push has arrived at another receiver in its zone."""
+    CROSS_ZONE = auto()
+    LOG = auto()
+    """Entries of the sender's replication log. The sequence number is a position in that log."""
+    REPLAY = auto()
+    """Entries of the log that the receiver missed while it was away."""
+
+
+LOG_KINDS = (PushKind.LOG, PushKind.REPLAY)
+ZONE_KINDS = (PushKind.CROSS_ZONE, PushKind.ZONE_PROBE, PushKind.BACKLOG_NOTICE, PushKind.BACKLOG_DELIVERED)
+_RESERVED = {
+    PROBE.sequence: PushKind.ZONE_PROBE,
+    BACKLOG_NOTICE.sequence: PushKind.BACKLOG_NOTICE,
+    BACKLOG_DELIVERED.sequence: PushKind.BACKLOG_DELIVERED,
+}
+
+
+def push_kind(sequence: int) -> PushKind:
+    """Return the kind of the push or acknowledgment that has this sequence number."""
+    if sequence >= REPLAY_SEQUENCE_BASE:
+        return PushKind.REPLAY
+    if sequence >= LOG_SEQUENCE_BASE:
+        return PushKind.LOG
+    if sequence >= ZONE_SEQUENCE_BASE:
+        return _RESERVED.get(sequence, PushKind.CROSS_ZONE)
+    return PushKind.RUMOR

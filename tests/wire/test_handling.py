@@ -1,0 +1,46 @@
+"""The kinds of push, and the traffic class, lane and locking of messages."""
+
+from typing import get_args
+
+import pytest
+
+from kvgossip.wire import messages
+from kvgossip.wire.handling import Lane, Locking, Traffic
+from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE, PushKind, push_kind
+from kvgossip.wire.schema import MESSAGE_TYPES, lane_of, traffic_of
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "kind", "traffic", "lane"),
+    [
+        (0, 2**61 - 1, PushKind.RUMOR, Traffic.RUMOR, Lane.WRITES),
+        (2**61, 2**61, PushKind.ZONE_PROBE, Traffic.RUMOR, Lane.WRITES),
+        (2**61 + 1, 2**61 + 1, PushKind.BACKLOG_NOTICE, Traffic.RUMOR, Lane.WRITES),
+        (2**61 + 2, 2**61 + 2, PushKind.BACKLOG_DELIVERED, Traffic.RUMOR, Lane.WRITES),
+        (2**61 + 3, 2**62 - 1, PushKind.CROSS_ZONE, Traffic.RUMOR, Lane.WRITES),
+        (2**62, 2**63 - 1, PushKind.LOG, Traffic.LOG, Lane.WRITES),
+        (2**63, 2**64 - 1, PushKind.REPLAY, Traffic.LOG, Lane.BULK),
+    ],
+)
+def test_sequence_ranges_are_stable(
+    first: int, last: int, kind: PushKind, traffic: Traffic, lane: Lane
+) -> None:
+    for sequence in (first, last):
+        push, ack = messages.RumorPush(sequence, (), ()), messages.RumorAnswer(sequence, b"")
+        assert (push_kind(sequence), traffic_of(push), lane_of(push)) == (kind, traffic, lane)
+        assert (traffic_of(ack), lane_of(ack)) == (traffic, Lane.CONTROL)
+
+
+def test_a_confirmation_without_entries_counts_as_log_traffic() -> None:
+    push = messages.RumorPush(NO_ACK_SEQUENCE, (), (), confirmation=messages.REPLAY_MARKER)
+    assert (traffic_of(push), lane_of(push)) == (Traffic.LOG, Lane.WRITES)
+
+
+def test_every_message_has_a_row() -> None:
+    assert {row.cls for row in MESSAGE_TYPES} == set(get_args(messages.Message))
+
+
+def test_writes_wait_for_the_lock_and_probes_do_not() -> None:
+    writing = messages.RumorPush | messages.Chunk | messages.GcMessage | messages.ExchangeMessage
+    assert {row.cls for row in MESSAGE_TYPES if row.locking is Locking.WAITS} >= set(get_args(writing))
+    assert {row.locking for row in MESSAGE_TYPES if row.traffic is Traffic.PROBE} == {Locking.NONE}
