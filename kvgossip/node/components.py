@@ -1,7 +1,8 @@
 """The composition root of a node: creates its state machines and injects their dependencies.
 
-All components are created once at startup and never replaced. To add one, construct it in a ``_create_*``
-method and register its hooks in ``node/component_hooks.py``.
+All components are created at startup, and replaced together when the replica restarts on a snapshot
+(``Replica.ingest_snapshot``), so a reference that is kept outside the replica can become stale. To add a
+component, construct it in a ``_create_*`` method and register its hooks in ``node/component_hooks.py``.
 
 The components share three channels. They queue peer messages in ``outbox``, queue results and log events in
 ``effects``, and stage disk changes in ``group_commit``. Where two components depend on each other, the one
@@ -264,7 +265,7 @@ class Components:
             self.merger,
             self.horizon_state,
             tombstone_collector=self.tombstone_collector,
-            is_replaying_log=self._is_receiving_otherwise,
+            is_transfer_pending=self._is_transfer_pending,
             is_delivering=self.disseminator.is_delivering,
             has_missed_writes=self._has_missed_writes,
             has_full_disk=lambda address: has_full_disk(self.peers, address),
@@ -460,7 +461,7 @@ class Components:
 
     # -- callbacks between components
 
-    def _is_receiving_otherwise(self, now_ms: int) -> bool:
+    def _is_transfer_pending(self, now_ms: int) -> bool:
         """Return True if anti-entropy must wait for a replay of the log, or for a snapshot transfer."""
         return self.disseminator.is_replaying_log(now_ms) or self.snapshot_receiver.is_holding
 

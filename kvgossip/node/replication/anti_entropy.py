@@ -64,7 +64,7 @@ class ExchangeManager:
         horizon_state: GcHorizonState,
         *,
         tombstone_collector: TombstoneCollector,
-        is_replaying_log: Callable[[int], bool],
+        is_transfer_pending: Callable[[int], bool],
         is_delivering: Callable[[Address, int, int], bool],
         has_missed_writes: Callable[[int], bool],
         has_full_disk: IsDiskFull,
@@ -83,15 +83,16 @@ class ExchangeManager:
     ) -> None:
         """``handle_synced`` is called when this node has all that a peer had at some time.
 
-        ``is_replaying_log(now_ms)`` and ``is_delivering(peer, missing_count, now_ms)`` tell whether a
-        replication log is already sending missed writes, so that an exchange should wait.
+        An exchange waits while missed writes arrive in another way. ``is_transfer_pending(now_ms)`` reports
+        a log replay or a snapshot transfer to this node, and ``is_delivering(peer, missing_count, now_ms)``
+        that a replication log is already sending them.
         ``has_missed_writes(now_ms)`` tells whether a peer's clock has shown the need for an exchange.
         """
         self._store = store
         self._group_commit = group_commit
         self._horizon_state = horizon_state
         self._tombstone_collector = tombstone_collector
-        self._is_replaying_log = is_replaying_log
+        self._is_transfer_pending = is_transfer_pending
         self._is_delivering = is_delivering
         self._has_missed_writes = has_missed_writes
         self._has_full_disk = has_full_disk
@@ -312,13 +313,13 @@ class ExchangeManager:
         return self._is_tree_changing(now_ms, lambda: self._has_missed_writes(now_ms)) or is_slot_taken
 
     def _is_tree_changing(self, now_ms: int, needs_repair: Callable[[], bool]) -> bool:
-        """True during tombstone GC or a log replay, which are about to remove differences from the peers.
+        """True during tombstone GC, a log replay or a snapshot transfer, which will remove differences.
 
         A long GC pass makes an exception if ``needs_repair``.
         """
         collector = self._tombstone_collector
         waits_for_gc = collector.is_collecting and not (collector.allows_repair(now_ms) and needs_repair())
-        return waits_for_gc or self._is_replaying_log(now_ms)
+        return waits_for_gc or self._is_transfer_pending(now_ms)
 
     def _may_need_repair(self, sender: Address, request: messages.ExchangeOpen, now_ms: int) -> bool:
         """Return True if the sender's node clock differs, and no exchange with it has just ended."""
