@@ -30,7 +30,7 @@ from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.membership.member_views import member_statuses, sample_member_status
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_path.committed_rows import RowError
-from kvgossip.node.write_path.staging_area import DeleteObserver
+from kvgossip.node.write_path.deletions import DeleteObserver
 from kvgossip.store.element_index import ElementIndex
 
 

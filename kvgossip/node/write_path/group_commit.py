@@ -31,7 +31,8 @@ from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.node.write_path.clock_omissions import META_OMISSIONS, read_omissions, without_covered
 from kvgossip.node.write_path.metadata import ClockRecord, FormatMarkers
 from kvgossip.node.write_path.pending_batch import MergeJob, PendingBatch, digest_and_gc_deadline
-from kvgossip.node.write_path.staging_area import Savepoints, StagingArea
+from kvgossip.node.write_path.savepoints import Savepoints
+from kvgossip.node.write_path.staging_area import StagingArea
 from kvgossip.node.write_path.writer_id import META_WRITER, DotIssuer, HlcSource
 from kvgossip.store.interface import Batch, RowChange, Store
 from kvgossip.store.merkle_tree import LeafCorrection

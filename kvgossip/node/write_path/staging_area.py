@@ -7,28 +7,24 @@ Staging a row requires the ``RowSummary`` of the row that it replaces, so that t
 tree and its GC index.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
-from weakref import WeakValueDictionary
 
-from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.encoding.registers import peek_persistent_stamp
-from kvgossip.model.gc.deadline import NEVER, SHARED_EXPIRY_BIT, TOMBSTONE_BIT, gc_deadline_of
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
 from kvgossip.model.ids import COLLECTIONS, Address, Key, Kind
 from kvgossip.node.write_path.collection_filter import CollectionFilter
+from kvgossip.node.write_path.deletions import Deletions
 from kvgossip.node.write_path.metadata import GcIndex
 from kvgossip.node.write_path.pending_batch import PendingBatch, StagedRow, digest_and_gc_deadline
-from kvgossip.node.write_path.writer_id import DotIssuer
+from kvgossip.node.write_path.savepoints import Savepoints
+from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.store.interface import RowSummary, Store
 from kvgossip.wire.messages import InlineEntry
 
@@ -49,7 +45,7 @@ _COLLECTIONS = frozenset(map(int, COLLECTIONS))
 
 
 class StagingArea:
-    def __init__(self, store: Store, open_batch: PendingBatch, savepoints: "Savepoints") -> None:
+    def __init__(self, store: Store, open_batch: PendingBatch, savepoints: Savepoints) -> None:
         self._store = store
         self.digest_seed = store.digest_seed
         self._open_batch = open_batch
@@ -360,257 +356,3 @@ class StagingArea:
         open_rows = self._open_batch.rows
         in_flight = () if self._in_flight is None else self._in_flight.rows
         return [key for key in keys if key not in open_rows and key not in in_flight]
-
-
-# -- savepoints
-
-
-UNDONE_ROWS_MAX = 1_024
-"""The size of one step of a rollback."""
-COPIED_DOTS_MAX = 64
-"""Up to this number, copying the staged dots is cheaper than adding them to the node clock."""
-ROW_OVERHEAD_BYTES = 1_024
-"""The approximate memory use of a staged row, excluding its value."""
-
-
-class Savepoints:
-    """Lets a transaction undo its latest writes, such as those of a script that has timed out::
-
-        savepoints.set_savepoint()
-        transaction.write(changes)
-        while not savepoints.roll_back_some():    # only if the writes are to be undone
-            ...                                   # the transaction may be suspended here
-        savepoints.release_savepoint()
-
-    Savepoints nest, and a rollback returns to the innermost one. The rows of the open batch are in insertion
-    order, and nothing but the transaction changes them. A savepoint therefore needs only their number and the
-    rows that were overwritten since. It also restores the node clock: the dots of undone writes have not left
-    the node, and are issued again. The HLC and metadata records are not undone.
-    """
-
-    def __init__(
-        self, get_open_batch: Callable[[], PendingBatch], get_writer: Callable[[], DotIssuer]
-    ) -> None:
-        self._get_open_batch = get_open_batch
-        self._get_writer = get_writer
-        self.innermost: Savepoint | None = None
-
-    def set_savepoint(self) -> None:
-        batch = self._get_open_batch()
-        if len(batch.dots) > COPIED_DOTS_MAX:
-            batch.merge_dots()
-        self.innermost = Savepoint(
-            len(batch.rows), batch.bytes_count, batch.clock, [*batch.dots], self.innermost
-        )
-
-    def memory_since_savepoint(self) -> int:
-        assert self.innermost is not None
-        return self.innermost.added_memory(self._get_open_batch())
-
-    def roll_back_some(self) -> bool:
-        """Undo a bounded number of the writes since the savepoint. Return True once all are undone.
-
-        The bound lets the node do other work during a large rollback.
-        """
-        savepoint, batch = self.innermost, self._get_open_batch()
-        assert savepoint is not None
-        if not savepoint.undo_rows(batch):
-            return False
-        batch.merge_dots()  # records the writers of the earlier dots as changed
-        batch.revert_clock(savepoint.clock.with_dots(savepoint.dots, batch.record_omitted))
-        self._get_writer().rollback(batch.clock)
-        return True
-
-    def release_savepoint(self) -> None:
-        if self.innermost is not None:  # a failed commit may have cleared it
-            self.innermost = self.innermost.release()
-
-    def keep_on_rollback(self, peer_clock: NodeClock) -> None:
-        """Protect dots that anti-entropy has added to the node clock while the transaction was suspended."""
-        savepoint = self.innermost
-        while savepoint is not None:
-            savepoint.clock = savepoint.clock.join(peer_clock, self._get_open_batch().record_omitted)
-            savepoint = savepoint.enclosing
-
-    def overwritten_rows(self) -> Iterator[tuple[Key, StagedRow]]:
-        """Yield the rows that a rollback may put back into the open batch."""
-        savepoint = self.innermost
-        while savepoint is not None:
-            yield from savepoint.overwritten.items()
-            savepoint = savepoint.enclosing
-
-    def clear(self) -> None:
-        """Forget all savepoints, because the open batch was discarded."""
-        self.innermost = None
-
-
-@dataclass(slots=True)
-class Savepoint:
-    """The size and node clock of the open batch when the savepoint was set."""
-
-    row_count: int
-    bytes_count: int
-    clock: NodeClock
-    dots: list[Dot]
-    """The staged dots that were not in ``clock`` yet."""
-    enclosing: "Savepoint | None"
-    overwritten: dict[Key, StagedRow] = field(default_factory=dict)
-    """For each key, the first staged row that was overwritten after the savepoint."""
-
-    def release(self) -> "Savepoint | None":
-        """Return the enclosing savepoint, which can from now on undo the writes that this one has kept."""
-        if self.enclosing is not None:
-            for key, row in self.overwritten.items():
-                self.enclosing.overwritten.setdefault(key, row)
-        return self.enclosing
-
-    def added_memory(self, batch: PendingBatch) -> int:
-        """Estimate the bytes of the rows staged since. Each holds its value both decoded and encoded."""
-        added_rows = len(batch.rows) - self.row_count
-        added_bytes = batch.bytes_count - self.bytes_count
-        return added_rows * ROW_OVERHEAD_BYTES + 2 * added_bytes
-
-    def undo_rows(self, batch: PendingBatch) -> bool:
-        """Undo some row changes. Return True if none are left."""
-        for _ in range(UNDONE_ROWS_MAX):
-            if self.overwritten:
-                key, original = self.overwritten.popitem()
-                undone = batch.rows[key]
-                batch.rows[key] = original
-                batch.bytes_count += len(original.data or b"")
-            elif len(batch.rows) > self.row_count:
-                _, undone = batch.rows.popitem()
-            else:
-                return True
-            batch.bytes_count -= len(undone.data or b"")
-        return False
-
-
-# -- deletes
-
-
-NO_VALUE = 0
-END_OF_TIME = STAMP_MS_MAX
-
-
-@dataclass
-class DeleteObserver:
-    """Counts the deletes of one ``kv`` key for as long as anything refers to this object.
-
-    Redis's WATCH holds an observer to learn whether the key was deleted before EXEC.
-    """
-
-    count: int = 0
-    """How many values have been deleted, including expired ones."""
-    last_expiry_ms: int = NO_VALUE
-    """When the last of these values would have expired."""
-
-
-class Deletions:
-    """Works out whether a local or remote delete has removed a value, and tells the key's observer.
-
-    A delete writes a tombstone even if the key is missing, because it must win over an earlier write that has
-    not arrived yet. But in Redis, ``DEL`` of a missing key sends no notification and does not abort a
-    transaction. The difference is known only when the tombstone is staged, from the row that it replaces.
-
-    An expired value counts as missing too, so the result is the time until which the deleted value would have
-    lived. Notifications compare it with the time up to which they have announced expired keys, and a
-    transaction with the time of its WATCH, here 12:00::
-
-        the key had           expiry_ms        is a change (expiry_ms > 12:00)
-        no value              NO_VALUE         no
-        a TTL until 11:00     11:00            no, the key was already missing
-        a TTL until 13:00     13:00            yes
-        no TTL                END_OF_TIME      yes
-    """
-
-    def __init__(self) -> None:
-        self._observers: WeakValueDictionary[Key, DeleteObserver] = WeakValueDictionary()
-
-    def observe(self, key: Key) -> DeleteObserver:
-        return self._observers.setdefault(key, DeleteObserver())
-
-    def record(self, row: StagedRow, replaced: RowSummary | None, previous: StagedRow | None) -> None:
-        """Report the tombstone in ``row`` to the key's observer, and set ``row.deleted_expiry_ms``.
-
-        ``replaced`` summarizes the key's old row. ``previous`` is that row if it belongs to the same commit.
-        """
-        assert row.entry is not None
-        expiry_ms = _deleted_expiry_of(row.entry, replaced)
-        observer = None if expiry_ms == NO_VALUE else self._observers.get(row.key)
-        if observer is not None:
-            observer.count += 1
-            observer.last_expiry_ms = expiry_ms
-        # Two deletes in one commit become one row. The second finds no value, but must not hide the first.
-        if previous is not None and previous.deleted_expiry_ms is not None:
-            expiry_ms = max(expiry_ms, previous.deleted_expiry_ms)
-        row.deleted_expiry_ms = expiry_ms
-
-
-def _deleted_expiry_of(tombstone: Entry, replaced: RowSummary | None) -> int:
-    """Return when the value that a tombstone replaces would have expired, without reading that value.
-
-    The old row's GC deadline has that information. These are the main cases (``model/gc/deadline.py``)::
-
-        the old row                                      its GC deadline
-        a tombstone                                      TOMBSTONE_BIT | time of the delete
-        a counter with a TTL, made by increments alone   SHARED_EXPIRY_BIT | expiry time
-        anything without a TTL                           NEVER
-        a PUT with a TTL, perhaps incremented later      expiry time
-    """
-    if replaced is None:
-        return NO_VALUE
-    deadline = replaced.gc_deadline
-    if deadline & TOMBSTONE_BIT:
-        return NO_VALUE
-    if deadline & SHARED_EXPIRY_BIT:
-        return deadline & ~SHARED_EXPIRY_BIT
-    if deadline == NEVER:
-        return END_OF_TIME
-    # Suppose that a value was PUT with a TTL until 12:00, and the key was incremented at 12:05. The deadline
-    # is still 12:00, but the increment has revived the key with an unknown TTL. Assume that it was live.
-    if isinstance(tombstone, CounterEntry) and _was_incremented_since(tombstone, deadline):
-        return END_OF_TIME
-    return deadline
-
-
-def _was_incremented_since(counter: CounterEntry, wall_ms: int) -> bool:
-    """Even a deleted counter keeps its shards, each with the time of its last increment."""
-    return any(stamp_ms(shard.stamp) >= wall_ms for shard in counter.shards)
-
-
-# -- scan hints
-
-
-POSITIONS_MAX = 1_024
-
-
-class ScanHints:
-    """Where recent searches for a live element ended, so that emptying a set takes linear time.
-
-    Removing the last element of a collection clears its TTL, so each removal from one with a TTL searches for
-    a remaining element (``datatypes/key_state.py``). Starting at the beginning would reread all earlier
-    tombstones. The positions are only hints, and every search reads the rows again.
-    """
-
-    def __init__(self) -> None:
-        self._positions: dict[Key, Key] = {}
-        self._spent_at_ms = 0
-        self._spent = 0
-
-    def find_position(self, collection: Key) -> Key | None:
-        return self._positions.get(collection)
-
-    def record_position(self, collection: Key, element: Key) -> None:
-        self._positions[collection] = element
-        if len(self._positions) > POSITIONS_MAX:
-            del self._positions[next(iter(self._positions))]
-
-    def spend(self, cost: int, now_ms: int) -> int:
-        """Add ``cost``, in rows read, to the total for ``now_ms`` and return that total.
-
-        A request uses a single ``now_ms``, so the total approximates the work of one request.
-        """
-        self._spent = cost + (self._spent if now_ms == self._spent_at_ms else 0)
-        self._spent_at_ms = now_ms
-        return self._spent

@@ -22,7 +22,7 @@ from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import element_bounds
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.node.read_path.view import View, read_collection_expiry, view_of
-from kvgossip.node.write_path.staging_area import DeleteObserver
+from kvgossip.node.write_path.deletions import DeleteObserver
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.key_types import possible_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps

@@ -13,7 +13,7 @@ from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.node.watches.registry import WatchRegistry
 from kvgossip.node.watches.target import WatchTarget
 from kvgossip.node.write_dispatch import WriteLock
-from kvgossip.node.write_path import staging_area
+from kvgossip.node.write_path import savepoints
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Write
 from tests.node.manual_replica import ManualReplica, kv, roots, run, with_tuning
@@ -134,11 +134,11 @@ class Scenario:
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
     monkeypatch.setattr(commit_handler, "ANNOUNCED_ROWS_MAX", 2)
-    monkeypatch.setattr(staging_area, "UNDONE_ROWS_MAX", 5)
+    monkeypatch.setattr(savepoints, "UNDONE_ROWS_MAX", 5)
     monkeypatch.setattr(inbound, "QUEUED_BYTES_MAX", 16 << 10)
 
 
-@pytest.mark.parametrize("kept_count", [0, 3, staging_area.COPIED_DOTS_MAX + 1])
+@pytest.mark.parametrize("kept_count", [0, 3, savepoints.COPIED_DOTS_MAX + 1])
 def test_a_rollback_keeps_exactly_the_dots_from_before_the_savepoint(kept_count):
     node = ManualReplica()
     node.write(kv("first"), b"v")
@@ -191,7 +191,7 @@ def do_nothing(*_):
     ("owner", "name", "mutant", "violation", "first_seed"),
     [
         (GroupCommit, "lock", do_nothing, "not atomic", 0),
-        (staging_area.Savepoint, "undo_rows", lambda *_: True, "not undone", 0),
+        (savepoints.Savepoint, "undo_rows", lambda *_: True, "not undone", 0),
         (WriteLock, "fail_holder", do_nothing, "not isolated", 6),
         (inbound, "_WRITING_MESSAGES", (), "not isolated", 0),
         (ComponentRegistry, "pause_writers", do_nothing, "not isolated", 9),
