@@ -11,7 +11,8 @@ serves reads from it until the batch is published. The index by key hash, the GC
 
 In reading order: ``schema`` has the key layout, ``store`` the commit, and ``reads`` the views and scans.
 ``database`` opens a data directory, with the help of ``files`` and ``errors``, and ``wal_checks`` detects
-lost writes after a crash. ``live_files`` detects files that are removed while the database is open.
+lost writes after a crash. ``startup`` checks the format, and loads or rebuilds the derived data.
+``live_files`` detects files that are removed while the database is open, and ``file_recovery`` restores them.
 ``limits``, ``disk_space`` and ``compaction`` deal with a nearly full disk.
 ``snapshot_transfer`` exports the records for a new node, and stages them there.
 ``repair`` has the offline repair and restore, and ``ownership`` lets root run them for another user.

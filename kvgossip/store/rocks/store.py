@@ -9,7 +9,7 @@ following states::
     _must_reopen       a start on a full disk, or a    first reopens RocksDB, which needs free space and a
                        recoverable file system error   writable directory
     file_problem       a needed file was removed or    rejects batches until the files are complete again
-                       replaced (``live_files.py``)
+                       replaced (``file_recovery.py``)
     _fatal_reason      an unknown outcome              rejects all batches until the node restarts
 
 Until a reopen succeeds, readers use a read-only instance with the same rows (``is_read_only``). rocksdict
@@ -31,7 +31,7 @@ from typing import NamedTuple
 
 from rocksdict import WriteBatch
 
-from kvgossip.errors import CommitRefusedError, DamagedError, OutcomeUnknownError, StoreError, StoreFullError
+from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
 from kvgossip.model.gc.deadline import NEVER, gc_deadline_of
@@ -40,7 +40,6 @@ from kvgossip.store.interface import (
     HASH_MAX,
     Batch,
     HashRow,
-    RowChange,
     RowSummary,
     StoredRow,
     TreePosition,
@@ -59,37 +58,27 @@ from kvgossip.store.rocks.database import (
 )
 from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN, DiskSpace
 from kvgossip.store.rocks.errors import is_fatal, is_no_space
-from kvgossip.store.rocks.files import RESTORING, used_bytes
+from kvgossip.store.rocks.file_recovery import FileRecovery
+from kvgossip.store.rocks.files import used_bytes
 from kvgossip.store.rocks.limits import (
-    DISK_BYTES_MIN,
-    MEMTABLE_BYTES_MAX,
     RESERVE_BYTES,
-    capacity_bytes,
-    free_bytes,
 )
 from kvgossip.store.rocks.live_files import FileLostError
 from kvgossip.store.rocks.ownership import find_owner, hand_over
 from kvgossip.store.rocks.reads import PinnedView, ReadView, RocksSnapshot, SnapshotIterators
 from kvgossip.store.rocks.schema import (
-    FORMAT_KEY,
-    FORMATS,
     GARBAGE_KEY,
-    TOMBSTONE_COUNT_KEY,
     TREE_PREFIX,
     Family,
     GcIndexBounds,
     batch_bytes_max,
-    decode_count,
     encode_batch,
-    encode_clear_indexes,
-    encode_header,
-    encode_indexes,
     format_after,
     gc_index_key,
     meta_key,
 )
 from kvgossip.store.rocks.snapshot_transfer import LAYOUT, RocksExport, RocksImport, remove_staged_files
-from kvgossip.store.rocks.wal_checks import GAP_NOTE
+from kvgossip.store.rocks.startup import IndexRebuild, read_stored_state
 from kvgossip.store.snapshot_stream import SnapshotHeader, SnapshotImport
 
 STALL_MS_MAX = 10_000
@@ -100,8 +89,6 @@ IDLE_S = 0.005
 
 Back-to-back commits save that system call, and rely on the check after each sync.
 """
-REPORTED_CHECKS = 2
-"""A loss that the store has repaired is reported until this many calls of ``check_files`` have followed."""
 SCAN_ROWS = 512
 CLUSTERED_LOOKUPS_MIN = 64
 CLUSTERED_SPAN_MAX = HASH_MAX // 16
@@ -147,9 +134,9 @@ class RocksStore:
         """Held during each read, so that no other thread replaces or closes the view that it uses."""
         self._write_lock = Lock()
         """Held while a batch is written, lost files are restored, or the store closes."""
-        self.file_problem: str | None = None
-        """Which needed file was removed or replaced, and what follows from that, or None."""
-        self._reported_checks_left = 0
+        self._recovery = FileRecovery(
+            lambda: self._database, on_written=self._record_sequence, on_fatal=self._fail
+        )
         self._synced_s = 0.0
         self._cache_bytes = cache_bytes
         self._owner = find_owner(path)
@@ -424,64 +411,25 @@ class RocksStore:
 
     # -- lost files, on any thread
 
+    @property
+    def file_problem(self) -> str | None:
+        """Which needed file was removed or replaced, and what follows from that, or None."""
+        return self._recovery.problem
+
     def check_files(self) -> None:
         """Check the files that a restart would need, restore them if possible, and set ``file_problem``.
 
         Call this periodically. It blocks, but delays commits only if a file is lost.
         """
-        if self.file_problem is None and self._find_lost_file(all_files=True) is None:
+        if self._recovery.problem is None and self._recovery.find_loss(all_files=True) is None:
             return
         with self._write_lock:
-            self._reported_checks_left = max(self._reported_checks_left - 1, 0)
+            self._recovery.count_check()
             if self._fatal_reason is None:
-                self._update_file_problem()
+                self._recovery.update()
 
-    def _find_lost_file(self, *, all_files: bool) -> str | None:
-        files = self._database.files
-        try:
-            if files is not None and all_files:
-                files.check_all()
-            elif files is not None:
-                files.check()
-        except FileLostError as error:
-            return str(error)
-        except Exception:  # a passing error, or the database is being closed: nothing new is known
-            return self.file_problem
-        return None
-
-    def _update_file_problem(self) -> None:
-        loss = self._find_lost_file(all_files=True)
-        if loss is None and not self._reported_checks_left:
-            self.file_problem = None
-        elif loss is not None and loss != self.file_problem:
-            self._restore_files(loss)
-
-    def _restore_files(self, loss: str) -> bool:
-        """Report ``loss``, and save what only the memtables hold. Return True if the files are complete."""
-        database = self._database
-        try:
-            with suppress(OSError):  # a missing directory, which ``restore_files`` reports
-                if free_bytes(database.path) < 2 * MEMTABLE_BYTES_MAX // database.divisor:
-                    raise StoreFullError("the disk is full")
-            database.restore_files()
-        except FileLostError as error:
-            self.file_problem = (
-                f"{error}, so a restart would lose data. Put it back, or take a backup and replace this node"
-            )
-            return False
-        except Exception as error:  # rocksdict raises plain ``Exception``
-            self.file_problem = f"{loss}, and the data could not be saved again: {error}"
-            if is_fatal(str(error)):
-                self._fail(self.file_problem)
-            return False
-        finally:
-            self._sequence = database.sequence
-        self.file_problem = (
-            f"{loss}. This node has saved its data again, and resumes writes in a few seconds. Exclude the"
-            " data directory from clean-up jobs and log rotation"
-        )
-        self._reported_checks_left = REPORTED_CHECKS
-        return True
+    def _record_sequence(self) -> None:
+        self._sequence = self._database.sequence
 
     # -- compaction, on any thread
 
@@ -495,7 +443,7 @@ class RocksStore:
         ``quiet_s`` is how long the garbage must have stayed nearly constant, unless space is low. Raises
         ``StoreError``.
         """
-        if self._fatal_reason is not None or self.file_problem is not None or self.is_read_only:
+        if self._fatal_reason is not None or self._recovery.problem is not None or self.is_read_only:
             return False
         with self._lock:  # so that the database is not closed meanwhile
             data_bytes = self._database.compactor.file_bytes
@@ -515,8 +463,8 @@ class RocksStore:
         database = self._database
         if self._fatal_reason is not None or database.is_read_only:
             raise StoreError(self._fatal_reason or f"the database in {database.path} is not accepting writes")
-        if self.file_problem is not None:
-            raise StoreError(self.file_problem)
+        if self._recovery.problem is not None:
+            raise StoreError(self._recovery.problem)
         self._space.check(0, database)
         started_s, replaced_bytes_at_start = time.monotonic(), self._compaction_policy.replaced_bytes
         before_bytes = used_bytes(database.path)
@@ -632,10 +580,10 @@ class RocksStore:
         if self._fatal_reason is not None:
             raise CommitRefusedError(self._fatal_reason)
         may_be_stale = self._must_reopen or time.monotonic() - self._synced_s > IDLE_S
-        if self.file_problem is not None or (may_be_stale and self._find_lost_file(all_files=False)):
-            self._update_file_problem()
-            if self.file_problem is not None:
-                raise CommitRefusedError(self.file_problem)
+        if self._recovery.problem is not None or (may_be_stale and self._recovery.find_loss(all_files=False)):
+            self._recovery.update()
+            if self._recovery.problem is not None:
+                raise CommitRefusedError(self._recovery.problem)
         try:
             free = self._space.check(batch_bytes, self._database)
         except StoreFullError:
@@ -695,8 +643,8 @@ class RocksStore:
             self._database.sync()
         except FileLostError as error:
             # The batch is in the memtables and cannot be withdrawn. Flushing them makes it durable.
-            if not self._restore_files(str(error)):
-                raise self._fail(f"{self.file_problem}") from None
+            if not self._recovery.restore(str(error)):
+                raise self._fail(f"{self._recovery.problem}") from None
         except Exception as error:
             raise self._fail(f"a sync of the log failed: {error}") from None
         self._synced_s = time.monotonic()
@@ -730,87 +678,36 @@ class RocksStore:
         self._fatal_reason = f"{reason}. This node accepts no writes until it is restarted"
         return OutcomeUnknownError(reason)
 
-    # -- private: startup
+    # -- private: derived data
 
     def _load(self) -> None:
-        """Check the format and load the Merkle tree. Rebuild it if it is missing or uses another seed."""
-        path = self._database.path
-        if (path / RESTORING).exists():
-            raise StoreError(f"{path} is from an unfinished restore: delete it, and restore again")
-        format_ = reads.get(self._view(), Family.META, FORMAT_KEY)
-        if format_ is None and self.scan(Key(b""), None, rows_max=1, bytes_max=1):
-            if self.data_loss_reason is not None:  # the rows were flushed, but no metadata was
-                raise DamagedError(str(path), self.data_loss_reason)
-            raise StoreError(f"{path} holds another program's database")
-        if format_ not in (None, *FORMATS):
-            raise StoreError(
-                f"{path} has disk format {format_.decode(errors='replace')}, but this version reads only"
-                f" {FORMATS[0].decode()} to {FORMATS[-1].decode()}: run the version that wrote it, or start"
-                " with an empty directory, which is then filled from the other nodes"
-            )
-        self._format = format_
-        count = reads.get(self._view(), Family.META, TOMBSTONE_COUNT_KEY)
-        self.tombstone_count = decode_count(count)
-        records = reads.scan_meta(self._view(), TREE_PREFIX)
-        tree_records = {int.from_bytes(number, "big"): data for number, data in records}
-        tree = MerkleTree.load(self.digest_seed, self._read_fingerprints, tree_records)
-        has_gap = (self.data_loss_reason or "").endswith(GAP_NOTE)
-        if tree is not None and (self.is_read_only or not has_gap):
-            self._tree = tree
-        elif format_ is None:
-            self._initialize()
-        else:
-            with suppress(StoreFullError):  # its message is for a node that keeps running
-                if not self.is_read_only:
-                    self._tree, self.tombstone_count = self._rebuild_indexes(self.digest_seed)
-                    return
+        """Load the Merkle tree, or rebuild it if it cannot be used."""
+        stored = read_stored_state(
+            self._database, self.digest_seed, self._read_fingerprints, self.data_loss_reason
+        )
+        self._format, self.tombstone_count = stored.disk_format, stored.tombstone_count
+        if stored.tree is not None:
+            self._tree = stored.tree
+            return
+        is_new = stored.disk_format is None
+        with suppress(StoreFullError):  # its message is for a node that keeps running
+            if is_new or not self.is_read_only:
+                self._tree, self.tombstone_count = self._rebuild_indexes(self.digest_seed)
+                return
+        if not is_new:
+            path = self._database.path
             raise StoreFullError(f"no space in {path} to recompute its digests: free some and start again")
-
-    def _initialize(self) -> None:
-        """Write a new database's format and empty tree. On a full disk, the first batch does that."""
-        path = self._database.path
-        with suppress(OSError):  # the write reports it
-            if (capacity := capacity_bytes(path)) < DISK_BYTES_MIN:
-                raise StoreError(
-                    f"the file system of {path} has a size of {capacity:,} bytes, but a node needs"
-                    f" {DISK_BYTES_MIN:,}: use a larger one"
-                )
-        try:
-            self._tree, self.tombstone_count = self._rebuild_indexes(self.digest_seed)
-        except StoreFullError:
-            self._format = None
+        self._format = None  # on a full disk, the first batch writes the format and the empty tree
 
     def _rebuild_indexes(self, seed: int) -> tuple[MerkleTree, int]:
-        """Rebuild the hashes, digests and GC index on disk. Return the Merkle tree and the tombstone count.
-
-        The tree is stored as leaf records and a header record. The header is written last, so an interrupted
-        rebuild is repeated at the next start. The WAL preserves the order of writes, so one final sync makes
-        them all durable.
-        """
+        """Rebuild the derived data, and make it durable. Return the Merkle tree and the tombstone count."""
         self._ensure_writable(0)
-        database = self._database
-        self._write_with_retry(lambda: encode_clear_indexes(database.handles))
-        # To split its leaves, the growing tree must read the new index, which a pinned view would hide.
-        tree = MerkleTree(seed, partial(reads.read_fingerprints, database))
-        tree_records = tree.prepare([])  # provides a header even if there are no rows
-        tombstone_count = 0
-        for rows in self._all_rows():
-            changes = [_index_change(seed, row) for row in rows]
-            tree_records = tree.prepare(changes)
-            leaf_records = {number: data for number, data in tree_records.items() if number != HEADER_RECORD}
+        rebuild = IndexRebuild(self._database, seed)
+        self._write_with_retry(rebuild.encode_start)
+        for encode in rebuild.index_rows(self._all_rows()):
             self._ensure_writable(0)
-            self._write_with_retry(partial(encode_indexes, changes, leaf_records, database.handles))
-            tree.publish(changes, tree_records)
-            tombstone_count += count_new_tombstones(changes)
-        self._format = format_ = format_after(self._format, ())
-        self._commit(lambda: encode_header(tree_records, tombstone_count, format_, database.handles))
-        tree.read_from(self._read_fingerprints)
-        return tree, tombstone_count
-
-
-def _index_change(seed: int, row: StoredRow) -> RowChange:
-    """Describe an existing row as an insert, which adds it to the emptied indexes."""
-    key, data = row
-    hash_, digest = key_hash(seed, key), entry_digest(seed, key, data)
-    gc_deadline = gc_deadline_of(decode_entry(key, data))
-    return RowChange(key, hash_, digest, data, old_digest=None, gc_deadline=gc_deadline)
+            self._write_with_retry(encode)
+        self._format = format_after(self._format, ())
+        self._commit(partial(rebuild.encode_end, self._format))
+        rebuild.tree.read_from(self._read_fingerprints)
+        return rebuild.tree, rebuild.tombstone_count

@@ -16,9 +16,10 @@ from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
 from kvgossip.store.rocks import database, live_files
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.database import Database
+from kvgossip.store.rocks.file_recovery import REPORTED_CHECKS
 from kvgossip.store.rocks.files import CLOSED, LOG_LIST, SYNCED, log_files
 from kvgossip.store.rocks.schema import Family
-from kvgossip.store.rocks.store import REPORTED_CHECKS, RocksStore
+from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
 from tests.store.logs import log_of
 from tests.store.rows import SEED, key, put, value
