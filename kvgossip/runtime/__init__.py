@@ -7,10 +7,11 @@ loop. Peers exchange *frames*, encoded messages that the transport does not pars
 (``transport``).
 
 In reading order: ``node`` is the public ``Node``, which starts, connects and stops all other parts. It is
-configured by ``settings``, and ``startup`` opens its ports and its store. ``engine`` drives the replica.
-The methods in ``client_writes`` pass it requests, which wait in ``writes`` and end on ``disk``. ``peering``
-connects the engine to the ``transport``, with the help of ``addresses``. ``graceful_leave`` is the shutdown.
-``health`` computes the verdict that all front ends read, and ``activities`` supervises the background tasks.
+configured by ``settings``, and ``startup`` opens its ports and its store. ``engine`` drives the replica, and
+``replica_timer`` wakes it. The methods in ``client_writes`` pass it requests, which wait in ``writes`` and
+end on ``disk``. ``peering`` connects the engine to the ``transport``, with the help of ``addresses``.
+``graceful_leave`` is the shutdown. ``health`` computes the verdict that all front ends read, and
+``activities`` supervises the background tasks.
 
 The rest are independent services of the node, such as ``accounts``, ``streams``, ``read_cache`` and
 ``backup``.

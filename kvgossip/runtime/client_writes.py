@@ -40,6 +40,7 @@ class ClientWrites:
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
+        self._replaced_collections: ReplacedCollections
         self._is_stopping = False
         self.is_handing_off = False
         """True while a stopping node still looks ready, so that no client arrives at another node ahead of
@@ -133,7 +134,8 @@ class ClientWrites:
 
     @property
     def replaced_collections(self) -> ReplacedCollections:
-        return self._require_engine().replaced_collections
+        self._require_engine()  # raises before the node has started
+        return self._replaced_collections
 
     async def find_copies(self, dot: Dot, *, goal: AckGoal | None = None, wait_ms: int = 0) -> WriteAckReport:
         """Return the members that have acknowledged ``dot``, waiting up to ``wait_ms`` for ``goal``."""

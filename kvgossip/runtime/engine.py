@@ -20,7 +20,6 @@ import asyncio
 import time
 import traceback
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 from typing import ParamSpec
 
 from kvgossip.config import Tuning
@@ -53,13 +52,13 @@ from kvgossip.runtime.disk.commit_delay import CommitDelay
 from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.pause_detector import Pause
 from kvgossip.runtime.read_cache import ReadCache
+from kvgossip.runtime.replica_timer import ReplicaTimer
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites, Origin
-from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
 from kvgossip.runtime.writes.write_batcher import (
     WRITE_OVERHEAD_BYTES,
     QueuedBatch,
@@ -83,6 +82,7 @@ _STALLED = Rejected(
 )
 
 P = ParamSpec("P")
+CommitSubscriber = Callable[[Sequence[RowChange]], None]
 
 
 class Engine:
@@ -108,8 +108,6 @@ class Engine:
         """True if the node has started and is not bootstrapping. Cached because every request reads it."""
         self.disk_changed = asyncio.Event()
         """Set whenever the node becomes read-only or writable again."""
-        self.on_committed: Callable[[Sequence[RowChange]], None] = lambda changes: None
-        """Receives the rows of each commit, before any client or peer learns that they are durable."""
         self.on_accounts_required: Callable[[], None] = lambda: None
         """Called when a peer's Hello changes the account mode."""
         self.on_referral: Callable[[SentinelReferral], None] = lambda referral: None
@@ -123,7 +121,6 @@ class Engine:
 
         self._replica = replica
         self._store = store
-        self._tuning = tuning
         self._log = log
         self._reporter = reporter
         self._transport: Transport | None = None
@@ -169,6 +166,7 @@ class Engine:
         self._stalled_at_s: float | None = None
         """When the commit in flight was found to be stalled, if it is."""
         self._on_commit = on_commit
+        self._commit_subscribers: list[CommitSubscriber] = []
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._commits_in_flight = 0
         self._rows_in_flight: Sequence[RowChange] = ()
@@ -178,14 +176,6 @@ class Engine:
         self._is_read_only = False
         self._must_greet_peers = False
         """True from a restart of the replica until its first commit, before which it ignores its peers."""
-        self._load_state()
-
-    def _load_state(self) -> None:
-        """Load all that the engine derives from the store, at startup and after a snapshot transfer."""
-        self.replaced_collections = ReplacedCollections(
-            self._replica, self._store, drift_ms_max=self._tuning.clock_drift_ms_max
-        )
-        self._read_cache.clear()
 
     @property
     def is_idle(self) -> bool:
@@ -194,6 +184,14 @@ class Engine:
 
     def attach(self, transport: Transport) -> None:
         self._transport = transport
+
+    def subscribe_to_commits(self, subscriber: CommitSubscriber) -> None:
+        """Pass the rows of each commit to ``subscriber``, before any client or peer learns of the commit.
+
+        Subscribers are called in the order in which they subscribed. Subscribing again has no effect.
+        """
+        if subscriber not in self._commit_subscribers:
+            self._commit_subscribers.append(subscriber)
 
     async def start(self) -> None:
         """Start the replica, and wait until its first commit has succeeded, failed or stalled."""
@@ -390,13 +388,10 @@ class Engine:
             self._read_cache.invalidate(batch.changes)
             self.nx_conflicts.handle_committed(batch.changes)
             self._feed_even_if_closing(self._replica.handle_committed, batch, read_now())
-            self._feed_even_if_closing(self.on_committed, batch.changes)
+            self._notify_subscribers(batch.changes)
             self._commit_delay.handle_committed(len(batch.changes), time.monotonic())
             if self._must_greet_peers:
                 self._greet_peers()
-            # Delete the elements that arrived for a hash or set which a Redis SET has already replaced.
-            for element in self.replaced_collections.find_replaced(batch.changes):
-                self.transact(partial(self.replaced_collections.remove, element), lambda _result: None)
         else:
             self._read_cache.clear()  # the store may be reopened, with or without this batch
             self._feed_even_if_closing(self._replica.handle_commit_failed, batch, error, read_now())
@@ -409,6 +404,15 @@ class Engine:
             for callback in pending:
                 callback()
         self._mark_started()
+
+    def _notify_subscribers(self, rows: Sequence[RowChange]) -> None:
+        if self._is_stopped:
+            return
+        for subscriber in self._commit_subscribers:
+            try:
+                subscriber(rows)
+            except Exception:
+                self._record_internal_error()
 
     def _report_unstored(self, rows: Sequence[RowChange]) -> None:
         self._feed(self.on_unstored, [(row.key, row.data) for row in rows])
@@ -538,7 +542,7 @@ class Engine:
         """Nothing suspends between the ingestion and the reload, so no client or peer sees a mix of both."""
         if self._replica.ingest_snapshot(read_now()):
             self._must_greet_peers = True
-            self._load_state()
+            self._read_cache.clear()
             self.on_restarted()
         self._update_disk_state()
 
@@ -603,86 +607,3 @@ class Engine:
     def _record_internal_error(self) -> None:
         self.internal_errors += 1
         self._log.write(Event("internal-error", {"trace": traceback.format_exc()}))
-
-
-# -- the timer
-
-
-STALL_THRESHOLD_S = 0.05
-"""A timer this late means that the loop stalled, and that the sockets may hold unread frames."""
-_DRAIN_ITERATIONS = 8
-"""Loop iterations spent on reading sockets after a stall, before the timer is handled."""
-_TIMER_S_MIN = 0.001
-_TIMER_FAR_MS = 200
-"""A timer at least this far away is rescheduled if its deadline moves later. A nearer one just fires."""
-_TIMER_EARLY_S = 0.002
-"""A timer may fire this much too early, because uvloop 0.24 rounds its delay and its clock to milliseconds
-(``call_later`` in its ``loop.pyx``).
-"""
-
-
-class ReplicaTimer:
-    """The single timer that wakes the replica at its next deadline, by calling ``on_due``.
-
-    It must not cause false timeouts. Suppose that the event loop stalls for a second while a peer's response
-    to a probe sits unread in a socket. If the timer were handled first, that peer would appear to be down. A
-    timer that fires late therefore calls ``on_stall``, and lets the loop read its sockets before ``on_due``.
-    """
-
-    def __init__(self, *, on_due: Callable[[], None], on_stall: Callable[[], None]) -> None:
-        self._on_due = on_due
-        self._on_stall = on_stall
-        self._loop = asyncio.get_running_loop()
-        self._handle: asyncio.Handle | None = None
-        self._due_ms = 0
-        """The deadline for which the timer was set. It may have been in the past already."""
-        self._latest_due_ms = 0
-        """The current deadline, which may have moved past ``_due_ms``."""
-        self._planned_s = 0.0
-        """When the timer should fire. A stall is measured against this time."""
-
-    def set(self, due_ms: int) -> None:
-        """Schedule a wakeup for the monotonic time ``due_ms``.
-
-        If the deadline has moved later, an existing timer that fires soon is kept, and then only sets itself
-        again. A distant timer is rescheduled, which is cheaper than waking an idle node needlessly.
-        """
-        self._latest_due_ms = due_ms
-        now_s = time.monotonic()
-        if self._handle is not None:
-            fires_soon = self._due_ms < now_s * 1_000 + _TIMER_FAR_MS
-            if due_ms == self._due_ms or (due_ms > self._due_ms and fires_soon):
-                return
-            self._handle.cancel()
-        delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
-        if delay_s * 1_000 >= _TIMER_FAR_MS:
-            delay_s += _TIMER_EARLY_S  # if it fired early, an idle node would have to wake again
-        self._handle = self._loop.call_later(delay_s, self._fire)
-        self._planned_s = now_s + delay_s
-        self._due_ms = due_ms
-
-    def cancel(self) -> None:
-        if self._handle is not None:
-            self._handle.cancel()
-
-    def _fire(self) -> None:
-        now_s = time.monotonic()
-        if now_s - self._planned_s >= STALL_THRESHOLD_S:
-            self._on_stall()
-            self._wake_after(_DRAIN_ITERATIONS)
-        elif now_s * 1_000 < self._latest_due_ms:
-            # With nothing due, ``on_due`` would still run the timers and hooks of all components.
-            self._handle = None
-            self.set(self._latest_due_ms)
-        else:
-            self._wake()
-
-    def _wake_after(self, iterations: int) -> None:
-        if iterations:
-            self._handle = self._loop.call_soon(self._wake_after, iterations - 1)
-        else:
-            self._wake()
-
-    def _wake(self) -> None:
-        self._handle = None
-        self._on_due()

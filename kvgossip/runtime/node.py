@@ -68,6 +68,7 @@ from kvgossip.runtime.telemetry.watchdog import Watchdog
 from kvgossip.runtime.transport.fault_injection import Faults
 from kvgossip.runtime.transport.peer_state import LinkState
 from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
+from kvgossip.runtime.writes.replaced_collections import ReplacedCollections
 from kvgossip.security.tls.contexts import ReloadableTls
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
@@ -371,6 +372,7 @@ class Node(ClientWrites):
         engine = self._assemble(advertised)
         has_lost_rows = isinstance(self._store, RocksStore) and self._store.data_loss_reason is not None
         self._load_state(has_lost_rows=has_lost_rows)
+        engine.subscribe_to_commits(self._replaced_collections.handle_committed)
         engine.on_restarted = partial(self._load_state, has_lost_rows=False)
         self._log_security_warnings()
         self.pauses.start()
@@ -438,8 +440,9 @@ class Node(ClientWrites):
     def _load_state(self, *, has_lost_rows: bool) -> None:
         """Load all that the runtime derives from rows, at startup and again after a snapshot transfer.
 
-        Anything that follows the commits (``Engine.on_committed``) must get its initial state here.
+        Anything that follows the commits (``Engine.subscribe_to_commits``) must get its initial state here.
         """
+        self._replaced_collections.load()
         self.accounts.attach(self.replica, self._require_engine(), has_lost_rows=has_lost_rows)
 
     async def _move_peer_port(self, sock: socket.socket) -> None:
@@ -477,6 +480,9 @@ class Node(ClientWrites):
             read_cache=self.read_cache,
             abandoned_writes=self.abandoned_writes,
             on_commit=self._on_commit,
+        )
+        self._replaced_collections = ReplacedCollections(
+            self.replica, self._store, engine.transact, drift_ms_max=self.settings.tuning.clock_drift_ms_max
         )
         self.backups = BackupManager(self.replica, self._store, engine, self._log, self.settings.tuning)
         self._network = PeerNetwork(

@@ -5,7 +5,7 @@ import io
 import socket
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from types import SimpleNamespace
@@ -29,19 +29,20 @@ from kvgossip.node.interface.results import (
 )
 from kvgossip.node.replica import Replica
 from kvgossip.node.write_path.operations import Write
-from kvgossip.runtime import engine as engine_module
+from kvgossip.runtime import replica_timer
 from kvgossip.runtime.disk import commit_delay
-from kvgossip.runtime.engine import STALL_THRESHOLD_S, Engine, ReplicaTimer
+from kvgossip.runtime.engine import Engine
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.pause_detector import PauseDetector
 from kvgossip.runtime.read_cache import ReadCache
+from kvgossip.runtime.replica_timer import STALL_THRESHOLD_S, ReplicaTimer
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.metrics import RuntimeMetrics
 from kvgossip.runtime.telemetry.replica_reporter import ReplicaReporter
 from kvgossip.runtime.transport.transport import Transport
 from kvgossip.runtime.writes.abandoned_writes import AbandonedWrites
 from kvgossip.runtime.writes.write_batcher import STAGED_WRITES_MAX
-from kvgossip.store.interface import Batch
+from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.handling import Lane
 from tests.runtime.nodes import FAST_TUNING, LoopbackNode, kv, start_cluster, start_nodes
@@ -110,7 +111,7 @@ def test_frames_received_during_a_stall_are_handled_before_the_timer(
     calls: list[str],
 ) -> None:
     if not stall_s:  # a busy host must not look like a stall
-        monkeypatch.setattr(engine_module, "STALL_THRESHOLD_S", DEADLINE_S)
+        monkeypatch.setattr(replica_timer, "STALL_THRESHOLD_S", DEADLINE_S)
 
     async def main() -> None:
         replica = StubReplica(due_ms=int((time.monotonic() + due_s) * 1_000))
@@ -183,7 +184,7 @@ def test_frames_are_written_after_responses_and_before_all_other_work(
 
 
 def test_replica_is_not_woken_for_a_deadline_that_has_moved(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine_module, "STALL_THRESHOLD_S", DEADLINE_S)
+    monkeypatch.setattr(replica_timer, "STALL_THRESHOLD_S", DEADLINE_S)
 
     async def main() -> None:
         calls: list[str] = []
@@ -401,5 +402,33 @@ def test_exception_in_an_input_is_counted_and_the_node_continues(monkeypatch: py
             await second.write("a", "v")
             await until_async(lambda: first.root == second.root)
             assert "internal-error" in first.logged()
+
+    run(main())
+
+
+def test_each_subscriber_gets_a_commit_once_even_if_another_raises() -> None:
+    calls: list[str] = []
+
+    def failing(rows: Sequence[RowChange]) -> None:
+        if rows:
+            calls.append("failing")
+            raise RuntimeError("a bug in a subscriber")
+
+    def working(rows: Sequence[RowChange]) -> None:
+        if rows:
+            calls.append("working")
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = LoopbackNode("alone")
+            await start_nodes(stack, node)
+            engine = node._require_engine()
+            for subscriber in (failing, working, working):
+                engine.subscribe_to_commits(subscriber)
+            node.begin_put(kv("k"), Value(b"v"), lambda result: calls.append(type(result).__name__))
+            await until_async(lambda: "Written" in calls)
+            assert calls == ["failing", "working", "Written"]
+            assert engine.internal_errors == 1
+            engine.internal_errors = 0
 
     run(main())

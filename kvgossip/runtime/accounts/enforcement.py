@@ -89,7 +89,7 @@ class NodeAccounts:
             is_damaged=has_lost_rows or self.rows.is_damaged,
         )
         self._enforce()
-        engine.on_committed = self._handle_committed
+        engine.subscribe_to_commits(self._handle_committed)
         engine.on_accounts_required = self._handle_hello
         self.authenticator.on_reload = self._handle_reload
 

@@ -14,7 +14,8 @@ SET NX, INCR and APPEND replace nothing: they would have failed if their node ha
 a SET replace elements that were written after it. Those are acknowledged writes, so they are only hidden.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 
 from kvgossip.model.causality.hlc import Stamp, stamp_ms
 from kvgossip.model.crdt.entry import Entry
@@ -26,14 +27,35 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.node.write_path.pending_batch import StagedRow
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.writes.write_batcher import Reply, TransactionBody
 from kvgossip.store.interface import RowChange, Store
 
 
 class ReplacedCollections:
-    def __init__(self, replica: Replica, store: Store, *, drift_ms_max: int) -> None:
+    """Call ``load`` before the first commit."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        store: Store,
+        transact: Callable[[TransactionBody, Reply], None],
+        *,
+        drift_ms_max: int,
+    ) -> None:
         self._replica = replica
+        self._store = store
+        self._transact = transact
         self._drift_ms_max = drift_ms_max
-        self.log = ReplacementLog(store)
+        self.log: ReplacementLog
+
+    def load(self) -> None:
+        """Read the log from the store, at startup and again after a snapshot transfer."""
+        self.log = ReplacementLog(self._store)
+
+    def handle_committed(self, changes: Iterable[RowChange]) -> None:
+        """Queue the removal of the elements that arrived for a hash or set which a SET has replaced."""
+        for element in self.find_replaced(changes):
+            self._transact(partial(self.remove, element), lambda _result: None)
 
     def find_replaced(self, changes: Iterable[RowChange]) -> list[Key]:
         """Return the committed elements that are older than a SET of their collection's name."""

@@ -405,6 +405,9 @@ class Node:
         else:
             reply(_REJECTED)
 
+    def subscribe_to_commits(self, subscriber) -> None:
+        self.on_committed = subscriber
+
     def _commit(self, rows: frozenset) -> None:
         self._rows |= rows
         self.on_committed([SimpleNamespace(key=key, data=data) for key, data in sorted(rows)])
