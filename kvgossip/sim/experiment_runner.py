@@ -9,6 +9,7 @@ from functools import partial
 
 from kvgossip.sim import (
     bootstrap,
+    bootstrap_scenarios,
     counter_resets,
     delete_scenarios,
     fault_scenarios,
@@ -16,6 +17,7 @@ from kvgossip.sim import (
     join_scenarios,
     progress,
     read_scenarios,
+    rejoin_scenarios,
     replication_scenarios,
 )
 from kvgossip.sim.datatypes import (
@@ -94,6 +96,17 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "roaming_watchers": delete_scenarios.roaming_watchers,
     "stale_backup": delete_scenarios.stale_backup,
     "collected_counter": delete_scenarios.collected_counter,
+    "delete_survives_failed_removal": rejoin_scenarios.delete_survives_failed_removal,
+    "delete_survives_rejected_push": rejoin_scenarios.delete_survives_rejected_push,
+    "delete_survives_withheld_push": rejoin_scenarios.delete_survives_withheld_push,
+    "newcomer_is_no_source": bootstrap_scenarios.newcomer_is_no_source,
+    "older_newcomer_is_no_source": bootstrap_scenarios.older_newcomer_is_no_source,
+    "early_sync_is_repeated": bootstrap_scenarios.early_sync_is_repeated,
+    "newcomer_follows_its_cluster": bootstrap_scenarios.newcomer_follows_its_cluster,
+    "new_zone_copies_from_older_horizon": bootstrap_scenarios.new_zone_copies_from_older_horizon,
+    "newcomers_agree_on_no_horizon": bootstrap_scenarios.newcomers_agree_on_no_horizon,
+    "partial_copies_are_all_merged": bootstrap_scenarios.partial_copies_are_all_merged,
+    "copy_waits_for_silent_seed": bootstrap_scenarios.copy_waits_for_silent_seed,
     "two_seed_clusters": join_scenarios.two_seed_clusters,
     "foreign_seed": join_scenarios.foreign_seed,
     "reused_address": join_scenarios.reused_address,

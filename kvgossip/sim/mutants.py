@@ -4,10 +4,12 @@ The first few are classic bugs of replicated stores, and the others each break a
 When you change a quoted line, update its mutant: a test checks that each text occurs exactly once.
 """
 
+from kvgossip.sim.bootstrap_mutants import BOOTSTRAP_MUTANTS
 from kvgossip.sim.datatypes.mutants import DATATYPE_MUTANTS
 from kvgossip.sim.expiry.mutants import EXPIRY_MUTANTS
 from kvgossip.sim.history.mutants import HISTORY_MUTANTS
 from kvgossip.sim.read_mutants import READ_MUTANTS
+from kvgossip.sim.rejoin_mutants import REJOIN_MUTANTS
 from kvgossip.sim.spread.mutants import SPREAD_MUTANTS
 from kvgossip.sim.swim.mutants import MEMBER_MUTANTS
 from kvgossip.sim.world.mutant import Mutant, MutantError
@@ -677,6 +679,8 @@ MUTANTS: tuple[Mutant, ...] = (
     *EXPIRY_MUTANTS,
     *HISTORY_MUTANTS,
     *READ_MUTANTS,
+    *REJOIN_MUTANTS,
+    *BOOTSTRAP_MUTANTS,
     *SPREAD_MUTANTS,
     *MEMBER_MUTANTS,
 )
