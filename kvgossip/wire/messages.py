@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
+from kvgossip.config import FEATURES
 from kvgossip.model.aggregate import Mass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Generation, Key, ReplicaId, StartNumber
@@ -109,8 +110,8 @@ class Hello:
 
     # The sender's name, release and limits.
     name: str = ""
-    features: int = 0
-    """The sender's feature level, ``config.FEATURES``."""
+    features: int = FEATURES
+    """The sender's feature level. It is decoded as 0 if the sender's release does not send it."""
     repair_bytes_per_s: int = 0
     """The sender's bandwidth limit for anti-entropy, or 0 for none."""
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from kvgossip.config import RumorTargets, Tuning
+from kvgossip.config import FEATURES, RumorTargets, Tuning
 from kvgossip.errors import EncodingError, RemoteError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
@@ -54,7 +54,7 @@ class ExchangePeer:
         self.store = store or MemoryStore(SEED)
         self.clock = NodeClock()
         self.outbox = Outbox()
-        self.link = PeerLink(supports_leaf_ranges=True)
+        self.link = PeerLink.of(FEATURES)
         self.exchange: Exchange | None = None
         self.responder = ExchangeResponder(
             store=self.store,
@@ -165,7 +165,13 @@ class ExchangePeer:
         match message:
             case messages.ExchangeOpen():
                 self.responder.handle_open(sender, message, now_ms, may_receive=True)
-            case messages.Compare() | messages.Fetch() | messages.Give() | messages.ClockShare():
+            case (
+                messages.DeltaOpen()
+                | messages.Compare()
+                | messages.Fetch()
+                | messages.Give()
+                | messages.ClockShare()
+            ):
                 self._handle_request(sender, message, now_ms)
             case messages.ExchangeOpened() if exchange is not None and exchange.session == message.session:
                 exchange.handle_opened(message, now_ms, link=self.link)
@@ -173,7 +179,13 @@ class ExchangePeer:
                 exchange.handle_closed(is_busy=message.is_busy)
             case messages.ExchangeOver():
                 self.responder.sessions.handle_closed(sender, message.session)
-            case messages.Compared() | messages.Fetched() | messages.Given() | messages.ClockShared():
+            case (
+                messages.DeltaOpened()
+                | messages.Compared()
+                | messages.Fetched()
+                | messages.Given()
+                | messages.ClockShared()
+            ):
                 if exchange is not None and exchange.session == message.session:
                     self._handle_response(exchange, message, now_ms)
         if self.exchange is not None:

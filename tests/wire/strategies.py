@@ -175,6 +175,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         is_established=st.booleans(),
         entry_count=u64,
         incomplete_version=u64,
+        features=uints((1 << 16) - 1),
         name=names,
     ),
     m.Ping: st.builds(m.Ping, u64, u64.map(ReplicaId), wall_times),

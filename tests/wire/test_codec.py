@@ -102,7 +102,7 @@ def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
     known = m.ReplicaInfo(ReplicaId(1), Generation(2), StartNumber(3), 4)
     cluster = bytes(range(16))
     hello = codec.decode(frame(1, (1, 2, 3, 4, "new"), (1, 2, 3, 4, {}), True, 3, cluster))
-    assert hello == m.Hello(known, known, True, StartNumber(3), cluster)
+    assert hello == m.Hello(known, known, True, StartNumber(3), cluster, features=0)
     carried = codec.decode(frame(20, 7, [(KEY, b"data", [1])], []))
     assert carried == m.RumorPush(7, (m.InlineEntry(KEY, b"data"),), ())
 

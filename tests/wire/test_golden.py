@@ -46,7 +46,7 @@ PART = messages.MessagePart(TOPIC, b"m", is_last=True, after=WriteRange(ReplicaI
 
 MESSAGES: dict[str, messages.Message] = {
     "Hello of a cluster": messages.Hello(
-        INFO, None, False, messages.NO_START, bytes(range(16)), 7, True, True
+        INFO, None, False, messages.NO_START, bytes(range(16)), 7, True, True, features=0
     ),
     "Hello of a member": messages.Hello(
         INFO,
@@ -60,6 +60,7 @@ MESSAGES: dict[str, messages.Message] = {
         messages.DiscoveryState.SETTLED,
         True,
         "n1",
+        features=0,
     ),
     "Ping": messages.Ping(7, R2, 1_700_000_000_000),
     "Ack": messages.Ack(7, 0xFEDC, 1_700_000_000_000),

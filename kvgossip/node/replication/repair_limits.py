@@ -10,9 +10,9 @@ peers. If both nodes have a limit, the lower one applies.
 from collections.abc import Callable
 from dataclasses import replace
 
-from kvgossip.config import DELTA_TRANSFER_SINCE, LEAF_RANGES_SINCE, PACING_SINCE, REPAIR_BYTES_PER_S_MIN
+from kvgossip.config import REPAIR_BYTES_PER_S_MIN
 from kvgossip.model.ids import Address
-from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
+from kvgossip.protocol.anti_entropy.request_window import UNKNOWN_LINK, PeerLink
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX
 from kvgossip.wire.messages import Hello
@@ -34,33 +34,26 @@ class RepairLimits:
 
     def handle_hello(self, sender: Address, hello: Hello) -> None:
         """Record the limit that ``sender`` announces. An unchanged limit keeps its token bucket."""
-        bandwidth = self._announced.pop(sender, UNLIMITED).bandwidth
+        bandwidth = self._announced.pop(sender, UNKNOWN_LINK).bandwidth
         bytes_per_s = max(hello.repair_bytes_per_s, REPAIR_BYTES_PER_S_MIN)
         if not hello.repair_bytes_per_s:
             bandwidth = None
         elif bandwidth is None or bandwidth.bytes_per_s != bytes_per_s:
             bandwidth = BandwidthLimit(bytes_per_s)
-        # From ``PACING_SINCE`` on, a peer observes bandwidth limits and lets a request cap the response size
-        # (``supports_size_limit``).
-        self._announced[sender] = PeerLink(
-            supports_size_limit=hello.features >= PACING_SINCE,
-            bandwidth=bandwidth,
-            supports_leaf_ranges=hello.features >= LEAF_RANGES_SINCE,
-            supports_delta=hello.features >= DELTA_TRANSFER_SINCE,
-        )
+        self._announced[sender] = PeerLink.of(hello.features, bandwidth)
         if len(self._announced) > MEMBERS_MAX:
             del self._announced[next(iter(self._announced))]
 
     def link_to(self, peer: Address) -> PeerLink:
         """Return the limit for ``peer``, and what an exchange with it may use."""
-        announced, bandwidth = self._announced.get(peer, UNLIMITED), self.bandwidth_to(peer)
+        announced, bandwidth = self._announced.get(peer, UNKNOWN_LINK), self.bandwidth_to(peer)
         is_cheap = bandwidth is None and not self._is_cross_zone(peer)
         uses_leaf_ranges = announced.supports_leaf_ranges and is_cheap
         return replace(announced, bandwidth=bandwidth, supports_leaf_ranges=uses_leaf_ranges)
 
     def bandwidth_to(self, peer: Address) -> BandwidthLimit | None:
         """The limit that applies to repair with ``peer``, if any."""
-        limits = [limit for limit in (self._own, self._announced.get(peer, UNLIMITED).bandwidth) if limit]
+        limits = [limit for limit in (self._own, self._announced.get(peer, UNKNOWN_LINK).bandwidth) if limit]
         if not limits or self._shares_zone(peer):
             return None
         return min(limits, key=lambda limit: limit.bytes_per_s)
@@ -74,4 +67,4 @@ class RepairLimits:
 
     def would_ignore_limit(self, peer: Address) -> bool:
         """True if this node's limit applies to ``peer``, but the peer's release is too old to observe it."""
-        return self.uses_own_limit(peer) and not self._announced.get(peer, UNLIMITED).supports_size_limit
+        return self.uses_own_limit(peer) and not self._announced.get(peer, UNKNOWN_LINK).supports_size_limit

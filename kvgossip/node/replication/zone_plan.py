@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.config import BACKLOG_SINCE, GROUPS_SINCE, Tuning
+from kvgossip.config import GROUPS_SINCE, Tuning
 from kvgossip.model.health import HealthProblem, Reaction, causes
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member
@@ -33,9 +33,6 @@ from kvgossip.protocol.gossip.groups import (
 from kvgossip.protocol.gossip.log_sender import LogPeer
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.messages import NOT_ALL_REACHABLE
-
-WAIT_HINTS_SINCE = BACKLOG_SINCE
-"""From this feature level on, a peer understands a replay push that says when the next one is due."""
 
 
 class ZonePlan(NamedTuple):
@@ -119,7 +116,7 @@ def _by_address(live: Sequence[Member]) -> Mapping[Address, Member]:
 
 
 def _log_peer(member: Member, relayed_group: int | None = None) -> LogPeer:
-    return LogPeer(member.peer, member.replica, member.features >= WAIT_HINTS_SINCE, relayed_group)
+    return LogPeer(member.peer, member.replica, member.features, relayed_group)
 
 
 def _relay_candidates(group: list[Member], number: int, unable_to_store: frozenset[Address]) -> list[LogPeer]:

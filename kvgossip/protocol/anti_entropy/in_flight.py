@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.protocol.anti_entropy.request_window import (
-    UNLIMITED,
+    UNKNOWN_LINK,
     PeerLink,
     RequestWindow,
     WindowReservation,
@@ -139,7 +139,7 @@ class InFlightRequests:
         self.session_timeout = SessionTimeout(tuning, now_ms)
         self._offers = _OfferProgress(tuning, now_ms)
         self.next_sequence = OPENING_SEQUENCE
-        self.window = RequestWindow(tuning, UNLIMITED, round_trip_ms=0)
+        self.window = RequestWindow(tuning, UNKNOWN_LINK, round_trip_ms=0)
         """The congestion window. ``handle_opened`` replaces it once the round-trip time is known."""
 
     @property

@@ -38,7 +38,7 @@ from kvgossip.protocol.anti_entropy.repair_queue import (
     ReadRows,
     RepairQueue,
 )
-from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
+from kvgossip.protocol.anti_entropy.request_window import PeerLink
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import (
@@ -198,7 +198,7 @@ class Exchange:
     # -- inputs
 
     def handle_opened(
-        self, opened: ExchangeOpened, now_ms: int, *, may_receive: bool = True, link: PeerLink = UNLIMITED
+        self, opened: ExchangeOpened, now_ms: int, *, may_receive: bool = True, link: PeerLink
     ) -> None:
         """Process the peer's Merkle root and, if the roots differ, the first level of its tree.
 

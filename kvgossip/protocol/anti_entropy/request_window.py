@@ -21,7 +21,7 @@ peer that ignores the requested size, ``OLDER_PEER_REQUESTS_MAX`` is the bound.
 
 from dataclasses import dataclass
 
-from kvgossip.config import Tuning
+from kvgossip.config import DELTA_TRANSFER_SINCE, LEAF_RANGES_SINCE, PACING_SINCE, Tuning
 from kvgossip.protocol.flow_control.repair_batch import LAN_REQUESTS, lan_requests_max
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
@@ -43,18 +43,29 @@ _ITEM_OVERHEAD_BYTES = 6
 class PeerLink:
     """The peer's capabilities and the bandwidth limit that applies to it."""
 
-    supports_size_limit: bool = True
+    supports_size_limit: bool
     """False for releases up to 0.3.0, which do not support a request's ``bytes_max``."""
-    bandwidth: BandwidthLimit | None = None
-    supports_leaf_ranges: bool = False
+    bandwidth: BandwidthLimit | None
+    supports_leaf_ranges: bool
     """True if the peer compares ranges at any level (``hash_ranges.py``).
 
     That can take more bytes, so this is False between zones and under a bandwidth limit.
     """
-    supports_delta: bool = False
+    supports_delta: bool
+
+    @classmethod
+    def of(cls, features: int, bandwidth: BandwidthLimit | None = None) -> "PeerLink":
+        """Return the link to a peer with this feature level."""
+        return cls(
+            supports_size_limit=features >= PACING_SINCE,
+            bandwidth=bandwidth,
+            supports_leaf_ranges=features >= LEAF_RANGES_SINCE,
+            supports_delta=features >= DELTA_TRANSFER_SINCE,
+        )
 
 
-UNLIMITED = PeerLink()
+UNKNOWN_LINK = PeerLink.of(PACING_SINCE)
+"""What is assumed until the peer's feature level and bandwidth limit are known."""
 
 
 @dataclass(frozen=True, slots=True)

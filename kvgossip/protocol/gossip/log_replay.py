@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from kvgossip.config import Tuning
+from kvgossip.config import BACKLOG_SINCE, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.allowance import Allowance
 from kvgossip.protocol.flow_control.congestion_window import CongestionWindow
@@ -58,16 +58,16 @@ class LogReplay:
         outbox: Outbox,
         sequences: Iterator[int],
         *,
-        supports_wait_hint: bool,
+        features: int,
     ) -> None:
-        """``supports_wait_hint`` is False for release 0.3.0, which would gossip a push with a hint."""
+        """``features`` is the peer's feature level. Release 0.3.0 would gossip a push with a hint."""
         self._peer = to
         self._tuning = tuning
         self._outbox = outbox
         self._sequences = sequences
         self._window = CongestionWindow(WINDOW_BYTES_MAX)
         self._allowance = Allowance()
-        self._supports_wait_hint = supports_wait_hint
+        self._supports_wait_hint = features >= BACKLOG_SINCE
         self._timer = PushTimer(to, tuning.rumor_timeout_ms, outbox.backlog)
         self._unsent: deque[InlineEntry] = deque()
         self._pushes: dict[int, _Push] = {}

@@ -253,8 +253,8 @@ BURST_MS_MAX = 60_000
 class LogPeer(NamedTuple):
     address: Address
     replica: ReplicaId
-    supports_wait_hint: bool = False
-    """True if the peer's release can be asked to postpone anti-entropy during a replay."""
+    features: int
+    """The feature level of the peer's release."""
     relayed_group: int | None = None
     """The number of the group for which the peer is the relay, or None for a peer in this node's group."""
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.config import GROUPS_SINCE, Mechanism
+from kvgossip.config import FEATURES, GROUPS_SINCE, Mechanism
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.results import LeaveResult
@@ -280,7 +280,7 @@ def test_writes_are_rumors(zones: str, own_fanout: int, changes: dict) -> None:
 @pytest.mark.parametrize(("zones", "own_fanout"), [("aaaa", 2), ("aaab", 32)])
 def test_zone_uses_rumors_until_its_last_member_is_upgraded(zones: str, own_fanout: int) -> None:
     nodes = cluster(zones, own_fanout)
-    for features, log_entry_count in ((GROUPS_SINCE - 1, 0), (GROUPS_SINCE, zones.count("a") - 1)):
+    for features, log_entry_count in ((GROUPS_SINCE - 1, 0), (FEATURES, zones.count("a") - 1)):
         announce(nodes[1], features=features)
         run(nodes, 2_000)
         nodes[0].write(kv(f"k{features}"), b"1")

@@ -1,11 +1,12 @@
 """Initiator and responder together repair every difference, despite network faults."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from random import Random
 
 import pytest
 
-from kvgossip.config import CLOCK_RANGES_MAX, FRAME_BYTES_MAX
+from kvgossip.config import CLOCK_RANGES_MAX, FEATURES, FRAME_BYTES_MAX
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
@@ -15,6 +16,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.protocol.anti_entropy.initiator import Exchange, ExchangePhase
+from kvgossip.protocol.anti_entropy.request_window import PeerLink
 from kvgossip.wire import codec, messages
 from tests.protocol.stores import (
     ExchangePeer,
@@ -545,7 +547,7 @@ def test_fetched_entries_are_durable_before_clocks_are_shared() -> None:
             break
         for _, response in responses:
             if isinstance(response, messages.ExchangeOpened):
-                exchange.handle_opened(response, now_ms)
+                exchange.handle_opened(response, now_ms, link=PeerLink.of(FEATURES))
                 continue
             assert isinstance(response, messages.Fetched)
             to_merge = exchange.handle_response(response, now_ms)
@@ -579,6 +581,7 @@ def test_repair_queue_stays_bounded_when_everything_differs() -> None:
     a, b = ExchangePeer(1), ExchangePeer(2)
     a.put_many(f"a{i}" for i in range(6_000))
     b.put_many(f"b{i}" for i in range(6_000))
+    a.link = replace(a.link, supports_delta=False)  # a delta transfer would bypass the queue
     exchange = a.open(b)
     longest = 0
 

@@ -1,6 +1,7 @@
 """A large repair compares at the tree's leaves, if the link allows it."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -10,7 +11,6 @@ from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.protocol.anti_entropy.hash_ranges import LONG_LISTING_FACTOR, HashRange, RangeView, unpack_rows
-from kvgossip.protocol.anti_entropy.request_window import UNLIMITED
 from kvgossip.protocol.anti_entropy.response_builder import ResponseBuilder
 from kvgossip.wire import messages
 from tests.protocol.anti_entropy.test_initiator import decoded
@@ -87,7 +87,7 @@ def test_sparse_differences_are_compared_at_the_leaves() -> None:
 @pytest.mark.parametrize(("row_count", "differing_count"), [(1_024, 400), (3_072, 250)])
 def test_other_links_get_only_the_standard_descriptions(row_count: int, differing_count: int) -> None:
     a, b = pair(row_count, differing_count)
-    a.link = UNLIMITED
+    a.link = replace(a.link, supports_leaf_ranges=False)
     wire = repair(a, b)
     assert fan_outs(wire) == {16}
     assert longest_listing(wire) <= ROWS_LISTED_MAX

@@ -5,9 +5,10 @@ from random import Random
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import Exchange
+from kvgossip.protocol.anti_entropy.request_window import PeerLink
 from kvgossip.protocol.anti_entropy.scheduler import (
     BACKOFF_DOUBLINGS_MAX,
     BUSY_RETRY_MS,
@@ -53,7 +54,11 @@ class SchedulerDriver:
         """Complete the current exchange. ``roots_differ`` simulates concurrent writes."""
         exchange = self.current
         root = self.side.store.tree.root
-        exchange.handle_opened(ExchangeOpened(exchange.session, root.sum, root.row_count, 5, b""), now_ms)
+        exchange.handle_opened(
+            ExchangeOpened(exchange.session, root.sum, root.row_count, 5, b""),
+            now_ms,
+            link=PeerLink.of(FEATURES),
+        )
         exchange.handle_response(ClockShared(exchange.session, 1, 1, b"", root.sum + roots_differ), now_ms)
         assert exchange.is_finished
         self.scheduler.handle_progress(now_ms)

@@ -4,7 +4,7 @@ from itertools import accumulate, count
 
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import FEATURES, PACING_SINCE, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import ExchangePhase
 from kvgossip.protocol.anti_entropy.request_window import PeerLink, RequestWindow
@@ -41,14 +41,14 @@ def test_parts_follow_the_batch_size(
 
 def test_a_large_backlog_goes_in_small_pushes_with_whole_batches_in_flight() -> None:
     outbox = Outbox()
-    replay = LogReplay(
-        Address("a:1"), Tuning(), outbox, count(REPLAY_SEQUENCE_BASE), supports_wait_hint=False
-    )
+    replay = LogReplay(Address("a:1"), Tuning(), outbox, count(REPLAY_SEQUENCE_BASE), features=FEATURES)
     missing = [messages.InlineEntry(kv(f"k{number}"), b"1") for number in range(3_000)]
     replay.begin(missing, 0)
     arrived: list[messages.InlineEntry] = []
     in_flight = []
-    while pushes := [push for _, push in outbox.take() if isinstance(push, messages.RumorPush)]:
+    while pushes := [
+        push for _, push in outbox.take() if isinstance(push, messages.RumorPush) and push.entries
+    ]:
         replay.check_invariants()
         in_flight.append(sum(len(push.entries) for push in pushes))
         for push in pushes:
@@ -83,7 +83,7 @@ def test_a_bootstrap_goes_in_half_batches_with_twice_the_requests(is_pushed: boo
 
 @pytest.mark.parametrize(
     ("link", "missing_count"),
-    [(PeerLink(), LAN_REQUESTS * BATCH_ROWS), (PeerLink(supports_size_limit=False), 1_000_000)],
+    [(PeerLink.of(FEATURES), LAN_REQUESTS * BATCH_ROWS), (PeerLink.of(PACING_SINCE - 1), 1_000_000)],
     ids=["few entries", "a release that sends whole batches"],
 )
 def test_other_exchanges_keep_their_number_of_requests(link: PeerLink, missing_count: int) -> None:

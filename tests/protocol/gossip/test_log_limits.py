@@ -1,6 +1,6 @@
 """The replication log respects its size limit, and a leaving node flushes its deferred rumors."""
 
-from kvgossip.config import Tuning
+from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
 from kvgossip.protocol.gossip.log_replay import LOG_BYTES_MAX
@@ -14,7 +14,7 @@ PEER = Address("n2:1")
 
 def test_oversized_log_leaves_its_peer_to_anti_entropy() -> None:
     log = ReplicationLog(Tuning(), Outbox(), StartNumber(1))
-    log.set_peers([LogPeer(PEER, ReplicaId(2))], down=(), members=7, now_ms=0, is_confirming=False)
+    log.set_peers([LogPeer(PEER, ReplicaId(2), FEATURES)], down=(), members=7, now_ms=0, is_confirming=False)
     entry = InlineEntry(Key(b"\1k"), bytes(4_094))
     log.add([entry] * (LOG_BYTES_MAX // 4_096), {}, 0)
     assert log.take_peers_to_sync() == []

@@ -4,12 +4,13 @@ from itertools import count
 
 import pytest
 
+from kvgossip.config import BACKLOG_SINCE, FEATURES
 from kvgossip.model.ids import Address
 from kvgossip.protocol.flow_control.repair_batch import BATCHES_IN_FLIGHT_MAX
 from kvgossip.protocol.gossip.log_replay import CONNECT_GRACE_MS, REPLAY_GRACE_MS, TRIES_MAX, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import REPLAY_MARKER, InlineEntry, RumorAnswer, RumorPush
-from kvgossip.wire.push_kinds import REPLAY_SEQUENCE_BASE
+from kvgossip.wire.push_kinds import NO_ACK_SEQUENCE, REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import kv, with_tuning
 
 
@@ -20,15 +21,16 @@ def entries(names: str, data: bytes = b"1") -> tuple[InlineEntry, ...]:
 class ReplayDriver:
     """Drives ``LogReplay``. A backlog is large above three keys, and exceeds the limit above twenty."""
 
-    def __init__(self, *, supports_wait_hint: bool = False, **changes: int) -> None:
+    def __init__(self, *, features: int = FEATURES, **changes: int) -> None:
         tuning = with_tuning(hot_after_exchange_max=3, rumors_hot_max=20, **changes)
         self.outbox = Outbox()
+        self.announcements: list[RumorPush] = []
         self.replay = LogReplay(
             Address("a:1"),
             tuning,
             self.outbox,
             count(REPLAY_SEQUENCE_BASE),
-            supports_wait_hint=supports_wait_hint,
+            features=features,
         )
 
     def begin(self, missing: tuple[InlineEntry, ...], now_ms: int = 0) -> list[RumorPush]:
@@ -43,8 +45,11 @@ class ReplayDriver:
         return self.take()
 
     def take(self) -> list[RumorPush]:
+        """Return the pushes that await an acknowledgment, and add the others to ``announcements``."""
         self.replay.check_invariants()
-        return [push for _, push in self.outbox.take() if isinstance(push, RumorPush)]
+        pushes = [push for _, push in self.outbox.take() if isinstance(push, RumorPush)]
+        self.announcements += [push for push in pushes if push.sequence == NO_ACK_SEQUENCE]
+        return [push for push in pushes if push.sequence != NO_ACK_SEQUENCE]
 
 
 def test_backlog_has_the_latest_version_of_each_key() -> None:
@@ -143,9 +148,19 @@ def test_timeout_on_a_busy_link_sends_a_probe_whose_ack_triggers_retransmission(
 
 
 def test_every_push_but_the_last_announces_more_to_a_peer_that_understands_it() -> None:
-    driver = ReplayDriver(supports_wait_hint=True, batch_rows_max=2)
-    announcement, first = driver.begin(entries("uvwxyz"))
+    driver = ReplayDriver(batch_rows_max=2)
+    driver.replay.begin(entries("uvwxyz"), 0)
+    announcement, first = (push for _, push in driver.outbox.take() if isinstance(push, RumorPush))
     driver.ack(first, 300)
     pushes = [announcement, first, *driver.take()]
     assert [len(push.entries) for push in pushes] == [0, 2, 2, 2]
     assert [push.confirmation and push.confirmation.wait_ms for push in pushes] == [1_000, 1_000, 1_300, 0]
+    assert driver.announcements == []
+
+
+def test_an_older_release_gets_no_wait_hints() -> None:
+    driver = ReplayDriver(features=BACKLOG_SINCE - 1, batch_rows_max=2)
+    (first,) = driver.begin(entries("uvwxyz"))
+    driver.ack(first, 300)
+    assert [push.confirmation for push in (first, *driver.take())] == [REPLAY_MARKER] * 3
+    assert driver.announcements == []

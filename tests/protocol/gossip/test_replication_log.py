@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvgossip.config import FEATURES
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.protocol.gossip.log_sender import (
@@ -24,7 +25,7 @@ from kvgossip.wire.messages import (
 from kvgossip.wire.push_kinds import LOG_SEQUENCE_BASE, REPLAY_SEQUENCE_BASE
 from tests.protocol.stores import kv, with_tuning
 
-A, B, C = (LogPeer(Address(f"{name}:1"), ReplicaId(ord(name))) for name in "abc")
+A, B, C = (LogPeer(Address(f"{name}:1"), ReplicaId(ord(name)), FEATURES) for name in "abc")
 MEMBERS = 7
 FIRST = LOG_SEQUENCE_BASE
 Sent = list[tuple[Address, RumorPush]]
@@ -170,7 +171,7 @@ def test_peer_is_skipped_after_two_timeouts_until_it_sends_a_frame() -> None:
     )
     assert not driver.log.handle_peer_activity(A.address, 3_010)
     assert driver.log.handle_peer_activity(B.address, 3_010)
-    assert summarize(driver.take()) == ["b:", "b:xy"]  # the first is a probe
+    assert summarize(driver.take()) == ["b:", "b:", "b:xy"]  # a probe, a wait hint and the replay
 
 
 def test_failed_send_is_retried_a_round_later() -> None:
@@ -198,7 +199,8 @@ def test_a_member_that_was_down_gets_what_it_missed(returning: LogPeer) -> None:
     driver.ack(driver.send("w"), 3)
     driver.set_peers(A, down=(B,))
     driver.ack(driver.send("xy", 10), 13)
-    assert summarize(driver.set_peers(A, returning)) == [f"{returning.address[0]}:xy"]
+    name = returning.address[0]
+    assert summarize(driver.set_peers(A, returning)) == [f"{name}:", f"{name}:xy"]  # the first is a wait hint
 
 
 def test_nothing_is_retained_for_a_member_that_has_left() -> None:
