@@ -68,6 +68,7 @@ DATATYPE_EXPERIMENTS: dict[str, Experiment] = {
     "history_conflict": partial(history_scenarios.run, history_scenarios.conflict),
     "history_purge": partial(history_scenarios.run, history_scenarios.purge),
     "history_late_record": partial(history_scenarios.run, history_scenarios.late_record),
+    "collected_counter_is_trimmed": history_scenarios.collected_counter_is_trimmed,
     "rejected_fetch": replication_scenarios.rejected_fetch,
     "refused_commit": replication_scenarios.refused_commit,
     "delta_transfer": replication_scenarios.delta_transfer,

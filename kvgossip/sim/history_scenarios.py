@@ -8,7 +8,8 @@ from collections.abc import Callable
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.node.write_path.operations import Purge, SetPolicy
+from kvgossip.node.write_path.operations import Increment, Purge, SetPolicy
+from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.history.cleanup import HistoryIsBounded, PurgedValuesStayGone
 from kvgossip.sim.history.client import DAY_MS, WALK_INTERVAL_MS, check_history
@@ -16,6 +17,7 @@ from kvgossip.sim.history.completeness import HistoryIsComplete
 from kvgossip.sim.history.conflicts import ConflictsAreExact
 from kvgossip.sim.history.lineage import Lineage
 from kvgossip.sim.history.stored_records import records_on
+from kvgossip.sim.script import Script
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.scheduler import MS
 
@@ -120,6 +122,26 @@ def late_record(harness: Harness) -> None:
     check_history(cluster, purging, KEY, is_final=False)
     harness.network.quality.delay_us = delay_us
     harness.run(REPAIR_MS)
+
+
+def collected_counter_is_trimmed(seed: int) -> None:
+    """GC records the last values of an expiring counter. Only the periodic scan applies the version limit."""
+    tuning = Tuning(
+        history_walk_interval_ms=WALK_INTERVAL_MS, expired_kept_ms=1_000, frontier_interval_ms=1_000
+    )
+    harness = Harness(1, seed, tuning, checkers=[HistoryIsBounded])
+    script, cluster, (node,) = Script(harness), harness.cluster, harness.nodes
+    key = COUNTER_KEYS[0]
+    _set_policy(harness, SetPolicy(key, DAY_MS, 1))
+    for amount in (1, 2):
+        cluster.requests.change(
+            node, Increment(key, amount, cluster.history.wall_ms() + 1_000), lambda _: None
+        )
+        script.wait("the counter is stored", lambda: node.disk.store.get(key))
+        script.wait("the counter is collected", lambda: node.disk.store.get(key) is None)
+    if len(records_on(cluster.oracle.disks[node.name])[key]) <= 1:
+        raise Violation("Shape", "the history is not over its limit")
+    harness.run_and_check(2 * WALK_INTERVAL_MS)
 
 
 def _set_policy(harness: Harness, policy: SetPolicy) -> None:

@@ -12,6 +12,7 @@ SCENARIOS = [
     "history_conflict",
     "history_purge",
     "history_late_record",
+    "collected_counter_is_trimmed",
     "rejected_fetch",
     "refused_commit",
     "delta_transfer",

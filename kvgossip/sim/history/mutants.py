@@ -60,6 +60,14 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
         experiment="history_repeats",
     ),
     _mutant(
+        "history-scan-is-not-repeated",
+        "node/history/retention.py",
+        "self._next_scan_ms = now_ms + self._interval_ms",
+        "self._next_scan_ms = 1 << 62",
+        "HistoryIsBounded",
+        experiment="collected_counter_is_trimmed",
+    ),
+    _mutant(
         "gap-in-the-ancestry-ignored",
         "model/history/conflicts.py",
         " and last_gap_end <= version.stamp",

@@ -11,7 +11,7 @@ from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.lifecycle.bootstrap import META_BOOTSTRAP, META_RESTORED
-from kvgossip.node.lifecycle.bootstrap_peers import SOURCE_TIMEOUT_MS
+from kvgossip.node.lifecycle.bootstrap_peers import DISCOVERY_MS, SOURCE_TIMEOUT_MS
 from kvgossip.node.membership.local_cluster import META_CLUSTER
 from kvgossip.runtime.backup import EXCLUDED_META_KEYS
 from kvgossip.store.memory import MemoryStore
@@ -570,3 +570,11 @@ def test_without_a_source_nodes_complete_only_after_syncing_with_all(holder: int
     assert not any(map(is_complete, others))
     run_until(lambda: all(map(is_complete, new)), new, 30_000)
     assert len(roots(new)) == 1
+
+
+def test_node_sets_a_timer_for_the_end_of_its_wait_for_member_records() -> None:
+    n1, n2 = ManualReplica("n1"), ManualReplica("n2", seeds=("n1",), start=2)
+    n1.write(kv("a"), b"1")
+    run([n1, n2], 3_000)
+    n3 = ManualReplica("n3", store=restore_backup(n1.store.copy()), start=3)
+    assert n3.replica._components.bootstrap.next_deadline_ms() == n3.now.monotonic_ms + DISCOVERY_MS
