@@ -8,10 +8,10 @@ import pytest
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.crdt.counter import CounterEntry
+from kvgossip.model.crdt.counter import CounterEntry, merge_put_ttl
 from kvgossip.model.crdt.counter_shards import EXPIRED_SNAPSHOTS_MAX, CounterShard, Snapshot
 from kvgossip.model.crdt.entry import has_ttl_history, merge_entries, sweep_entry, visible_value
-from kvgossip.model.crdt.expiry import Expiry, TtlPeriod, maximal_periods, next_expiry
+from kvgossip.model.crdt.expiry import NO_TTL, Expiry, TtlPeriod, maximal_periods, next_expiry
 from kvgossip.model.crdt.increment import increment_counter
 from kvgossip.model.crdt.mutations import WriteEvent, touch_entry, write_lww
 from kvgossip.model.crdt.value import Value
@@ -139,3 +139,17 @@ def test_gc_ignores_an_expiry_that_a_renewal_can_still_undo():
     second = next_expiry(first, Dot(1, 2), stamp_at(30), 99, wall_ms=30)
     assert second.gc_cutoff(19) == 0
     assert second.gc_cutoff(20) == second.read_cutoff(30) == stamp_at(20)
+
+
+def test_put_starts_a_shared_expiry_only_if_it_has_a_ttl():
+    put = TtlPeriod(stamp_at(100), stamp_at(100), Dot(1, 1), NO_TTL)
+    assert merge_put_ttl(None, put) is None
+    assert merge_put_ttl(None, put._replace(at_ms=500)).at_ms == 500
+
+
+def test_write_that_set_both_ttls_does_not_backdate_the_shared_period():
+    shared = next_expiry(None, Dot(1, 2), stamp_at(200), 500, wall_ms=200)
+    touched_put = TtlPeriod(stamp_at(100), shared.stamp, shared.dot, shared.at_ms)
+    assert merge_put_ttl(shared, touched_put) is shared
+    concurrent = touched_put._replace(dot=Dot(2, 1))
+    assert merge_put_ttl(shared, concurrent).ttl_history == (concurrent,)

@@ -83,3 +83,10 @@ def test_mv_tombstone_needs_its_version_vector_within_the_horizon() -> None:
 def test_initial_horizon_collects_nothing_and_requires_nothing() -> None:
     assert not INITIAL_HORIZON.can_collect(LwwRegister(Dot(R1, 1), Stamp(1), None))
     assert NodeClock().includes(INITIAL_HORIZON.seen)
+
+
+def test_format_with_expiry_times_is_rejected_if_they_are_zero() -> None:
+    gc_horizon = GcHorizon(2, expired_ms=0xABCD)
+    assert GcHorizon.decode(gc_horizon.encode()) == gc_horizon
+    with pytest.raises(EncodingError):
+        GcHorizon.decode(gc_horizon.encode().replace(b"\xab\xcd", b"\0\0"))

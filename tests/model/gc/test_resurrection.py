@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.version_vector import VersionVector
-from kvgossip.model.crdt.counter import CounterEntry
+from kvgossip.model.crdt.counter import CounterEntry, with_shared_ttl
 from kvgossip.model.crdt.entry import Entry, merge_entries
 from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import MvRegister, Sibling
@@ -73,3 +73,10 @@ def test_generated_tombstone_deletes_the_write_in_any_merge(kind: Kind, data: st
         assert tombstoned.is_tombstone
     elif isinstance(tombstoned, CounterEntry):
         assert all(shard.is_reset for shard in tombstoned.shards if shard.dot in deleted)
+
+
+def test_register_inside_a_counter_is_deleted_only_if_its_value_is_gone() -> None:
+    counter = with_shared_ttl(LwwRegister(OLD, Stamp(1), Value(b"1", "", 500)))
+    assert find_deleted_dots(None, counter, lambda dot: True) == {OLD}
+    assert not find_deleted_dots(counter, counter, lambda dot: True)
+    assert not find_deleted_dots(None, with_tombstones(counter, {OLD}), lambda dot: True)
