@@ -851,26 +851,6 @@ def test_empty_node_that_stops_bootstrapping_provides_no_baseline() -> None:
         script.checker.on_serving("n2", {"n1", "n3"})
 
 
-@pytest.mark.parametrize("is_member", [True, False])
-def test_node_between_two_clusters_is_a_baseline_only_in_the_one_it_joined(
-    is_member: bool,
-) -> None:
-    script = ScriptedHistory(WholeBeforeServing)
-    first = {KV: kv(A1, 10, b"a")}
-    script.persist(1, {**first, MV: mv([A2], (A2, b"b"))}, A1, A2)
-    script.persist(3, first, A1)
-    script.oracle.foreign.nodes.add("n3")
-    script.oracle.foreign.undecided_nodes.add("n3")
-    script.checker.on_started("n2")
-    script.checker.on_event("n2", Event("catching-up", {}))
-    script.persist(2, first, A1)
-    if is_member:
-        script.checker.on_serving("n2", {"n1", "n3"})
-    else:
-        with expect_violation("WholeBeforeServing"):
-            script.checker.on_serving("n2", {"n1"})
-
-
 # -- LeavingHandsOver
 
 

@@ -26,7 +26,7 @@ class World:
     """A cluster under all checkers, with only the writes and faults that a test adds."""
 
     def __init__(self, nodes: int) -> None:
-        simulation = Simulation(Case(1, windows=(), clients=(), nodes=nodes))
+        self.simulation = simulation = Simulation(Case(1, windows=(), clients=(), nodes=nodes))
         self.cluster, self.operator = simulation.cluster, simulation.operator
         self._bodies = 0
         for node in self.cluster.nodes:

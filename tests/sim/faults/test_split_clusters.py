@@ -11,7 +11,7 @@ def cluster_count(world: World) -> int:
     return len({node.running.cluster_id for node in world.cluster.nodes})
 
 
-def test_cluster_founded_by_wiped_seeds_stays_apart_until_the_operator_joins_it() -> None:
+def split_by_wiping_the_seeds() -> World:
     world = World(3)
     *seeds, survivor = world.cluster.nodes
     world.write(survivor, KV)
@@ -26,13 +26,33 @@ def test_cluster_founded_by_wiped_seeds_stays_apart_until_the_operator_joins_it(
     world.advance_s(5)
     heal()
     world.advance_s(60)
+    return world
+
+
+def test_cluster_founded_by_wiped_seeds_is_joined_when_the_workload_ends() -> None:
+    world = split_by_wiping_the_seeds()
     world.cluster.joins_split_clusters = True  # too late for the nodes' only warnings
     world.advance_s(60)
     assert cluster_count(world) == 2
 
-    world.operator.join_clusters_split_by_wipes()
+    world.simulation._end_workload()
+    world.advance_s(60)
+    assert cluster_count(world) == 1, "the clusters stay apart"
     world.settle()
-    assert cluster_count(world) == 1
+
+
+def test_node_that_followed_wiped_seeds_is_joined_while_they_are_cut_off() -> None:
+    world = split_by_wiping_the_seeds()
+    *seeds, survivor = world.cluster.nodes
+    new = world.operator.join()
+    world.advance_s(30)
+    assert new.running.cluster_id == seeds[0].running.cluster_id != survivor.running.cluster_id
+
+    world.operator.join_clusters_split_by_wipes()
+    for node in seeds:
+        world.isolate(node)
+    world.advance_s(60)
+    assert new.running.cluster_id == survivor.running.cluster_id, "the new node stays apart"
 
 
 def test_wiped_node_that_has_not_settled_must_rejoin_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
