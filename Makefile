@@ -74,7 +74,7 @@ test-core: setup ## the tests of model, wire, protocol and node
 test-long: setup ## whole clusters, older releases and other slow tests
 	ALL_EXAMPLES=1 $(PYTEST) -n 3 --dist worksteal -m '(long or hypothesis) and not extended' $(addprefix --ignore ,$(CORE) tests/sim)
 
-test-sim: setup ## the slow tests of the core and the simulator, and the seeds that once found a bug
+test-sim: setup ## the slow tests of the core and the simulator, and seeds that cover every kind of fault
 	ALL_EXAMPLES=1 $(PYTEST) -n 2 --dist worksteal --timeout 5000 -m '(long or hypothesis) and not extended' tests/sim $(CORE)
 
 test-mutants: setup ## replay every mutant, and require that its checker catches it
@@ -130,7 +130,7 @@ generated:
 generate: setup ## regenerate the synchronous client from the asyncio one
 	$(BIN)/python scripts/generate_sync.py
 
-seeds: setup ## the seeds that once found a bug, and 200 others; run them before you land a change to the core
+seeds: setup ## seeds that cover every kind of fault, and 200 others; run them before you land a change to the core
 	$(PYTEST) -n 2 -m seeds tests/sim
 	$(BIN)/kvgossip sim check --first 1000 --seeds 200 -j $(JOBS)
 

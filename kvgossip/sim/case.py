@@ -23,7 +23,7 @@ class Case:
     """How many zones the run starts with; 0 for none."""
     has_history: bool = False
     is_pinned: bool = False
-    """True omits the reads with ``copies``, as when the seeds of mutants and regressions were recorded."""
+    """True omits the reads with ``copies``, as when the seeds of mutants were recorded."""
 
 
 @dataclass(frozen=True, slots=True)

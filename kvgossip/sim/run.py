@@ -551,11 +551,8 @@ class Simulation:
 
 
 def uses_snapshots(seed: int) -> bool:
-    """In every fourth run, an empty node asks for a snapshot however few rows its peers have.
-
-    The exceptions are seeds whose traces the tests rely on.
-    """
-    return seed % 4 == 3 and seed not in (3, 1179, 1219, 1767)
+    """In every fourth run, an empty node asks for a snapshot however few rows its peers have."""
+    return seed % 4 == 3
 
 
 def draw_tuning(rng: Random) -> Tuning:

@@ -1,28 +1,19 @@
 """Full cluster simulations with faults. ``kvgossip sim check`` runs more.
 
-A run takes seconds, so the cases that once failed also serve as the witnesses of each kind of fault.
+No seed here guards a particular fix, because any change of the protocol gives a seed another history.
 """
 
 import os
 import subprocess
 import sys
-from dataclasses import replace
 
 import pytest
 
 from kvgossip.sim.case import Case
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
-from tests.sim.regression_cases import REGRESSION_CASES
 from tests.sim.shared_runs import run_once, small_case
 
-LONG = (*REGRESSION_CASES, Case(16), Case(17), Case(20), Case(1112))
-"""Those that `make test-sim` runs. The last four are short, and have faults that the others lack."""
-REST = (
-    *(Case(seed) for seed in range(28) if Case(seed) not in LONG),
-    *(Case(seed, has_history=True) for seed in (0, 1, 2, 3, 6, 10)),
-)
-"""Those that only `make seeds` runs."""
 WITNESSES: dict[Case, set[Fault]] = {
     Case(16): {Fault.ADDRESS_TAKEOVER},
     Case(17): {Fault.LEAVE, Fault.BETWEEN_CLUSTERS},
@@ -64,10 +55,17 @@ HISTORY_WITNESS = Case(3100, has_history=True)
 """A case in which the version history has many writes to record, and lost ones to report."""
 ZONES_WITNESS = Case(3370)
 """A case with zones, in which the steady writes at the end must cross between them."""
+LONG = (*WITNESSES, *(Case(seed) for seed in range(12)), Case(1, has_history=True))
+"""The cases that `make test-sim` runs. The first twelve seeds include snapshot and delta transfers."""
+REST = (
+    *(Case(seed) for seed in range(28) if Case(seed) not in LONG),
+    *(Case(seed, has_history=True) for seed in (0, 2, 3, 6, 10)),
+)
+"""Those that only `make seeds` runs."""
 
 
 def case_id(case: Case) -> str:
-    return f"{case.seed}{'-reduced' * (case.windows is not None)}{'-history' * case.has_history}"
+    return f"{case.seed}{'-history' * case.has_history}"
 
 
 @pytest.mark.parametrize(
@@ -79,17 +77,15 @@ def case_id(case: Case) -> str:
     ids=case_id,
 )
 def test_all_invariants_hold_under_faults_and_after_the_heal(case: Case) -> None:
-    ran = replace(case, is_pinned=case in LONG)
-    report = run_once(ran)
-    replay_hint = f"again: {command(ran)}"
+    report = run_once(case)
+    replay_hint = f"again: {command(case)}"
     assert report.violation is None, f"{report.violation}\n{replay_hint}"
     assert 3 <= report.node_count <= 15
     assert report.key_count <= 50
     assert report.simulated_s >= 300
     assert report.hot_version_count >= 4
-    if case.windows is None:
-        assert report.operation_count >= 500
-        assert len(report.injected) >= 3, replay_hint
+    assert report.operation_count >= 500
+    assert len(report.injected) >= 3, replay_hint
     if case in WITNESSES:
         assert WITNESSES[case] <= set(report.injected), replay_hint
         assert report.concurrent_count > 0

@@ -59,7 +59,7 @@ def add_command(commands: Commands) -> None:
     check.add_argument(
         "--pinned",
         action="store_true",
-        help="omit reads with copies, to replay the seed of a mutant or a regression",
+        help="omit reads with copies, to replay the seed of a mutant",
     )
     check.add_argument(
         "--report", action="store_true", help=f"write the totals to {REPORT} and {RESULTS} during the run"
