@@ -13,6 +13,7 @@ import pytest
 
 from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
+from tests.sim import test_false_alarms as false_alarms
 from tests.sim import test_watch_clients as watch_clients
 from tests.sim.checkers import test_exemptions as exemptions
 from tests.sim.faults import test_split_clusters as split_clusters
@@ -110,6 +111,20 @@ CAUGHT_BY: dict[Mutant, Callable[[], None]] = {
         "node.name in self._wiped_names or peer.name in self._wiped_names",
         "the new node stays apart",
     ): split_clusters.test_node_that_followed_wiped_seeds_is_joined_while_they_are_cut_off,
+    Mutant(
+        "session-goes-on-in-another-cluster",
+        "sim/clients/session_clients.py",
+        "if replica.gc_horizon.id <= gc_horizon.id or replica.clock.includes(gc_horizon.seen):",
+        "if True:",
+        "the session went on",
+    ): false_alarms.test_session_ends_only_at_a_later_horizon_of_another_cluster_that_lacks_its_writes,
+    Mutant(
+        "history-judged-before-its-last-cleanup",
+        "sim/run.py",
+        "self._wait_for_cleanup()  # collecting",
+        "# collecting",
+        "no cleanup",
+    ): false_alarms.test_final_check_waits_for_the_history_cleanup_after_the_last_collection,
 }
 """Here, a mutant's ``invariant`` is the checker that fails, or the message of the assertion that does."""
 
