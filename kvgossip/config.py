@@ -37,7 +37,7 @@ it omits writes that the node has; it never claims a write that the node lacks."
 
 WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different versions reject each other."""
-FEATURES = 11
+FEATURES = 12
 """The protocol feature level of this release.
 
 Each node publishes it as ``wire_version`` in its member record. Release 0.3.0, the oldest that can connect,
@@ -80,6 +80,8 @@ SNAPSHOTS_SINCE = 11
 """A node with at least this feature level responds to a request for a snapshot transfer."""
 DELTA_TRANSFER_SINCE = 11
 """A node with at least this feature level sends a peer that is far behind what its node clock lacks."""
+ROW_POLLS_SINCE = 12
+"""A node with at least this feature level can be asked for single rows."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

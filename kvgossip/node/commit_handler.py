@@ -21,6 +21,7 @@ from kvgossip.node.write_path.pending_batch import (
     GiveOrigin,
     MergeJob,
     PendingBatch,
+    RowOrigin,
     RumorOrigin,
     StagedRow,
 )
@@ -145,6 +146,8 @@ class CommitHandler:
                     should_gossip = self._exchanges.merges.finish_fetch(job, origin, now_ms)
                 case GiveOrigin() as origin:
                     should_gossip = self._exchanges.merges.finish_give(job, origin, now_ms)
+                case RowOrigin() as origin:
+                    self._components.row_polls.finish_job(job, origin, is_committed=True)
         except CorruptRowError as error:  # fail only this exchange: other jobs share the batch
             self._effects.log_corrupt_row(error, peer=job.sender)
         return should_gossip
@@ -163,11 +166,13 @@ class CommitHandler:
                 return
 
     def _drop_job(self, job: MergeJob) -> None:
-        """Abort the exchange, if any, whose entries were discarded."""
+        """Tell the exchange or row poll, if any, that its entries were discarded."""
         if isinstance(job.origin, FetchOrigin):
             self._exchanges.abort()
         elif isinstance(job.origin, GiveOrigin):
             self._exchanges.merges.reject_give(job.sender, job.origin.session)
+        elif isinstance(job.origin, RowOrigin):
+            self._components.row_polls.finish_job(job, job.origin, is_committed=False)
 
 
 class CommitAnnouncer:

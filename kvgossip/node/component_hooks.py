@@ -154,6 +154,7 @@ def build_registry(node: Components) -> ComponentRegistry:
             node.freshness, next_deadline_ms=node.freshness.next_deadline_ms, react=node.freshness.advance
         ),
         ComponentHooks(node.clock_polls),
+        ComponentHooks(node.row_polls),
         ComponentHooks(
             node.read_quorum,
             next_deadline_ms=node.read_quorum.next_deadline_ms,

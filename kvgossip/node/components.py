@@ -48,6 +48,7 @@ from kvgossip.node.replication.freshness import Freshness
 from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.read_quorum import ReadQuorum
 from kvgossip.node.replication.repair_limits import RepairLimits
+from kvgossip.node.replication.row_polls import RowPolls
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
@@ -290,8 +291,22 @@ class Components:
             outbox=self.outbox,
             first_number=self._identity.start_number,
         )
+        self.row_polls: RowPolls = RowPolls(
+            self.chunk_server,
+            self.merger,
+            self.horizon_state,
+            self._tuning,
+            replica_at=self.peers.address_book.replica_at,
+            is_incomplete=lambda: self.bootstrap.is_incomplete,
+            outbox=self.outbox,
+            first_number=self._identity.start_number,
+        )
         self.read_quorum: ReadQuorum = ReadQuorum(
-            self._members, self.clock_polls, self.effects, has_found_cluster=self.has_found_cluster
+            self._members,
+            self.clock_polls,
+            self.row_polls,
+            self.effects,
+            has_found_cluster=self.has_found_cluster,
         )
         self.freshness: Freshness = Freshness(
             self.peers,

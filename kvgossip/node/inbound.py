@@ -178,6 +178,12 @@ class InboundDispatcher:
                 self._components.write_acks.handle_request(sender, message, now_ms)
             case messages.WriteTold():
                 self._components.write_acks.handle_response(sender, message)
+            case messages.RowAsk():
+                if not self._components.snapshot_receiver.is_holding:
+                    self._components.row_polls.handle_request(sender, message)
+            case messages.RowTold():
+                can_merge, corrected = self._components.admission.can_merge(), self._clock.corrected(now)
+                self._components.row_polls.handle_response(sender, message, corrected, can_merge=can_merge)
             case messages.HandoverAsk():
                 is_catching_up = self._components.catch_up.cause is not None
                 self._components.clock_polls.handle_request(sender, message, is_catching_up=is_catching_up)

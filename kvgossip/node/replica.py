@@ -24,7 +24,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ClusterSecret
 from kvgossip.model.health import HealthProblem
-from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -169,16 +169,21 @@ class Replica(ReplicaQueries):
         self._react(now)
         return ticket
 
-    def catch_up_with(self, goal: AckGoal, now: Now, *, wait_ms: int) -> Ticket:
+    def catch_up_with(
+        self, goal: AckGoal, now: Now, *, wait_ms: int, keys: tuple[Key, ...] = (), is_optional: bool = False
+    ) -> Ticket:
         """Wait until this node has every write that the members in ``goal`` have stored by now.
 
-        ``Done`` carries a ``ReadQuorumReport`` within ``wait_ms``.
+        ``Done`` carries a ``ReadQuorumReport`` within ``wait_ms``. With ``keys``, the writes to those rows
+        suffice. With ``is_optional`` as well, the wait is waived if the rows cannot be polled on their own.
         """
         ticket = self._take_ticket()
         if not self._admission.is_started:
             self._effects.add(Done(ticket, ReadQuorumReport()))
             return ticket
-        self._components.read_quorum.begin(ticket, goal, wait_ms, now.monotonic_ms)
+        self._components.read_quorum.begin(
+            ticket, goal, wait_ms, now.monotonic_ms, keys, is_optional=is_optional
+        )
         self._react(now)
         return ticket
 
@@ -645,4 +650,5 @@ class Replica(ReplicaQueries):
             self._commit_handler.respond(self._group_commit.take_ready_responses(), now.monotonic_ms)
             # Those responses may have finished an anti-entropy exchange, so that the next one can start.
             self._exchanges.scheduler.handle_progress(now.monotonic_ms)
+            self._components.read_quorum.advance(now.monotonic_ms)  # or a row poll
         self._outbound.send_all(now)

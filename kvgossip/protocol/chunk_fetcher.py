@@ -107,6 +107,11 @@ class ChunkFetcher:
         self._request_or_retire(self._attach(transfer, now_ms, is_next=is_successor), now_ms)
         return True
 
+    def prioritize(self, offer: Offer) -> None:
+        """Fetch an entry before all waiting ones, because a client needs it. Call ``begin`` first."""
+        transfer = self._active[offer.key, offer.digest]
+        self._sources[transfer.peer].prioritize(transfer)
+
     def find_waiting(self, key: Key, peer: Address) -> Offer | None:
         """Return a large version of ``key`` that ``peer`` has offered, and whose transfer has not begun."""
         source = self._sources.get(peer)

@@ -69,6 +69,10 @@ class ChunkServer:
         """Return an entry for sending: inline, or as an ``Offer`` if it exceeds ``inline_bytes_max``."""
         return self._pack(key, self._store.get(key), inline_bytes_max)
 
+    def digest(self, key: Key) -> int | None:
+        data = self._store.get(key)
+        return None if data is None else self._digest_of(key, data)
+
     def load_many(self, keys: Sequence[Key], inline_bytes_max: int) -> list[InlineEntry | Offer | None]:
         """Like ``load``, for several keys in one batch. One corrupt row fails the whole call."""
         return [

@@ -119,6 +119,13 @@ class ChunkSource:
         if transfer.tries:
             self._timed_out.add(transfer)
 
+    def prioritize(self, transfer: Transfer) -> None:
+        """Move a queued transfer ahead of all that have not begun."""
+        if transfer.unrequested:
+            queue = self._queue_of(transfer)
+            queue.remove(transfer)
+            queue.insert(1 if queue and queue[0].has_begun and not transfer.has_begun else 0, transfer)
+
     def find_waiting(self, key: Key) -> Offer | None:
         waiting = (transfer.offer for transfer in self._large if not transfer.has_begun)
         return next((offer for offer in waiting if offer.key == key), None)

@@ -153,14 +153,16 @@ class ClientWrites:
 
         self._require_engine().find_copies(dot, goal, wait_ms, report)
 
-    async def catch_up_with(self, goal: AckGoal, *, wait_ms: int) -> ReadQuorumReport:
-        """Wait up to ``wait_ms`` until this node has every write that the members in ``goal`` have now."""
+    async def catch_up_with(
+        self, goal: AckGoal, *, wait_ms: int, keys: tuple[Key, ...] = (), is_optional: bool = False
+    ) -> ReadQuorumReport:
+        """Wait for the writes that the members in ``goal`` have now, as in ``Replica.catch_up_with``."""
 
         def begin(reply: Callable[[ReadQuorumReport], None]) -> None:
             def report(result: Result | KvGossipError) -> None:  # an error means that the node is stopping
                 reply(result if isinstance(result, ReadQuorumReport) else ReadQuorumReport())
 
-            self._require_engine().catch_up_with(goal, wait_ms, report)
+            self._require_engine().catch_up_with(goal, wait_ms, report, keys=keys, is_optional=is_optional)
 
         result = await await_reply(begin)
         assert isinstance(result, ReadQuorumReport)

@@ -26,7 +26,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import StoreError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.health import HealthProblem
-from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import AccountMode, SuspensionCause
 from kvgossip.model.redis_offer import RedisOffer
 from kvgossip.model.tokens.watch_token import WatchToken
@@ -240,8 +240,19 @@ class Engine:
     def find_copies(self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Reply) -> None:
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
-    def catch_up_with(self, goal: AckGoal, wait_ms: int, reply: Reply) -> None:
-        self._register_reply(self._replica.catch_up_with(goal, read_now(), wait_ms=wait_ms), reply)
+    def catch_up_with(
+        self,
+        goal: AckGoal,
+        wait_ms: int,
+        reply: Reply,
+        *,
+        keys: tuple[Key, ...] = (),
+        is_optional: bool = False,
+    ) -> None:
+        ticket = self._replica.catch_up_with(
+            goal, read_now(), wait_ms=wait_ms, keys=keys, is_optional=is_optional
+        )
+        self._register_reply(ticket, reply)
 
     def refresh(self) -> None:
         self._replica.request_anti_entropy(read_now())

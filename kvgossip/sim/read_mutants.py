@@ -4,6 +4,7 @@ from kvgossip.sim.world.mutant import Mutant
 
 _POLLS = "node/replication/clock_polls.py"
 _QUORUM = "node/replication/read_quorum.py"
+_ROWS = "node/replication/row_polls.py"
 _COMMIT = "node/write_path/group_commit.py"
 _CHECKER = "ReadsReflectCopies"
 
@@ -61,5 +62,41 @@ READ_MUTANTS = (
         "",
         _CHECKER,
         "dropped_row",
+    ),
+    # A responder counts as soon as its rows arrive, before they are committed.
+    Mutant(
+        "polled-row-counts-before-its-commit",
+        _ROWS,
+        "poll.merging.add(replica)",
+        "poll.merged.add(replica); poll.has_changed = True",
+        _CHECKER,
+        "unrelated_backlog",
+    ),
+    # A missing row counts, although the responder has dropped it under a later GC horizon.
+    Mutant(
+        "row-poll-ignores-the-gc-horizon",
+        _ROWS,
+        "self._may_lack_deletes or response.gc_horizon_id != self._horizon_state.effective_id",
+        "False",
+        _CHECKER,
+        "dropped_row",
+    ),
+    # A condition is checked against the local state.
+    Mutant(
+        "conditional-write-does-not-catch-up",
+        _ROWS,
+        " or change.condition is not NO_CONDITION",
+        "",
+        _CHECKER,
+        "dependent_writes",
+    ),
+    # A retried increment fetches its counter, but not the record that marks it as a retry.
+    Mutant(
+        "idempotency-record-is-not-polled",
+        _ROWS,
+        "return change.key, change.idempotency_key",
+        "pass",
+        _CHECKER,
+        "retried_increment",
     ),
 )

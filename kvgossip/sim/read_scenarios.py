@@ -8,10 +8,13 @@ from functools import partial
 
 from kvgossip.config import CLOCK_RANGES_MAX, Tuning
 from kvgossip.model.crdt.value import Value
+from kvgossip.model.idempotency_record import idempotency_record_key
 from kvgossip.model.ids import Address, Kind, make_key
 from kvgossip.node.gc.scanner import STEP_ROWS
 from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
 from kvgossip.sim.checkers.quorum_reads import ReadsReflectCopies
+from kvgossip.sim.clients.counter_clients import COUNTER_KEYS
 from kvgossip.sim.clients.quorum_clients import MAJORITY, WAIT_MS, QuorumRequests
 from kvgossip.sim.experiments.harness import Harness
 from kvgossip.sim.fault_scenarios import make_operator
@@ -128,9 +131,36 @@ def dropped_row(seed: int) -> None:
         raise Violation("Shape", "the clocks differ, or the reader has dropped the row too")
     scenario.lose()
     scenario.requests.read(reader, AckGoal(2))
+    scenario.requests.read(reader, AckGoal(2), keys=(KEY,))
     harness.run(WAIT_MS)
     harness.cluster.start(writer)
     scenario.read_until_success(AckGoal(2))
+
+
+def unrelated_backlog(seed: int) -> None:
+    """A node reads one key, while neither gossip nor anti-entropy can deliver the writes that it lacks."""
+    scenario = _Scenario(seed)
+    scenario.write_with_backlog()
+    scenario.require_success(partial(scenario.requests.read, scenario.reader, MAJORITY, keys=(KEY,)))
+
+
+def dependent_writes(seed: int) -> None:
+    """Such a node gets a conditional write, or a reset of the TTL."""
+    for change in (Write(KEY, Value(b""), condition=Condition(if_none_match=("*",))), Touch(KEY, 0)):
+        scenario = _Scenario(seed)
+        scenario.write_with_backlog()
+        scenario.require_success(partial(scenario.requests.prepare, scenario.reader, change))
+
+
+def retried_increment(seed: int) -> None:
+    """Such a node gets the retry of an increment that the other two have."""
+    scenario = _Scenario(seed)
+    scenario.write_with_backlog()
+    key = COUNTER_KEYS[0]
+    increment = Increment(key, 1, idempotency_key=idempotency_record_key("retried", key))
+    scenario.harness.cluster.requests.change(scenario.writer, increment, lambda _: None)
+    scenario.harness.run(REPLICATION_MS)
+    scenario.require_success(partial(scenario.requests.prepare, scenario.reader, increment))
 
 
 class _Scenario:
@@ -151,6 +181,26 @@ class _Scenario:
         self.harness.run(REPLICATION_MS)
         if not acks or self.harness.has_key(self.reader, KEY):
             raise Violation("Shape", "the write was not acknowledged, or has reached the reader")
+
+    def write_with_backlog(self) -> None:
+        self.write_without_reader()
+        self.harness.network.intercept = lambda source, target, data: (
+            None
+            if isinstance(decode(data), ExchangeOpen)
+            else self._keep_writes_from_reader(source, target, data)
+        )
+        self.harness.write(self.writer, "unrelated")
+        self.harness.run(REPLICATION_MS)
+
+    def require_success(self, begin: Callable[[Callable[[QuorumRead], None]], None]) -> None:
+        """Make one request, which must reach its goal although the reader stays behind."""
+        reads: list[QuorumRead] = []
+        begin(reads.append)
+        self.harness.run(WAIT_MS + 1)
+        if self.reader.running.clock == self.writer.running.clock:
+            raise Violation("Shape", "the reader has no backlog")
+        if not reads[0].report.is_goal_reached:
+            raise Violation("Shape", f"the request has waited for other keys: {reads[0].report}")
 
     def read_until_success(self, goal: AckGoal = MAJORITY) -> None:
         reads: list[QuorumRead] = []

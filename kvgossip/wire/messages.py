@@ -683,6 +683,33 @@ class WriteTold:
     has_write: bool
 
 
+# -- row polls (``node/replication/row_polls.py``) -------------------------------------------------------
+
+
+class RowVersion(NamedTuple):
+    key: Key
+    digest: int
+    """0 if the sender has no such row."""
+
+
+@dataclass(frozen=True, slots=True)
+class RowAsk:
+    """Requests the receiver's committed versions of some rows, unless they equal the sender's."""
+
+    number: int
+    rows: tuple[RowVersion, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RowTold:
+    """The response to ``RowAsk``, with the latest GC horizon that the responder knows."""
+
+    number: int
+    gc_horizon_id: int
+    entries: tuple[InlineEntry, ...]
+    offers: tuple[Offer, ...]
+
+
 # -- writer ID check after a restart ---------------------------------------------------------------------
 
 
@@ -1035,6 +1062,8 @@ Message = (
     | WriteAsk
     | RangeAsk
     | WriteTold
+    | RowAsk
+    | RowTold
     | HandoverAsk
     | HandoverTold
     | GatewayAsk

@@ -85,6 +85,7 @@ EPOCH_MS_MAX = 60_000
 """The maximum remaining duration of an aggregation epoch."""
 LEDGER_IDS_MAX = 16_384
 """The most changes to accounts that one message lists."""
+POLLED_ROWS_MAX = 8
 WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
@@ -542,6 +543,13 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
         clock=_any_blob,
         after=_position,
         entry_count=_u64,
+    ),
+    # Row polls
+    _Row(100, messages.RowAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
+        number=_u64, rows=list_of(struct_of(messages.RowVersion, (_key, _u128)), items_max=POLLED_ROWS_MAX)
+    ),
+    _Row(101, messages.RowTold, Traffic.CHECK, Lane.WRITES, Locking.WAITS).fields(
+        number=_u64, gc_horizon_id=_u64, entries=_entries, offers=_offers
     ),
 )
 _BY_CLASS = {row.cls: row for row in MESSAGE_TYPES}

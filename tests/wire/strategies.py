@@ -274,6 +274,8 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         u64,
         st.lists(u64, max_size=3).map(tuple),
     ),
+    m.RowAsk: st.builds(m.RowAsk, u64, tuples_of(st.builds(m.RowVersion, keys, u128))),
+    m.RowTold: st.builds(m.RowTold, u64, u64, tuples_of(inline_entries), tuples_of(offers)),
     m.WriteTold: st.builds(m.WriteTold, u64, st.booleans()),
     m.WriterAsk: st.builds(m.WriterAsk, u64, u64),
     m.WriterAnswer: st.builds(m.WriterAnswer, u64, u64, u64, u64),

@@ -217,6 +217,10 @@ class ReadQuorumReport:
     """The names of the eligible members that have not responded."""
     synced: tuple[ReplicaId, ...] = ()
     """The members that ``synced_count`` counts."""
+    stopped: tuple[str, ...] = ()
+    """Those of ``silent`` that were shut down."""
+    is_waived: bool = False
+    """True if an optional wait has ended without its goal, because its rows cannot be polled."""
 
     @property
     def is_behind(self) -> bool:

@@ -27,7 +27,7 @@ from kvgossip.node.lag.stalls import StallDetector
 from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
 from kvgossip.node.lifecycle.bootstrap_peers import BOOTSTRAP_PROBLEMS
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.pending_batch import MergeJob, RumorOrigin, StagedRow
+from kvgossip.node.write_path.pending_batch import MergeJob, RowOrigin, RumorOrigin, StagedRow
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, VersionId
 from kvgossip.protocol.flow_control.token_bucket import BandwidthLimit
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -153,7 +153,7 @@ class LagMeter:
         ``rows`` is the batch in which they became durable. Missed writes arrive by the ``CATCH_UP_ROUTES``.
         The other routes carry new writes, which count only if they are overdue.
         """
-        if not self._is_active or not job.updates:
+        if not self._is_active or not job.updates or isinstance(job.origin, RowOrigin):
             return
         self._stalls.on_merged(job.sender, job.updates, now_ms)
         route = route_of(job)

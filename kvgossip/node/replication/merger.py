@@ -1,4 +1,4 @@
-"""Merges the entries of a peer's message, which is a gossip push or a part of an anti-entropy exchange.
+"""Merges the entries of a peer's message, which is a push, or part of an exchange or of a row poll.
 
 Inline entries are staged at once. An offered one is first fetched in chunks (``protocol/chunk_fetcher.py``),
 and the job joins a commit only when its last entry is staged. ``node/commit_handler.py`` then responds to the
@@ -41,7 +41,15 @@ from kvgossip.node.interface.effects import EffectQueue, Now
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.pending_batch import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
+from kvgossip.node.write_path.pending_batch import (
+    ExchangeOrigin,
+    FetchOrigin,
+    GiveOrigin,
+    MergeJob,
+    Origin,
+    RowOrigin,
+    RumorOrigin,
+)
 from kvgossip.node.write_path.staging_area import RowSummaries
 from kvgossip.protocol.chunk_fetcher import ChunkFetcher, TransferOutcome
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
@@ -210,7 +218,7 @@ class Merger:
         The bandwidth limit applies only to anti-entropy. The offer is rejected if the disk is full, or if the
         transfer would exceed the fetcher's memory limit.
         """
-        bandwidth = None if isinstance(job.origin, RumorOrigin) else self._limits.bandwidth_to(job.sender)
+        bandwidth = self._limits.bandwidth_to(job.sender) if isinstance(job.origin, ExchangeOrigin) else None
         if isinstance(job.origin, RumorOrigin) and self._group_commit.has_applied(offer.dots):
             self._rumors.record_known_by(offer.key, offer.digest, job.sender)
             if index in job.superseded and self._has_version(offer):  # it came as a successor, without them
@@ -223,6 +231,8 @@ class Merger:
             offer, job.sender, now.monotonic_ms, bandwidth, is_successor=is_successor
         ):
             job.fetching[(offer.key, offer.digest)] = index
+            if isinstance(job.origin, RowOrigin):
+                self._chunk_fetcher.prioritize(offer)
         else:
             job.rejected_count += 1
 
@@ -327,7 +337,7 @@ class EntryStager:
         if not unknown:
             return
         group_commit, stale_filter = self._group_commit, self._stale_filter
-        is_delta = not isinstance(job.origin, RumorOrigin) and job.origin.delta_after
+        is_delta = isinstance(job.origin, ExchangeOrigin) and job.origin.delta_after
         prefetch = group_commit.prefetch_ordered_summaries if is_delta else group_commit.prefetch_summaries
         summaries = prefetch([entry.key for _, entry, _ in unknown])
         has_disk_space = group_commit.disk_full_reason is None
@@ -382,6 +392,7 @@ class EntryStager:
         summary = group_commit.find_summary(key, summaries)
         filtered, local = self._stale_filter.apply(job, index, key, summary, remote, now)
         if filtered is None:  # nothing is left to merge
+            job.has_skipped_entry = True
             return
         had_stale_data = filtered is not remote
         if had_stale_data:

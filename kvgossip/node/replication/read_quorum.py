@@ -1,8 +1,9 @@
 """Reads with ``copies``: waits until this node has every write that enough members had stored.
 
 The read itself is then local. If ``copies`` is a majority for both a write and a later read, one member is in
-both majorities, so the read reflects the write. No value travels for the sake of the read, and the cost is
-one round trip whatever is read.
+both majorities, so the read reflects the write. If this node is up to date, no value travels, and the cost is
+one round trip whatever is read. If it is behind, a read that names its rows fetches just those
+(``row_polls.py``), and any other read waits for gossip or anti-entropy.
 
 The reads that have the same goal share *rounds*, each of which is a poll (``clock_polls.py``). A read never
 joins a round that has begun, because the responses may predate it. It waits for the next, which begins when
@@ -10,16 +11,18 @@ no round is open, or after a gap. The gap grows with the age of the oldest open 
 does not pile up rounds, and a slow link does not make a read wait for two round trips.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.config import ROW_POLLS_SINCE
+from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import ReadQuorumReport
 from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls
+from kvgossip.node.replication.row_polls import RowPoll, RowPolls
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
 from kvgossip.protocol.swim.member_table import MemberTable
 
@@ -31,11 +34,18 @@ SPARE_COUNT = 2
 RETRY_MS = 200
 GOSSIP_WAIT_MS = 50
 """How long gossip has to deliver the writes in a responder's clock before anti-entropy starts."""
+ROW_WAIT_MS = 10
+"""The same before rows are polled. On a busy LAN, the missing writes are usually being committed."""
+INCONCLUSIVE_MAX = 2
+"""An optional wait gives up on a peer after this many attempts. One may just have met a GC round."""
 
 
 class _Read(NamedTuple):
     ticket: Ticket
     deadline_ms: int
+    keys: tuple[Key, ...]
+    """Empty if the read may depend on any row."""
+    is_optional: bool
 
 
 @dataclass(slots=True)
@@ -53,10 +63,15 @@ class _Round:
     sync_at_ms: int | None = None
     """When to request anti-entropy. None until enough members have responded."""
     synced: set[ReplicaId] = field(default_factory=set)
+    row_polls: dict[tuple[Key, ...], RowPoll] = field(default_factory=dict)
+    ask_rows_at_ms: int | None = None
+    """When to send or repeat the row polls. None until enough members have responded."""
+    progress: tuple[int, int] = (0, 0)
+    """The numbers of responders and of synced peers when the row polls were last looked at."""
 
     @property
     def is_reached(self) -> bool:
-        return self.local_count + len(self.synced) >= self.required_count
+        return self.is_enough(self.synced)
 
     def responders(self) -> list[ReplicaId]:
         """Return the eligible peers that have responded, in that order, except those that are stopping."""
@@ -66,17 +81,28 @@ class _Round:
             if replica in self.eligible and (report.stays or replica in self.poll.targets)
         ]
 
-    def report(self, local: ReplicaId) -> ReadQuorumReport:
-        responders = set(self.responders())
-        return ReadQuorumReport(
-            is_goal_reached=self.is_reached,
-            member_count=self.local_count + len(self.eligible),
-            required_count=self.required_count,
-            response_count=self.local_count + len(responders),
-            synced_count=self.local_count + len(self.synced),
-            silent=tuple(sorted(m.name for replica, m in self.eligible.items() if replica not in responders)),
-            synced=(local,) * self.local_count + tuple(sorted(self.synced)),
-        )
+    def counted_for(self, read: _Read) -> set[ReplicaId]:
+        """Return the peers whose writes this node has, as far as they matter to ``read``."""
+        row_poll = self.row_polls.get(read.keys)
+        return self.synced if row_poll is None else self.synced | row_poll.merged
+
+    def is_enough(self, peers: Collection[ReplicaId]) -> bool:
+        return self.local_count + len(peers) >= self.required_count
+
+    def may_count_by_rows(self, read: _Read, replica: ReplicaId, inconclusive_max: int) -> bool:
+        row_poll = self.row_polls.get(read.keys)
+        is_inconclusive = row_poll is not None and row_poll.inconclusive.get(replica, 0) >= inconclusive_max
+        return bool(read.keys) and self.eligible[replica].features >= ROW_POLLS_SINCE and not is_inconclusive
+
+    def needs_all_writes(self) -> bool:
+        responders = self.responders()
+        return not all(self._can_finish_by_rows(read, responders) for read in self.reads)
+
+    def _can_finish_by_rows(self, read: _Read, responders: list[ReplicaId]) -> bool:
+        row_poll = self.row_polls.get(read.keys)
+        rejected = () if row_poll is None else row_poll.rejected
+        pollable = {r for r in responders if r not in rejected and self.may_count_by_rows(read, r, 1)}
+        return self.is_enough(self.counted_for(read) | pollable)
 
 
 @dataclass(slots=True)
@@ -90,10 +116,10 @@ class _Queue:
     begin_by_ms: int = 0
     """When one of ``waiting`` will have spent a quarter of its time."""
 
-    def add(self, ticket: Ticket, wait_ms: int, now_ms: int) -> None:
-        begin_by_ms = now_ms + wait_ms // 4
+    def add(self, read: _Read, now_ms: int) -> None:
+        begin_by_ms = now_ms + (read.deadline_ms - now_ms) // 4
         self.begin_by_ms = min(self.begin_by_ms, begin_by_ms) if self.waiting else begin_by_ms
-        self.waiting.append(_Read(ticket, now_ms + wait_ms))
+        self.waiting.append(read)
 
     def next_round_ms(self) -> int:
         if not self.rounds:
@@ -107,6 +133,7 @@ class ReadQuorum:
         self,
         table: MemberTable,
         polls: ClockPolls,
+        row_polls: RowPolls,
         effects: EffectQueue,
         *,
         has_found_cluster: Callable[[], bool],
@@ -114,6 +141,7 @@ class ReadQuorum:
         """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown."""
         self._table = table
         self._polls = polls
+        self._row_polls = row_polls
         self._effects = effects
         self._has_found_cluster = has_found_cluster
         self._queues: dict[AckGoal, _Queue] = {}
@@ -123,10 +151,20 @@ class ReadQuorum:
 
     @property
     def is_behind(self) -> bool:
-        """True if a read is waiting for writes that its responders have."""
-        return any(r.sync_at_ms is not None for queue in self._queues.values() for r in queue.rounds)
+        """True if a read is waiting for all writes that its responders have."""
+        rounds = (round_ for queue in self._queues.values() for round_ in queue.rounds)
+        return any(round_.sync_at_ms is not None and round_.needs_all_writes() for round_ in rounds)
 
-    def begin(self, ticket: Ticket, goal: AckGoal, wait_ms: int, now_ms: int) -> None:
+    def begin(
+        self,
+        ticket: Ticket,
+        goal: AckGoal,
+        wait_ms: int,
+        now_ms: int,
+        keys: tuple[Key, ...],
+        *,
+        is_optional: bool,
+    ) -> None:
         """``Done`` carries a ``ReadQuorumReport`` when the goal is reached, or after ``wait_ms``.
 
         An unreachable goal fails at once, as it does for a write. Call ``advance`` afterward.
@@ -134,7 +172,8 @@ class ReadQuorum:
         if isinstance(goal.count, Quorum) and not self._has_found_cluster():
             self._effects.add(Done(ticket, ReadQuorumReport()))
         else:
-            self._queues.setdefault(goal, _Queue()).add(ticket, wait_ms, now_ms)
+            read = _Read(ticket, now_ms + wait_ms, keys, is_optional)
+            self._queues.setdefault(goal, _Queue()).add(read, now_ms)
 
     def advance(self, now_ms: int) -> None:
         for goal, queue in list(self._queues.items()):
@@ -153,8 +192,7 @@ class ReadQuorum:
                 deadlines_ms.append(queue.next_round_ms())
             for round_ in queue.rounds:
                 deadlines_ms += (round_.deadline_ms, round_.retry_at_ms)
-                if round_.sync_at_ms is not None:
-                    deadlines_ms.append(round_.sync_at_ms)
+                deadlines_ms += (at for at in (round_.sync_at_ms, round_.ask_rows_at_ms) if at is not None)
         return min(deadlines_ms, default=None)
 
     def check_invariants(self) -> None:
@@ -183,12 +221,13 @@ class ReadQuorum:
         round_.synced.update(replica for replica in unsynced if self._is_synced(poll, replica))
         is_unreachable = round_.required_count > round_.local_count + len(round_.eligible)
         if round_.is_reached or is_unreachable:
-            self._finish(round_, round_.reads)
-            round_.reads = []
-        elif now_ms >= round_.deadline_ms:
-            self._finish(round_, [read for read in round_.reads if read.deadline_ms <= now_ms])
-            round_.reads = [read for read in round_.reads if read.deadline_ms > now_ms]
-            round_.deadline_ms = min((read.deadline_ms for read in round_.reads), default=now_ms)
+            self._finish(round_, round_.reads, now_ms)
+        else:
+            changed = self._poll_rows(round_, now_ms)
+            is_due = now_ms >= min(round_.deadline_ms, round_.retry_at_ms)
+            if is_due or changed:
+                reads = (read for read in round_.reads if is_due or read.keys in changed)
+                self._finish(round_, [read for read in reads if self._is_over(round_, read, now_ms)], now_ms)
         if not round_.reads:
             self._polls.close(poll)
             return False
@@ -208,10 +247,81 @@ class ReadQuorum:
             return False
         return self._polls.has_writes_of(poll, replica)
 
-    def _finish(self, round_: _Round, reads: list[_Read]) -> None:
-        report = round_.report(self._table.local_member.replica)
+    def _poll_rows(self, round_: _Round, now_ms: int) -> Collection[tuple[Key, ...]]:
+        """Ask the responders for rows if that is due. Return the keys of the reads that may be over now."""
+        responders = round_.responders()
+        if round_.ask_rows_at_ms is None:
+            if round_.is_enough(responders) and any(read.keys for read in round_.reads):
+                round_.ask_rows_at_ms = now_ms + ROW_WAIT_MS
+            return ()
+        is_due = now_ms >= round_.ask_rows_at_ms
+        if is_due:
+            # The round has lasted at least one round trip, so this backs off from there.
+            round_.ask_rows_at_ms = now_ms + max(RETRY_MS, 2 * (now_ms - round_.poll.started_ms))
+            for read in round_.reads:
+                if read.keys and read.keys not in round_.row_polls:
+                    round_.row_polls[read.keys] = self._row_polls.open(read.keys)
+        progress = len(responders), len(round_.synced)
+        if is_due or progress != round_.progress:
+            round_.progress = progress
+            members = [round_.eligible[replica] for replica in responders if replica not in round_.synced]
+            for row_poll in round_.row_polls.values():
+                row_poll.has_changed = True
+                for member in members:
+                    if member.features >= ROW_POLLS_SINCE and (
+                        is_due or member.replica not in row_poll.asked
+                    ):
+                        self._row_polls.ask(row_poll, member)
+        changed = {keys for keys, row_poll in round_.row_polls.items() if row_poll.has_changed}
+        for keys in changed:
+            round_.row_polls[keys].has_changed = False
+        return changed
+
+    def _is_over(self, round_: _Round, read: _Read, now_ms: int) -> bool:
+        is_reached = round_.is_enough(round_.counted_for(read))
+        return is_reached or read.deadline_ms <= now_ms or self._is_waived(round_, read, now_ms)
+
+    def _is_waived(self, round_: _Round, read: _Read, now_ms: int) -> bool:
+        """Return True if an optional wait has enough live members, but cannot poll the rows of enough."""
+        if not read.is_optional:
+            return False
+        live = {peer.member.replica for peer in self._table.live()} & round_.eligible.keys()
+        inconclusive_max = INCONCLUSIVE_MAX if now_ms < read.deadline_ms else 1
+        pollable = {replica for replica in live if round_.may_count_by_rows(read, replica, inconclusive_max)}
+        return round_.is_enough(live) and not round_.is_enough(round_.counted_for(read) | pollable)
+
+    def _finish(self, round_: _Round, reads: list[_Read], now_ms: int) -> None:
+        if not reads:
+            return
+        shared = self._report(round_, round_.synced)
         for read in reads:
+            report = shared
+            if not shared.is_goal_reached and read.keys:
+                is_waived = self._is_waived(round_, read, now_ms)
+                report = self._report(round_, round_.counted_for(read), is_waived=is_waived)
             self._effects.add(Done(read.ticket, report))
+        finished = {read.ticket for read in reads}
+        round_.reads = [read for read in round_.reads if read.ticket not in finished]
+        round_.deadline_ms = min([read.deadline_ms for read in round_.reads], default=now_ms)
+        for keys in round_.row_polls.keys() - {read.keys for read in round_.reads}:
+            self._row_polls.close(round_.row_polls.pop(keys))
+
+    def _report(self, round_: _Round, synced: set[ReplicaId], *, is_waived: bool = False) -> ReadQuorumReport:
+        responders, local_count = set(round_.responders()), round_.local_count
+        silent = [member for replica, member in round_.eligible.items() if replica not in responders]
+        tracked = self._table.counted_members()
+        stopped = {peer.member.replica for peer in tracked if peer.claim.is_stopped}
+        return ReadQuorumReport(
+            is_goal_reached=round_.is_enough(synced),
+            member_count=local_count + len(round_.eligible),
+            required_count=round_.required_count,
+            response_count=local_count + len(responders),
+            synced_count=local_count + len(synced),
+            silent=tuple(sorted(member.name for member in silent)),
+            synced=(self._table.local_member.replica,) * local_count + tuple(sorted(synced)),
+            stopped=tuple(sorted(member.name for member in silent if member.replica in stopped)),
+            is_waived=is_waived,
+        )
 
     def _ask(self, round_: _Round, now_ms: int) -> None:
         """Ask the live members that have not responded, at first only a few and preferably nearby ones."""
@@ -239,6 +349,8 @@ class ReadQuorum:
                 round_.sync_at_ms = now_ms + GOSSIP_WAIT_MS
                 return
         round_.sync_at_ms = now_ms + GOSSIP_WAIT_MS
+        if not round_.needs_all_writes():
+            return
         missing_count = round_.required_count - round_.local_count - len(round_.synced)
         for address in self._addresses_to_sync(round_, responders)[:missing_count]:
             self._polls.request_sync(poll, address, now_ms)

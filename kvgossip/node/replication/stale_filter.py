@@ -54,7 +54,14 @@ from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.datatypes.key_state import find_collection_expiry
 from kvgossip.node.write_path.group_commit import GroupCommit
-from kvgossip.node.write_path.pending_batch import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
+from kvgossip.node.write_path.pending_batch import (
+    FetchOrigin,
+    GiveOrigin,
+    MergeJob,
+    Origin,
+    RowOrigin,
+    RumorOrigin,
+)
 from kvgossip.store.interface import RowSummary
 
 SCANNED_ELEMENTS_MAX = 1_000
@@ -81,12 +88,14 @@ class StalePolicy(Enum):
 
 
 def _choose_policy(origin: Origin, remote: Entry, current_horizon_id: int) -> StalePolicy:
-    """Choose by the message in which ``remote`` came: gossip, or a fetch or push of anti-entropy."""
+    """Choose by the message in which ``remote`` came: gossip, a row poll, or anti-entropy."""
     if isinstance(origin, RumorOrigin):
         # Duplicate gossip has already been dropped, so some write in this entry is new. If there are several,
         # such as a value and a later change of its TTL (a touch), the new one may bring a deleted one along.
         is_single_write = isinstance(remote, LwwRegister) and remote.touch is None
         return StalePolicy.ACCEPT if is_single_write else StalePolicy.SKIP_AND_SYNC
+    if isinstance(origin, RowOrigin):
+        return StalePolicy.SKIP_AND_SYNC
     if origin.horizon_id != current_horizon_id:
         # The horizon has advanced since the message arrived, as it can while a large entry is fetched. The
         # sender may or may not be behind the new one.
@@ -118,7 +127,10 @@ class StaleFilter:
         * Gossip can skip it. A collected write was once applied here, so the caller drops it as a duplicate.
         * Anti-entropy needs it if the sender is behind. It also does if this node has moved to a new horizon
           since the message arrived, because the sender may be behind the new one.
+        * A row poll always needs it.
         """
+        if isinstance(origin, RowOrigin):
+            return True
         return not isinstance(origin, RumorOrigin) and (
             origin.is_sender_behind or origin.horizon_id != self._horizon_state.effective_id
         )

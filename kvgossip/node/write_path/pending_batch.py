@@ -155,6 +155,8 @@ class MergeJob:
     """The indexes of the inline entries that this node had already applied."""
     fetched_bytes: int = 0
     """The size of the large entries that were fetched for it. Only one job counts a shared transfer."""
+    has_skipped_entry: bool = False
+    """True if the stale filter has left nothing of an entry."""
     is_disk_full: bool = False
     """True if a value was rejected because the disk is full."""
 
@@ -244,4 +246,13 @@ class GiveOrigin:
     delta_remaining: int = 0
 
 
-Origin = RumorOrigin | FetchOrigin | GiveOrigin
+@dataclass(frozen=True, slots=True)
+class RowOrigin:
+    """The entries are the response of ``replica`` to the row poll ``number``."""
+
+    number: int
+    replica: ReplicaId
+
+
+ExchangeOrigin = FetchOrigin | GiveOrigin
+Origin = RumorOrigin | ExchangeOrigin | RowOrigin

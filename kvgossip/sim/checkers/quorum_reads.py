@@ -2,6 +2,8 @@
 
 A read *reflects* a member's state if it lacks none of that member's writes, and shows no value that the
 member had already seen replaced or deleted. The second rule needs no tombstone, so it also holds after GC.
+
+A majority write that depends on the state of its key is judged as a read of that state.
 """
 
 from collections.abc import Iterable
@@ -64,7 +66,9 @@ class ReadsReflectCopies(Checker):
             if replica != read.after[read.node].replica:
                 self._check_member(read, replica)
         if read.acked is not None:
-            self._check_majority(read, read.acked)
+            self._check_majority(
+                read, (write for write in read.acked if not read.keys or write.key in read.keys)
+            )
 
     # -- the members that the read counted
 
@@ -79,7 +83,7 @@ class ReadsReflectCopies(Checker):
             self.counts.members_exempt += 1
             return
         self.counts.members_judged += 1
-        result, keys = read.after[read.node], self._judged_keys()
+        result, keys = read.after[read.node], read.keys or self._judged_keys()
         names = [
             name for name in names if replica in (read.before[name].replica, read.after[name].replica)
         ] or names

@@ -2,7 +2,8 @@
 
 Each *visit* usually begins with a write. Once that is acknowledged, the client at once sends one or more
 overlapping reads to another node. Sometimes that node is already serving a read that began before the write.
-Most visits take place during bursts, when faults begin. Every read is a listing of all keys.
+Most visits take place during bursts, when faults begin. A read is a listing of all keys, a read of the
+written key, or the preparation of a conditional write to it.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,11 +13,13 @@ from random import Random
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.ids import Key, Kind, ReplicaId
 from kvgossip.node.interface.identity import META_REPLICA
 from kvgossip.node.interface.results import NoChange, Rejected, Written
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
+from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
 from kvgossip.sim.clients.counter_clients import COUNTER_KEYS, FIELDS, MEMBERS, submit_recorded
 from kvgossip.sim.faults.bursts import WORKLOAD_US, Burst
 from kvgossip.sim.world.cluster import ROWS_MAX, Cluster
@@ -71,10 +74,41 @@ class QuorumRequests:
         cluster.feed(node, partial(submit_recorded, cluster, node, key, op, value, on_changed=finish))
 
     def read(
-        self, node: SimNode, goal: AckGoal = MAJORITY, on_read: Callable[[QuorumRead], None] | None = None
+        self,
+        node: SimNode,
+        goal: AckGoal = MAJORITY,
+        on_read: Callable[[QuorumRead], None] | None = None,
+        keys: tuple[Key, ...] = (),
     ) -> None:
+        if self.is_serving(node):
+            finish = self._begin_read(node, goal, keys, on_read)
+            self._cluster.requests.catch_up_with(node, goal, WAIT_MS, finish, keys=keys)
+
+    def prepare(
+        self,
+        node: SimNode,
+        change: Write | Increment | Touch,
+        on_read: Callable[[QuorumRead], None] | None = None,
+    ) -> None:
+        """Catch up as the service layer would before ``change``, which depends on the state of its key."""
         if not self.is_serving(node):
             return
+        record = change.idempotency_key if isinstance(change, Increment) else None
+        finish = self._begin_read(node, MAJORITY, (change.key, record) if record else (change.key,), on_read)
+        if must_catch_up(change, MAJORITY):
+            keys = rows_read_by(change)
+            self._cluster.requests.catch_up_with(node, MAJORITY, WAIT_MS, finish, keys=keys, is_optional=True)
+        else:
+            finish(ReadQuorumReport(is_goal_reached=True))
+
+    def _begin_read(
+        self,
+        node: SimNode,
+        goal: AckGoal,
+        keys: tuple[Key, ...],
+        on_read: Callable[[QuorumRead], None] | None,
+    ) -> Callable[[ReadQuorumReport], None]:
+        """Record the state before a read, and return the callback that has its result judged."""
         cluster = self._cluster
         began_ms, before, members = cluster.history.wall_ms(), self._stored_states(), self._members(node)
         acked = tuple(self._acked) if isinstance(goal.count, Quorum) and goal.zone is None else None
@@ -82,14 +116,16 @@ class QuorumRequests:
         def finish(report: ReadQuorumReport) -> None:
             cluster.log(node, f"read with copies ends: {report.is_goal_reached}")
             memberships = frozenset((members, self._members(node)))
-            read = QuorumRead(node.name, report, began_ms, before, self._stored_states(), memberships, acked)
+            read = QuorumRead(
+                node.name, report, began_ms, before, self._stored_states(), memberships, acked, keys
+            )
             for checker in cluster.checkers:
                 checker.on_quorum_read(read)
             if on_read is not None:
                 on_read(read)
 
         cluster.log(node, f"read with copies {goal.count} {goal.zone}")
-        cluster.requests.catch_up_with(node, goal, WAIT_MS, finish)
+        return finish
 
     def _wait_for_majority(self, node: SimNode, key: Key, dot: Dot, began_ms: int, on_acked: Action) -> None:
         if not self.is_serving(node):
@@ -144,27 +180,34 @@ class QuorumClients:
         if rng.random() < WRITE_PROBABILITY:
             self._write(writer, partial(self._read, reader))
         else:
-            self._read(reader)
+            self._read(reader, rng.choice(self._keys))
 
-    def _write(self, node: SimNode, on_acked: Action) -> None:
+    def _write(self, node: SimNode, on_acked: Callable[[Key], None]) -> None:
         rng = self._rng
         is_delete = rng.random() < DELETE_PROBABILITY
         if rng.random() >= NON_REGISTER_PROBABILITY:
             self._write_count += 1
             value = None if is_delete else Value(b"%d with copies" % self._write_count)
-            self._requests.write(node, rng.choice(self._keys), value, on_acked)
+            key = rng.choice(self._keys)
+            self._requests.write(node, key, value, partial(on_acked, key))
             return
         key = rng.choice((*COUNTER_KEYS, *MEMBERS, *FIELDS))
         op, number = (Op.PUT, 0) if key in MEMBERS else (Op.INCREMENT, rng.randint(1, 10**6))
-        self._requests.change(node, key, Op.DELETE if is_delete else op, number, on_acked)
+        self._requests.change(node, key, Op.DELETE if is_delete else op, number, partial(on_acked, key))
 
-    def _read(self, node: SimNode) -> None:
+    def _read(self, node: SimNode, key: Key) -> None:
         rng = self._rng
         zone = rng.choice(self._cluster.nodes).zone or None
         goals = (*[MAJORITY] * 7, AckGoal(2), AckGoal(Quorum.ALL), AckGoal(Quorum.MAJORITY, zone))
         for number in range(rng.choice(READ_COUNTS)):
             delay_us = rng.randrange(READ_SPREAD_US) if number else 0
             self._cluster.scheduler.after(delay_us, partial(self._requests.read, node, rng.choice(goals)))
+        if key[0] in (Kind.KV, Kind.MV):
+            self._cluster.scheduler.after(
+                0, partial(self._requests.read, node, rng.choice(goals), keys=(key,))
+            )
+            create = Write(key, Value(b""), condition=Condition(if_none_match=("*",)))
+            self._cluster.scheduler.after(0, partial(self._requests.prepare, node, create))
 
 
 def _stored_state(node: SimNode) -> StoredState:

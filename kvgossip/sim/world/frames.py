@@ -43,7 +43,13 @@ def read_frame(oracle: DiskOracle, data: bytes) -> FrameContents:
     message = decode(data)
     name = type(message).__name__
     match message:
-        case messages.RumorPush() | messages.Compared() | messages.Fetched() | messages.Give():
+        case (
+            messages.RumorPush()
+            | messages.Compared()
+            | messages.Fetched()
+            | messages.Give()
+            | messages.RowTold()
+        ):
             entries = tuple(
                 (item.key, oracle.decode(item.key, item.data))
                 for item in message.entries

@@ -38,7 +38,7 @@ class MajorityWrite(NamedTuple):
 
 
 class QuorumRead(NamedTuple):
-    """A read of all keys, which has succeeded or timed out."""
+    """A read that has succeeded or timed out, or the state on which a write is about to be decided."""
 
     node: str
     report: ReadQuorumReport
@@ -51,3 +51,5 @@ class QuorumRead(NamedTuple):
     """As in ``MajorityWrite``."""
     acked: tuple[MajorityWrite, ...] | None
     """The writes that had been acknowledged when the read began. None unless it asked for a majority."""
+    keys: tuple[Key, ...] = ()
+    """The rows that are read. Empty for a listing of all keys."""

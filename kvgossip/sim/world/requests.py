@@ -154,10 +154,23 @@ class Requests:
         self._request(node, begin, finish)
 
     def catch_up_with(
-        self, node: SimNode, goal: AckGoal, wait_ms: int, on_report: Callable[[ReadQuorumReport], None]
+        self,
+        node: SimNode,
+        goal: AckGoal,
+        wait_ms: int,
+        on_report: Callable[[ReadQuorumReport], None],
+        *,
+        keys: tuple[Key, ...] = (),
+        is_optional: bool = False,
     ) -> None:
         """Begin the wait that precedes a read with ``copies``."""
-        self._request(node, lambda replica, now: replica.catch_up_with(goal, now, wait_ms=wait_ms), on_report)
+        self._request(
+            node,
+            lambda replica, now: replica.catch_up_with(
+                goal, now, wait_ms=wait_ms, keys=keys, is_optional=is_optional
+            ),
+            on_report,
+        )
 
     def leave(self, node: SimNode, on_left: OnLeft, *, will_return: bool = False) -> None:
 
