@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvgossip.client.arguments import Duration, duration_text
-from kvgossip.client.calls import ELEMENT_NAMES, too_few_replicas
+from kvgossip.client.calls import ELEMENT_NAMES, unconfirmed_write_error
 from kvgossip.client.entry import Entry, WriteResult
 from kvgossip.client.errors import RequestError, UnreachableError, rejection_error
 from kvgossip.client.http.request import (
@@ -191,8 +191,7 @@ def _parse_result(
         name = str(problem["type"]).removeprefix("/problems/")
         return rejection_error(describe_problem(problem), status=status, problem=name)
     if status == 202:
-        replicas, members = map(int, item.get("copies", "1/1").split("/"))
-        return too_few_replicas(replicas, members, item.get("missing", ""))
+        return unconfirmed_write_error(item.get("copies"), item.get("missing", ""))
     if operation.action != "get":
         return WriteResult(status == 201, item.get("etag", ""), is_unrecorded=item.get("unrecorded", False))
     return None if status == 404 else Entry.of_json(item.get("field", operation.key), item)

@@ -3,7 +3,6 @@
 import json
 from collections.abc import Mapping
 from typing import Any, cast
-from urllib.parse import unquote
 
 from kvgossip.client.arguments import Duration, duration_text, encode_value, ttl_text
 from kvgossip.client.entry import Entry, Siblings, WriteResult
@@ -211,11 +210,9 @@ def read_written(response: HttpResponse) -> WriteResult:
     expect_status(response, 200, 201, 202, 204)
     headers = response.headers
     copies_header = headers.get("Kv-Copies")
-    replicas = members = None
-    if copies_header is not None:
-        replicas, members = map(int, copies_header.split("/"))
-        if response.status == 202:
-            raise too_few_replicas(replicas, members, unquote(headers.get("Kv-Missing", "")))
+    if response.status == 202:
+        raise unconfirmed_write_error(copies_header, response.missing)
+    replicas = None if copies_header is None else int(copies_header.partition("/")[0])
     etag = headers.get("ETag", "")
     is_unrecorded = "Kv-Unrecorded" in headers
     context = response.context or ""
@@ -231,6 +228,15 @@ def read_simple_put(response: HttpResponse) -> WriteResult:
     if status not in (201, 204) or "nrecorded:" in response.headers.text:
         return read_written(response)
     return WriteResult(status == 201, response.headers.get("ETag", ""))
+
+
+def unconfirmed_write_error(copies: str | None, missing: str) -> TooFewReplicasError:
+    """Build the error for a 202. ``copies``, such as ``2/5``, is absent if the node stopped while waiting."""
+    if copies:
+        replicas, members = map(int, copies.split("/"))
+        return too_few_replicas(replicas, members, missing)
+    message = "the write is stored, but the node did not confirm that any other node has it"
+    return TooFewReplicasError(f"{message}; {missing}" if missing else message, replicas=1, members=1)
 
 
 def too_few_replicas(replicas: int, members: int, missing: str = "") -> TooFewReplicasError:

@@ -95,7 +95,9 @@ class Client:
 
         Args:
             replicas: A number of nodes, ``"majority"``, ``"all"`` or ``"zone:NAME"``.
-            max_wait: How long a node may wait for the others: a second by default, and a minute at most.
+            max_wait: How long a node may wait for the others, up to a minute. The node's default is a second,
+                or 1.5 seconds in all for a write that has caught up first. In a batch or a prefix delete, the
+                wait begins anew after each confirmation.
         """
         client = copy(self)
         client._replica_goal = ReplicaGoal(replicas, None if max_wait is None else seconds(max_wait))
@@ -218,7 +220,8 @@ class Client:
         """Change the TTL of a key without rewriting its value. ``ttl=None`` clears the TTL.
 
         Return False if the key has no value. This never overwrites a concurrent write. With ``if_match``,
-        ``Conflict`` is raised if the key has changed since that version.
+        ``Conflict`` is raised if the key has changed since that version. Under ``with_replicas``, a node
+        that has no value and fails to catch up raises ``Unavailable``.
         """
         return self._execute(element_calls.touch("kv", key, ttl, if_match))
 

@@ -89,7 +89,7 @@ class TooFewReplicasError(RequestError):
         self.replicas = replicas
         """The number of nodes that acknowledged the write."""
         self.members = members
-        """The number of nodes in the cluster."""
+        """The number of nodes in the cluster. Both numbers are 1 if the node did not report them."""
 
 
 # The names in releases up to 0.4.0.

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.arguments import Duration
+from kvgossip.client.errors import TooFewReplicasError
 from kvgossip.client.http.request import Call
 from kvgossip.client.old_names import accepts_old_keywords
 from kvgossip.client.procedures import MISSING, Procedure, flatten, send_all
@@ -176,14 +177,23 @@ class MapHandle:
 
 
 def run(execute: Execute, procedure: Procedure[T]) -> T:
-    """Send the calls of a procedure, and return its result."""
+    """Send the calls of a procedure, and return its result.
+
+    ``TooFewReplicasError`` tells the caller that its change is stored, so the remaining calls are sent first.
+    """
     result = None
+    unconfirmed: TooFewReplicasError | None = None
     while True:
         try:
             call = procedure.send(result)
         except StopIteration as stop:
+            if unconfirmed is not None:
+                raise unconfirmed from None
             return stop.value  # type: ignore[no-any-return]
-        result = execute(call)
+        try:
+            result = execute(call)
+        except TooFewReplicasError as error:
+            result, unconfirmed = True, error  # the write was applied
 
 
 def iterate(execute: Execute, listing: listings.Listing) -> Iterator[Any]:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from kvgossip.client.calls import read_simple_put, read_written
+from kvgossip.client.errors import Unavailable
 from kvgossip.client.http.request import Call, HttpResponse, Request
 from kvgossip.client.http.urls import query_of
 
@@ -46,8 +47,11 @@ class ReplicaGoal(NamedTuple):
 
         def read(response: HttpResponse) -> T:
             if response.status == 202:
-                read_written(response)  # raises, unless the node has stopped during the wait
+                read_written(response)  # raises
             result: T = parse(response)
+            if response.status in (404, 412) and response.missing:
+                # A result such as False cannot say that it reflects only one node.
+                raise Unavailable(str(response.error()), status=503, problem="too-few-replicas")
             return result
 
         return Call(self.apply_to_request(call.request), read, call.finish)

@@ -42,16 +42,22 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     if arguments.file == "-":
         prompt_for_stdin("a JSON line for each operation")
     code = ExitCode.OK
+    explained_statuses: set[int] = set()
     with _open(arguments.file) as file:
         chunks = with_lf_line_ends(iter(lambda: file.read(READ_BYTES), b""))
         for line in Client(arguments.url).post_stream("/v1/batch", chunks):
             sys.stdout.buffer.write(line)
             sys.stdout.buffer.flush()
+            # After the first failure, only the lines that may have missed ``--replicas`` are worth parsing.
+            if code is not ExitCode.OK and b'"missing"' not in line:
+                continue
+            result = loads(line)
+            status = result["status"]
+            if "missing" in result and status not in explained_statuses:
+                explained_statuses.add(status)
+                subject = "a write" if status == 202 else f"the status {status}"
+                print(f"too few nodes confirmed {subject}: {escape(result['missing'])}", file=sys.stderr)
             if code is ExitCode.OK:
-                result = loads(line)
-                status = result["status"]
-                if status == 202:
-                    print(f"too few nodes confirmed a write: {escape(result['missing'])}", file=sys.stderr)
                 code = ExitCode.UNDER_REPLICATED if status == 202 else exit_code_of(status)
     return code
 

@@ -38,7 +38,8 @@ def report_replication(arguments: argparse.Namespace) -> ExitCode:
     """Return the exit code of a command whose deletes have succeeded, and explain one that is not 0."""
     if not arguments.url.unconfirmed_writes:
         return ExitCode.OK
-    print(escape(arguments.url.unconfirmed_writes[0]), file=sys.stderr)
+    for explanation in dict.fromkeys(arguments.url.unconfirmed_writes):
+        print(escape(explanation), file=sys.stderr)
     return ExitCode.UNDER_REPLICATED
 
 

@@ -14,7 +14,7 @@ from kvgossip.cli.flags.arguments import (
 )
 from kvgossip.cli.flags.replicas import COPIES_WAIT_S, replicas_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.output import is_interactive
+from kvgossip.cli.terminal.output import escape, is_interactive
 
 if TYPE_CHECKING:
     from kvgossip.cli.keys.values import TypedValue
@@ -76,8 +76,9 @@ def run_write(arguments: argparse.Namespace, value: "TypedValue") -> ExitCode:
     if reply.status != 204:  # 204: the key existed already
         print_write_hints(arguments, arguments.key, key_kind(arguments))
     if reply.status == 202:
-        print(_describe_replication(arguments.copies, reply.headers.get("Kv-Copies", "1/1")), file=sys.stderr)
-        _print_missing(reply)
+        print(_describe_replication(arguments.copies, reply.headers["Kv-Copies"]), file=sys.stderr)
+        if reply.missing:  # releases up to 0.7.0 do not send it
+            print(escape(reply.missing), file=sys.stderr)
         return ExitCode.UNDER_REPLICATED
     return ExitCode.OK
 
@@ -117,17 +118,10 @@ def write(
     return reply
 
 
-def _print_missing(reply: "Reply") -> None:
-    from urllib.parse import unquote
-
-    from kvgossip.cli.terminal.output import escape
-
-    if missing := reply.headers.get("Kv-Missing"):  # releases up to 0.7.0 do not send it
-        print(escape(unquote(missing)), file=sys.stderr)
-
-
 def _describe_replication(goal: str, copies_header: str) -> str:
     """Explain a write that missed its ``--replicas`` goal. The header ``2/3`` means 2 of 3 nodes."""
+    if not copies_header:
+        return "written, but not confirmed by any other node"
     count, _, all_count = copies_header.partition("/")
     written = f"written, and stored on {count} of {all_count} nodes so far"
     if goal.isdigit() and int(goal) > int(all_count):

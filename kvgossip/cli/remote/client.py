@@ -124,8 +124,6 @@ class Client:
 
     def _send_with_replicas(self, request: Request, replicas: str) -> Reply:
         """Return a 202 as a success, so that the command applies its other changes before it reports that."""
-        from urllib.parse import unquote
-
         from kvgossip.cli.flags.replicas import COPIES_WAIT_S
         from kvgossip.client.replicas import ReplicaGoal
 
@@ -133,10 +131,11 @@ class Client:
         reply = Reply(*self.pool.send(goal.apply_to_request(request)))
         if reply.status != 202:
             return reply
-        count, _, member_count = reply.headers.get("Kv-Copies", "1/1").partition("/")
-        hint = unquote(reply.headers.get("Kv-Missing", ""))
-        text = f"deleted, and confirmed by {count} of {member_count} nodes so far"
-        self._nodes.unconfirmed_writes.append(f"{text}; {hint}" if hint else text)
+        count, _, member_count = reply.headers["Kv-Copies"].partition("/")
+        text = "deleted, but not confirmed by any other node"
+        if count:
+            text = f"deleted, and confirmed by {count} of {member_count} nodes so far"
+        self._nodes.unconfirmed_writes.append(f"{text}; {reply.missing}" if reply.missing else text)
         return reply._replace(status=200 if reply.body else 204)
 
     def _open_stream(self, request: Request) -> Stream:

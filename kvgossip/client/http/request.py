@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar, overload
+from urllib.parse import unquote
 
 from kvgossip.client.errors import RejectedError, RequestError, rejection_error
 
@@ -235,6 +236,11 @@ class HttpResponse(NamedTuple):
         return self.headers.get("Kv-Context")
 
     @property
+    def missing(self) -> str:
+        """Why a request missed its ``copies``, and the remedy. Empty if the response does not say."""
+        return unquote(self.headers["Kv-Missing"])
+
+    @property
     def session(self) -> str | None:
         """The session token. NDJSON responses carry it in their last line, since it is not known earlier."""
         token = self.headers.get("Kv-Session")
@@ -301,6 +307,8 @@ class HttpResponse(NamedTuple):
                 message = "the node runs an older release that cannot ask other nodes for this; upgrade it"
         except (ValueError, KeyError, RequestError):
             message = f"the node sent an unexpected response (HTTP status {self.status})"
+        if (missing := self.missing) and missing not in message:
+            message += f"; {missing}"
         return rejection_error(message, status=self.status, problem=self.problem)
 
 

@@ -1,0 +1,88 @@
+"""Both clients and the commands report every response that has missed its ``copies``."""
+
+import json
+
+import pytest
+
+from kvgossip import Conflict, TooFewReplicasError, Unavailable
+from kvgossip.client import element_calls
+from tests.cli.in_process import run_in_process
+from tests.cli.test_several_nodes import respond_with, stub_server, url_of
+from tests.client.conftest import BlockingAdapter
+
+MISSING = {"Kv_Missing": "start%20n2"}
+WRITES = (
+    lambda kv: kv.set("k", 1),
+    lambda kv: kv.delete("k"),
+    lambda kv: kv.touch("k", 5),
+    lambda kv: kv.mv.set("k", 1),
+    lambda kv: kv.mv.delete("k"),
+    lambda kv: kv.counter("k").add(),
+    lambda kv: kv.delete_prefix("k"),
+)
+
+
+def rejecting(status, **headers):
+    body = json.dumps({"type": "/problems/any", "title": "No", "detail": "not here"}).encode()
+    return stub_server(respond_with(status, body, Content_Type="application/problem+json", **headers))
+
+
+def stored_set(kv, name):
+    return BlockingAdapter(kv.inner.sets[name], kv.loop) if isinstance(kv, BlockingAdapter) else kv.sets[name]
+
+
+@pytest.mark.parametrize("counts", [{}, {"Kv_Copies": "2/5"}])
+def test_a_202_raises_with_or_without_a_count(connect, counts):
+    with stub_server(respond_with(202, **MISSING, **counts)) as node:
+        kv = connect(url_of(node))
+        for write in (*WRITES, lambda _: kv.set("k", 1, replicas=3), lambda _: kv.delete("k", replicas=3)):
+            with pytest.raises(TooFewReplicasError, match="start n2") as caught:
+                write(kv.with_replicas("majority"))
+            assert ("in the cluster" in str(caught.value)) == bool(counts)
+
+
+def test_a_failed_condition_stays_a_conflict_and_says_what_is_missing(connect):
+    with rejecting(412, **MISSING) as node:
+        kv = connect(url_of(node))
+        with pytest.raises(Conflict, match="not here; start n2"):
+            kv.set("k", 1, if_absent=True, replicas="majority")
+        with pytest.raises(Conflict, match="not here; start n2"):
+            kv.with_replicas("majority").touch("k", 5, if_match='"e"')
+
+
+def test_a_touch_returns_false_only_if_the_node_has_caught_up(connect):
+    with rejecting(404, **MISSING) as node, pytest.raises(Unavailable, match="start n2"):
+        connect(url_of(node)).with_replicas("majority").touch("k", 5)
+    with rejecting(404) as node:
+        assert connect(url_of(node)).with_replicas("majority").touch("k", 5) is False
+
+
+def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, monkeypatch):
+    monkeypatch.setattr(element_calls, "CHANGES_MAX", 1)
+    stored_set(kv, "several").clear()
+    with pytest.raises(TooFewReplicasError):
+        stored_set(kv.with_replicas(2, max_wait=0), "several").update(["a", "b", "c"])
+    assert stored_set(kv, "several").copy() == {"a", "b", "c"}
+
+
+@pytest.mark.parametrize("command", ["set k v", "delete k", "map-remove k f"])
+def test_a_command_invents_no_count(command):
+    with stub_server(respond_with(202, Kv_Dot="d", **MISSING)) as node:
+        result = run_in_process(*command.split(), "--replicas", "2", "--url", url_of(node))
+    assert result.returncode == 7
+    assert "not confirmed by any other node" in result.stderr
+    assert "start n2" in result.stderr
+
+
+def test_a_command_says_that_a_condition_was_checked_locally():
+    with rejecting(412, **MISSING) as node:
+        result = run_in_process("set", "k", "v", "--if-absent", "--replicas", "all", "--url", url_of(node))
+    assert result.returncode == 6
+    assert "start n2" in result.stderr
+
+
+def test_an_earlier_failure_in_a_batch_does_not_hide_a_missed_goal(server, tmp_path):
+    (tmp_path / "batch").write_text("nonsense\n" + '{"key": "k", "value": "v"}\n' * 2)
+    result = run_in_process("batch", str(tmp_path / "batch"), "--replicas", "2", "--url", url_of(server))
+    assert result.returncode == 1
+    assert result.stderr.count("too few nodes confirmed a write") == 1
