@@ -19,6 +19,7 @@ import uvloop
 
 from kvgossip import AsyncClient, Client, UnreachableError
 from kvgossip.cli.remote.client import Client as CommandClient
+from kvgossip.client.http import in_flight
 from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.transport import Transport
@@ -247,11 +248,20 @@ def test_a_timeout_discards_the_request_for_an_invitation(stalled, monkeypatch):
 # -- ordinary closes
 
 
+def test_only_a_write_sets_the_linger_time_and_then_restores_it(kv, monkeypatch):
+    options = []
+    monkeypatch.setattr(in_flight.InFlightGuard, "_set_linger", lambda _, linger: options.append(linger))
+    kv.get("linger")
+    kv.set("linger", 1)
+    kv.get("linger")
+    assert options == [in_flight._RESET_ON_CLOSE, in_flight._CLOSE_GRACEFULLY]
+
+
 @pytest.mark.parametrize("response", RESPONSES)
 def test_a_connection_closes_gracefully_after_a_response(stalled, response):
     stalled.respond(RESPONSES[response])
     with Client(stalled.url, ca_file=stalled.ca_file) as kv:
-        assert kv.get("key") == "v"
+        assert not kv.set("key", "v").is_new
     assert stalled.is_closed_gracefully()
 
 
@@ -259,7 +269,7 @@ def test_a_connection_closes_gracefully_after_a_response(stalled, response):
 def test_an_async_connection_closes_gracefully_after_a_response(stalled, run, response):
     async def scenario():
         async with AsyncClient(stalled.url, ca_file=stalled.ca_file) as kv:
-            assert await kv.get("key") == "v"
+            assert not (await kv.set("key", "v")).is_new
         assert await asyncio.to_thread(stalled.is_closed_gracefully)
 
     stalled.respond(RESPONSES[response])

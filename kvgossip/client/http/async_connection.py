@@ -128,7 +128,7 @@ class AsyncConnection:
             deadline_s = now() + timeout_s
             async with asyncio.timeout(idle_timeout_s) as timeout:
                 body = request.body if request.body_chunks is None else b"".join(request.body_chunks)
-                self._guard.begin()
+                self._guard.begin(request.method)
                 # Do not wait for the write to drain. Batch results or a proxy's 413 can arrive before the
                 # whole body is sent, and leaving them unread could block both sides.
                 transport.write(self._encoder.encode(request, body))

@@ -87,7 +87,7 @@ class Connection:
         transport = self._transport
         assert transport is not None
         try:
-            transport.guard.begin()
+            transport.guard.begin(request.method)
             return self._exchange(transport, request, connect_timeout_s)
         except BaseException:  # a traceback could keep the socket open for long
             self.close()

@@ -4,8 +4,9 @@ After an ordinary ``close``, the kernel keeps retransmitting for minutes. A writ
 outage would arrive when the network returns, get a fresh timestamp, and overwrite the writes made since.
 
 ``SO_LINGER`` with a time of 0 makes ``close`` discard unsent data and reset the connection. It is set for as
-long as a request is in flight, because a process that is killed cannot set it any more. At all other times,
-a connection closes gracefully. Nothing can recall the bytes that have already left the host.
+long as a write is in flight, because a process that is killed cannot set it any more. A late read does no
+harm, so reads save those two system calls. An idle connection closes gracefully. Nothing can recall the bytes
+that have already left the host.
 """
 
 import os
@@ -23,22 +24,27 @@ _UNSPECIFIED_ADDRESS = bytes(16)
 class InFlightGuard:
     """Tracks whether a socket has a request in flight. It never raises, even if the socket is closed."""
 
-    __slots__ = ("_pid", "_socket", "is_in_flight")
+    __slots__ = ("_pid", "_resets_on_close", "_socket", "is_in_flight")
 
     def __init__(self, sock: socket.socket | None) -> None:
         """An event loop has no ``sock`` for a connection that it has already lost."""
         self.is_in_flight = False
+        self._resets_on_close = False
         self._socket = sock
         self._pid = os.getpid()
 
-    def begin(self) -> None:
+    def begin(self, method: str) -> None:
         """Call before the first byte of a request is sent."""
         self.is_in_flight = True
-        self._set_linger(_RESET_ON_CLOSE)
+        if method not in ("GET", "HEAD"):
+            self._resets_on_close = True
+            self._set_linger(_RESET_ON_CLOSE)
 
     def finish(self) -> None:
         """Call once the response shows that the server has no use for any more of the request."""
-        self._set_linger(_CLOSE_GRACEFULLY)
+        if self._resets_on_close:
+            self._set_linger(_CLOSE_GRACEFULLY)
+            self._resets_on_close = False
         self.is_in_flight = False
 
     def discard(self) -> None:
