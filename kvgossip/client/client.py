@@ -60,7 +60,8 @@ class Client:
                 ``KVGOSSIP_URL``, or else ``http://127.0.0.1:7700``.
             token: An account's token. Defaults to ``KVGOSSIP_TOKEN``, or the file in ``KVGOSSIP_TOKEN_FILE``.
             ca_file: The CA certificate that signed the nodes' certificates. Defaults to ``KVGOSSIP_CA_FILE``.
-            timeout: How long to wait for a node, in seconds or as a ``timedelta``. None means no limit.
+            timeout: How long to wait for a node, in seconds or as a ``timedelta``. None means no limit. A
+                batch, or the delete of a prefix, set or map, may take longer as long as it advances.
             session: The ``session`` of another client, to continue it. None turns read-your-writes off, so
                 that the client never waits for replication.
             strict_session: Raise ``Unavailable`` if no reachable node has the session's writes after about a

@@ -34,7 +34,7 @@ def stored_set(kv, name):
 @pytest.mark.parametrize("counts", [{}, {"Kv_Copies": "2/5"}])
 def test_a_202_raises_with_or_without_a_count(connect, counts):
     with stub_server(respond_with(202, **MISSING, **counts)) as node:
-        kv = connect(url_of(node))
+        kv = connect(node.url)
         for write in (*WRITES, lambda _: kv.set("k", 1, replicas=3), lambda _: kv.delete("k", replicas=3)):
             with pytest.raises(TooFewReplicasError, match="start n2") as caught:
                 write(kv.with_replicas("majority"))
@@ -43,7 +43,7 @@ def test_a_202_raises_with_or_without_a_count(connect, counts):
 
 def test_a_failed_condition_stays_a_conflict_and_says_what_is_missing(connect):
     with rejecting(412, **MISSING) as node:
-        kv = connect(url_of(node))
+        kv = connect(node.url)
         with pytest.raises(Conflict, match="not here; start n2"):
             kv.set("k", 1, if_absent=True, replicas="majority")
         with pytest.raises(Conflict, match="not here; start n2"):
@@ -52,9 +52,9 @@ def test_a_failed_condition_stays_a_conflict_and_says_what_is_missing(connect):
 
 def test_a_touch_returns_false_only_if_the_node_has_caught_up(connect):
     with rejecting(404, **MISSING) as node, pytest.raises(Unavailable, match="start n2"):
-        connect(url_of(node)).with_replicas("majority").touch("k", 5)
+        connect(node.url).with_replicas("majority").touch("k", 5)
     with rejecting(404) as node:
-        assert connect(url_of(node)).with_replicas("majority").touch("k", 5) is False
+        assert connect(node.url).with_replicas("majority").touch("k", 5) is False
 
 
 def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, monkeypatch):
@@ -68,7 +68,7 @@ def test_an_update_in_several_requests_is_stored_in_full_before_it_raises(kv, mo
 @pytest.mark.parametrize("command", ["set k v", "delete k", "map-remove k f"])
 def test_a_command_invents_no_count(command):
     with stub_server(respond_with(202, Kv_Dot="d", **MISSING)) as node:
-        result = run_in_process(*command.split(), "--replicas", "2", "--url", url_of(node))
+        result = run_in_process(*command.split(), "--replicas", "2", "--url", node.url)
     assert result.returncode == 7
     assert "not confirmed by any other node" in result.stderr
     assert "start n2" in result.stderr
@@ -76,7 +76,7 @@ def test_a_command_invents_no_count(command):
 
 def test_a_command_says_that_a_condition_was_checked_locally():
     with rejecting(412, **MISSING) as node:
-        result = run_in_process("set", "k", "v", "--if-absent", "--replicas", "all", "--url", url_of(node))
+        result = run_in_process("set", "k", "v", "--if-absent", "--replicas", "all", "--url", node.url)
     assert result.returncode == 6
     assert "start n2" in result.stderr
 

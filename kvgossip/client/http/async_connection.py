@@ -2,9 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from math import inf
 
 from kvgossip.address import without_zone
+from kvgossip.client.errors import RequestError
 from kvgossip.client.http.connection_errors import connection_error
+from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S
 from kvgossip.client.http.in_flight import InFlightGuard
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
@@ -15,6 +19,7 @@ from kvgossip.client.http.response_parser import (
     stream_timeout_s,
     take_lines,
 )
+from kvgossip.client.http.timeouts import DeleteProgress, fail_fast_timeout_s, peer_wait_s
 from kvgossip.client.http.transport import wait_for_socket
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -118,22 +123,32 @@ class AsyncConnection:
     async def _round_trip(self, request: Request, connect_timeout_s: float) -> HttpResponse:
         """Send a request and read its response. An error or a cancellation closes the connection."""
         assert self._writer is not None
+        assert self._reader is not None
         transport, is_done = self._writer.transport, False
         try:
             # ``timeout_s`` bounds the whole request, including the time that the node may wait for peers. A
             # ``fail_fast`` request also fails after a shorter silence, so that another node can be tried.
-            timeout_s = self._timeout_s + request.wait_s
-            idle_timeout_s = connect_timeout_s if request.fail_fast else timeout_s
+            # Batches and range deletes may take longer, as long as they advance.
+            timeout_s = self._timeout_s + peer_wait_s(request)
+            idle_timeout_s = (
+                fail_fast_timeout_s(request, connect_timeout_s) if request.fail_fast else timeout_s
+            )
             now = asyncio.get_running_loop().time
-            deadline_s = now() + timeout_s
-            async with asyncio.timeout(idle_timeout_s) as timeout:
+            is_range_delete = request.is_range_delete
+            deadline_s = inf if is_range_delete or request.is_batch else now() + timeout_s
+            async with asyncio.timeout(None if is_range_delete else idle_timeout_s) as timeout:
                 body = request.body if request.body_chunks is None else b"".join(request.body_chunks)
                 self._guard.begin(request.method)
                 # Do not wait for the write to drain. Batch results or a proxy's 413 can arrive before the
                 # whole body is sent, and leaving them unread could block both sides.
                 transport.write(self._encoder.encode(request, body))
+                if is_range_delete:
+                    data = await self._wait_for_range_delete(request, timeout_s)
+                    timeout.reschedule(now() + timeout_s)
+                else:
+                    data = await self._reader.read(READ_BYTES)
                 response = await self._read_response(
-                    request, lambda: timeout.reschedule(min(now() + idle_timeout_s, deadline_s))
+                    request, data, lambda: timeout.reschedule(min(now() + idle_timeout_s, deadline_s))
                 )
             is_done = True
             return response
@@ -141,14 +156,37 @@ class AsyncConnection:
             if not is_done:
                 self.close()
 
-    async def _read_response(self, request: Request, on_progress: Callable[[], None]) -> HttpResponse:
-        """Read a response, calling ``on_progress`` as its body arrives.
+    async def _wait_for_range_delete(self, request: Request, timeout_s: float) -> bytes:
+        """Return the first bytes of the response. Raises ``TimeoutError`` if the delete stands still."""
+        assert self._reader is not None
+        progress = DeleteProgress(request)
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    return await self._reader.read(READ_BYTES)
+            if not await self._is_advancing(progress):
+                raise TimeoutError
+
+    async def _is_advancing(self, progress: DeleteProgress) -> bool:
+        connection = AsyncConnection(self.url, self._timeout_s, self._credentials)
+        try:
+            for probe in progress.probes:
+                response = await connection.send(probe, connect_timeout_s=FAILOVER_TIMEOUT_S)
+        except RequestError:
+            return False
+        finally:
+            connection.close()
+        return progress.has_advanced(response)
+
+    async def _read_response(
+        self, request: Request, data: bytes, on_progress: Callable[[], None]
+    ) -> HttpResponse:
+        """Read the response that starts with ``data``, calling ``on_progress`` as its body arrives.
 
         Raises ``OSError`` or ``ResponseError``.
         """
         reader = self._reader
         assert reader is not None
-        data = await reader.read(READ_BYTES)
         if not request.is_streamed and (response := parse_simple_response(request.method, data)) is not None:
             self._finish_request()
             return response

@@ -7,8 +7,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from math import inf
 
+from kvgossip.client.errors import RequestError
 from kvgossip.client.fork import never_close
 from kvgossip.client.http.connection_errors import connection_error
+from kvgossip.client.http.failover import FAILOVER_TIMEOUT_S
 from kvgossip.client.http.request import HttpResponse, Request
 from kvgossip.client.http.request_encoder import RequestEncoder
 from kvgossip.client.http.response_parser import (
@@ -18,6 +20,7 @@ from kvgossip.client.http.response_parser import (
     stream_timeout_s,
     take_lines,
 )
+from kvgossip.client.http.timeouts import DeleteProgress, fail_fast_timeout_s, peer_wait_s
 from kvgossip.client.http.transport import Transport, connect
 from kvgossip.client.nodes.credentials import ClientCredentials
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -95,13 +98,13 @@ class Connection:
 
     def _exchange(self, transport: Transport, request: Request, connect_timeout_s: float) -> HttpResponse:
         timeout_s = stream_timeout_s(request, self._timeout_s) if request.is_streamed else self._timeout_s
-        timeout_s += request.wait_s
+        timeout_s += peer_wait_s(request)
         transport.timeout_s, transport.deadline_s = timeout_s, inf
         # ``fail_fast`` gives up on a silent node early, so that another can be tried. The full timeout then
-        # only bounds the total time of a response that keeps arriving.
+        # only bounds the total time of a response that keeps arriving, unless it is that of a batch.
         if request.fail_fast:
-            transport.timeout_s = connect_timeout_s
-            if not request.is_streamed:
+            transport.timeout_s = fail_fast_timeout_s(request, connect_timeout_s)
+            if not (request.is_streamed or request.is_batch):
                 transport.deadline_s = time.monotonic() + timeout_s
         chunks = request.body_chunks
         try:
@@ -112,6 +115,10 @@ class Connection:
                 # Send and read concurrently: a node stops reading a batch whose results are not being read.
                 threading.Thread(target=_send_chunks, args=(transport, chunks), daemon=True).start()
                 data = transport.receive()
+        except TimeoutError:
+            if not request.is_range_delete:
+                raise
+            data = self._wait_for_range_delete(transport, request)
         except ssl.SSLEOFError:  # the node closed the connection after a successful TLS handshake
             raise ConnectionResetError from None
         response = (
@@ -123,6 +130,25 @@ class Connection:
             return self._read_response(transport, request, data, timeout_s)
         transport.guard.finish()
         return response
+
+    def _wait_for_range_delete(self, transport: Transport, request: Request) -> bytes:
+        """Return the first bytes of a late response. Raises ``TimeoutError`` if the delete stands still."""
+        progress = DeleteProgress(request)
+        while self._is_advancing(progress):
+            with suppress(TimeoutError):
+                return transport.receive()
+        raise TimeoutError
+
+    def _is_advancing(self, progress: DeleteProgress) -> bool:
+        connection = Connection(self.url, self._timeout_s, self._credentials)
+        try:
+            for probe in progress.probes:
+                response = connection.send(probe, connect_timeout_s=FAILOVER_TIMEOUT_S)
+        except RequestError:
+            return False
+        finally:
+            connection.close()
+        return progress.has_advanced(response)
 
     def _read_response(
         self, transport: Transport, request: Request, data: bytes, timeout_s: float

@@ -34,7 +34,8 @@ from kvgossip.errors import INCOMPLETE_DATA_PREFIX, READ_ONLY_PREFIX
 FAILOVER_TIMEOUT_S = 2.0
 """The timeout for a node while there are others to try.
 
-It exceeds the 1 s for which a healthy node may wait to receive the writes of the client's session.
+It exceeds the 1 s for which a healthy node may wait to receive the writes of the client's session, and the
+1.5 s for which a write waits for other nodes by default.
 """
 
 AVOID_DURATION_S = 30.0

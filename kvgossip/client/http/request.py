@@ -160,10 +160,16 @@ class Request(NamedTuple):
     @property
     def is_multi_key(self) -> bool:
         """Whether this is a batch or a range delete, which may be partly applied even if it is rejected."""
-        is_range = self.target.startswith(("/v1/kv?", "/v1/mv?"))
+        return self.is_batch or self.is_range_delete
+
+    @property
+    def is_range_delete(self) -> bool:
+        """Whether this deletes a whole prefix, set or map."""
+        if self.method != "DELETE":
+            return False
         if self.target.startswith(("/v1/set/", "/v1/map/")):
-            is_range = not self.target.partition("?")[2].startswith(("member=", "field="))
-        return self.is_batch or (self.method == "DELETE" and is_range)
+            return not self.target.partition("?")[2].startswith(("member=", "field="))
+        return self.target.startswith(("/v1/kv?", "/v1/mv?"))
 
 
 # -- responses
