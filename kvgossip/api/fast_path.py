@@ -40,7 +40,7 @@ from kvgossip.api.keys.items import ELEMENT_NOUNS
 from kvgossip.api.keys.mv import write_condition
 from kvgossip.api.keys.writes import (
     COPIES_PARAMETERS,
-    add_acks,
+    add_confirmation,
     build_delete_response,
     build_put_response,
     explain_failure,
@@ -62,6 +62,7 @@ from kvgossip.runtime.streams.stream_budget import SLICE_S
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import BUG_DETAIL, OperationError
+from kvgossip.service.replica_wait import Confirmation
 from kvgossip.service.service import Service
 
 READ_BATCH_MAX = 32
@@ -135,6 +136,8 @@ class FastPath:
             return False
         pending = _PendingRequest(request, key, headers, caller, responder, ack_wait)
         if method == "PUT":
+            if ack_wait is not None and headers.condition is not NO_CONDITION:
+                return False  # it may have to catch up first
             return self._begin_write(pending, ttl)
         if request.body is None:  # the router discards a body that is still arriving
             return False
@@ -305,7 +308,7 @@ class FastPath:
         self, pending: _PendingRequest, response: BufferedResponse, acks: WriteAckReport
     ) -> None:
         try:
-            add_acks(response, acks)
+            add_confirmation(response, Confirmation.of_acks(acks))
             self._send(pending, response)
         except Exception:
             self._send_internal_error(pending)

@@ -21,7 +21,7 @@ from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S
 from kvgossip.embedded.local_discovery import bind_free_port, expand_seeds
 from kvgossip.embedded.log import EmbeddedLog
-from kvgossip.embedded.operations import entry_of, execute, to_client_error
+from kvgossip.embedded.operations import entry_of, execute, only_key_of, to_client_error
 from kvgossip.embedded.watch import InProcessWatchPool
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
@@ -230,10 +230,14 @@ class Node(AsyncClient):
         assert operation is not None, "every call of the client has one"
         try:
             goal = None if operation.replicas is None else parse_copies(str(operation.replicas), "replicas")
-            caller, wait_s = await self._wait_until_servable(operation)
-            replicas = None if goal is None else ReplicaWait(caller, goal, wait_s)
-            if replicas is not None and call.request.method == "GET":
-                await replicas.prepare_read()
+            max_wait = operation.max_wait
+            max_wait_s = None if max_wait is None else parse_seconds("max-wait", max_wait, MAX_WAIT_S_MAX)
+            caller, wait_s = await self._wait_until_servable(operation, max_wait_s)
+            replicas = None
+            if goal is not None:
+                replicas = ReplicaWait(caller, goal, max_wait_s=max_wait_s, remaining_s=wait_s)
+                if call.request.method == "GET":
+                    await replicas.prepare_read(only_key_of(operation))
             result = await execute(caller, operation, replicas)
         except RequestError:
             raise
@@ -241,7 +245,9 @@ class Node(AsyncClient):
             raise to_client_error(error) from None
         return cast(T, result) if call.finish is None else call.finish(result)
 
-    async def _wait_until_servable(self, operation: ClientOperation) -> tuple[Caller, float]:
+    async def _wait_until_servable(
+        self, operation: ClientOperation, max_wait_s: float | None
+    ) -> tuple[Caller, float]:
         """Wait until the node is ready and has the session's writes. Return the caller and the time left.
 
         If those writes do not arrive in time (``Reason.BEHIND``), start a new session with a new time limit,
@@ -253,8 +259,7 @@ class Node(AsyncClient):
         staleness_s = (
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
         )
-        max_wait = operation.max_wait
-        wait_s = DEFAULT_WAIT_S if max_wait is None else parse_seconds("max-wait", max_wait, MAX_WAIT_S_MAX)
+        wait_s = DEFAULT_WAIT_S if max_wait_s is None else max_wait_s
         try:
             wait_s = await caller.wait_until_servable(wait_s, staleness_s)
         except OperationError as error:

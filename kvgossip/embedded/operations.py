@@ -50,6 +50,11 @@ from kvgossip.service.replica_wait import Confirmation, ReplicaWait
 from kvgossip.service.validation import parse_condition
 
 
+def only_key_of(operation: ClientOperation) -> Key | None:
+    """Return the key of a read that needs no other. Raises ``KvGossipError`` if it is invalid."""
+    return _key_of(operation) if operation.action == "get" else None
+
+
 async def execute(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None = None) -> Any:
     """Execute an operation once the node is ready to serve ``caller``. Raises ``KvGossipError``.
 
@@ -77,15 +82,28 @@ async def execute(caller: Caller, operation: ClientOperation, replicas: ReplicaW
 async def _write(caller: Caller, operation: ClientOperation, replicas: ReplicaWait | None) -> Any:
     """Apply one write, and wait for its ``replicas``, if any.
 
-    With ``operation.is_optional``, a failed precondition returns None instead of raising.
+    With ``operation.is_optional``, a failed precondition returns None instead of raising. Neither that nor
+    the False of a touch can carry a warning, so both raise if the node has failed to catch up.
     """
     try:
         written = await operations.write(caller, _change_of(caller, operation), replicas)
     except OperationError as error:
-        if operation.is_optional and error.reason is Reason.PRECONDITION_FAILED:
+        if error.reason is not Reason.PRECONDITION_FAILED:
+            raise
+        if operation.is_optional:
+            _check_rejection_is_certain(replicas)
             return None
+        if replicas is not None and replicas.rejection_warning:
+            raise OperationError(error.reason, f"{error}; {replicas.rejection_warning}") from None
         raise
+    if written is None and operation.action == "touch":
+        _check_rejection_is_certain(replicas)
     return _convert_result(caller, operation, written, await _confirm(replicas))
+
+
+def _check_rejection_is_certain(replicas: ReplicaWait | None) -> None:
+    if replicas is not None and replicas.rejection_warning:
+        raise OperationError(Reason.TOO_FEW_REPLICAS, replicas.rejection_warning)
 
 
 async def _confirm(replicas: ReplicaWait | None) -> int | None:
@@ -93,11 +111,9 @@ async def _confirm(replicas: ReplicaWait | None) -> int | None:
     if replicas is None:
         return None
     confirmation = await replicas.confirm()
-    if confirmation.counts is None:
-        return None
     if not confirmation.is_goal_reached:
         raise _too_few_replicas(confirmation)
-    return confirmation.counts[0]
+    return None if confirmation.counts is None else confirmation.counts[0]
 
 
 def _too_few_replicas(confirmation: Confirmation) -> TooFewReplicasError:
@@ -128,7 +144,7 @@ async def _run_batch(caller: Caller, batch: ClientOperation, replicas: ReplicaWa
             pipeline.close()
 
     if replicas is not None:
-        await replicas.catch_up()
+        await replicas.prepare_bulk()
     pipeline, batch_results = Pipeline[Any](caller, replicas), []
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(add_all())

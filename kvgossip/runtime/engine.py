@@ -238,6 +238,9 @@ class Engine:
         self._register_reply(self._replica.check_convergence(read_now()), reply)
 
     def find_copies(self, dot: Dot, goal: AckGoal | None, wait_ms: int, reply: Reply) -> None:
+        if self._is_closing:
+            reply(_STOPPED)
+            return
         self._register_reply(self._replica.find_copies(dot, read_now(), goal=goal, wait_ms=wait_ms), reply)
 
     def catch_up_with(
@@ -249,6 +252,9 @@ class Engine:
         keys: tuple[Key, ...] = (),
         is_optional: bool = False,
     ) -> None:
+        if self._is_closing:
+            reply(_STOPPED)
+            return
         ticket = self._replica.catch_up_with(
             goal, read_now(), wait_ms=wait_ms, keys=keys, is_optional=is_optional
         )

@@ -33,7 +33,7 @@ async def delete_range(caller: Caller, scan: Scan, replicas: ReplicaWait | None 
     """
     caller.permit.require_key(Action.WRITE, scan.prefix)
     if replicas is not None:  # first, or the writes that it fetches would count as later than the request
-        await replicas.catch_up()
+        await replicas.prepare_bulk()
     check_complete(caller)
     is_collection = is_element(scan.prefix)
     deletion_type = CollectionDelete if is_collection else PrefixDelete
@@ -77,6 +77,8 @@ async def _delete_in_batches(caller: Caller, deletion: RangeDelete, replicas: Re
             for outcome in outcomes:
                 if isinstance(outcome, Exception) and not _was_key_rewritten(outcome):
                     raise outcome
+            if replicas is not None:
+                await replicas.confirm_in_background()
         await asyncio.sleep(0)
 
 

@@ -1,9 +1,14 @@
-"""Explains to a client which members lack a write that missed its ``copies`` goal, and what to do."""
+"""Explains to a client why a request has missed its ``copies`` goal, and what to do."""
 
-from kvgossip.node.interface.status import WriteAckReport
+from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
+from kvgossip.node.replication.write_acks import AckGoal
+from kvgossip.runtime.health import not_ready_reason
+from kvgossip.runtime.node import Node
 
 NAMES_MAX = 5
 """The most members to name. The text is sent in a response header, whose size proxies limit."""
+SILENT_NAMES_MAX = 10
+"""An error names at most this many of the nodes that did not respond."""
 
 
 def describe_missing(report: WriteAckReport) -> str:
@@ -28,3 +33,42 @@ def describe_missing(report: WriteAckReport) -> str:
         f"missing on {names}; start or reconnect each absent node, or run `kvgossip forget NAME` if it will"
         " never return"
     )
+
+
+def describe_failed_catch_up(node: Node, report: ReadQuorumReport, goal: AckGoal, wait_ms: int) -> str:
+    """Return why the node has not caught up within ``wait_ms``, and the remedy."""
+    if not node.is_ready:
+        return f"the node {not_ready_reason(node)}; try another node"
+    if report.is_behind:
+        return (
+            "enough nodes responded, but this node has not received all of their writes yet; retry, try"
+            " another node, or wait longer"
+        )
+    if not report.member_count and goal.zone is not None:
+        return f"this node knows no member in the zone {goal.zone!r}; check the name with `kvgossip members`"
+    if not report.member_count:
+        return "this node has not found its cluster yet, so it cannot count the members; try another node"
+    if report.required_count > report.member_count:
+        return (
+            f"the request needs {report.required_count} nodes, but the cluster has only"
+            f" {report.member_count}; ask for fewer"
+        )
+    requirement = f"{report.required_count} of {report.member_count} nodes must respond"
+    if not wait_ms:
+        return f"{requirement}, but max-wait left them no time; increase it, or omit it"
+    absent = {status.member.name for status in node.replica.members(node.now()) if status.state != "alive"}
+    return f"{requirement}, but only {report.response_count} did {_describe_silent(report, absent)}"
+
+
+def _describe_silent(report: ReadQuorumReport, absent: set[str]) -> str:
+    silent = sorted(report.silent, key=lambda name: name not in report.stopped)
+    names = ", ".join(
+        f"{name} (stopped)" if name in report.stopped else name for name in silent[:SILENT_NAMES_MAX]
+    )
+    if len(silent) > SILENT_NAMES_MAX:
+        names += f" and {len(silent) - SILENT_NAMES_MAX} more"
+    if report.stopped or absent.intersection(silent):
+        remedy = "start the missing nodes, or remove those that are gone for good with `kvgossip forget`"
+    else:
+        remedy = "or look for the cause with `kvgossip check`"
+    return f"(no response from {names}); try another node, wait longer, {remedy}"

@@ -30,7 +30,7 @@ from kvgossip.service.completeness import (
     incomplete_error,
 )
 from kvgossip.service.errors import OperationError, Reason, partly_applied
-from kvgossip.service.replica_wait import ReplicaWait
+from kvgossip.service.replica_wait import ReplicaWait, deletes_what_node_has_seen
 from kvgossip.service.validation import may_replace_only_value, with_implied_context
 
 REPLACED_BYTES_MAX = 16 << 20
@@ -141,16 +141,12 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: OutcomesCallb
 async def write_each(
     caller: Caller, changes: Sequence[Change], replicas: ReplicaWait | None = None
 ) -> list[WriteOutcome]:
-    """``begin_writes`` for coroutines. With ``replicas``, await its ``confirm`` after the last write."""
-    if replicas is not None:
-        await replicas.prepare_writes(changes)
+    """``begin_writes`` for coroutines. Prepare ``replicas`` before, and await its ``confirm`` after."""
     future: asyncio.Future[list[WriteOutcome]] = asyncio.get_running_loop().create_future()
     begin_writes(caller, changes, partial(_resolve, future))
     outcomes = await future
     if replicas is not None:
         replicas.record_outcomes(changes, outcomes)
-        if replicas.has_failed_to_catch_up:  # the state that failed a precondition may be out of date
-            return [replicas.catch_up_error() if _is_failed_precondition(o) else o for o in outcomes]
     return outcomes
 
 
@@ -160,7 +156,16 @@ def _is_failed_precondition(outcome: WriteOutcome) -> bool:
 
 async def write(caller: Caller, change: Change, replicas: ReplicaWait | None = None) -> Written | None:
     """Make one change durable. None if there was nothing to delete or to touch. Raises ``KvGossipError``."""
+    if replicas is not None:
+        await replicas.prepare_write(change)
     (outcome,) = await write_each(caller, (change,), replicas)
+    if (
+        replicas is not None
+        and replicas.has_failed_to_catch_up
+        and deletes_what_node_has_seen(change)
+        and _is_failed_precondition(outcome)
+    ):
+        raise replicas.catch_up_error()  # the state that failed the precondition may be out of date
     if isinstance(outcome, Exception):
         raise outcome
     return outcome if isinstance(outcome, Written) else None

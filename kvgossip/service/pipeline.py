@@ -8,7 +8,8 @@ Reads are not grouped across writes, even to other keys, because the order of ex
 which operations arrived together.
 
 With ``copies``, the front end catches up before the first operation. If that has failed, each read fails, and
-each delete is applied but ``Unconfirmed``. A run of writes waits for its replicas before the next run starts.
+each delete is applied but ``Unconfirmed``. The result of a write is held back until its replicas have
+acknowledged it, while later operations go on.
 """
 
 import asyncio
@@ -20,16 +21,21 @@ from typing import Generic, NamedTuple, TypeVar
 
 from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import NoChange, Written
+from kvgossip.node.interface.status import WriteAckReport
 from kvgossip.node.read_path.view import View
-from kvgossip.node.write_path.operations import Change
+from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.runtime.writes.write_batcher import STAGING_GROUP_SIZE
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from kvgossip.service.replica_wait import Confirmation, ReplicaWait
+from kvgossip.service.replica_wait import Confirmation, ReplicaWait, deletes_what_node_has_seen
 
 IN_FLIGHT_MAX = 256
 BYTES_IN_FLIGHT_MAX = 4 << 20
 """Limits on buffered operations and results, beyond which ``add`` blocks."""
+UNCONFIRMED_MAX = 4_096
+"""With ``copies``, this many operations may be buffered, which is the most per round trip to the replicas."""
+CONFIRMATION_BYTES = 64 << 10
+"""Writes are confirmed in groups of about this size at most, so that a slow link shows progress."""
 RUN_MAX = 64
 """A run of this length takes about a millisecond, after which the pipeline yields."""
 READ_BATCH_MAX = 32
@@ -68,6 +74,9 @@ class _Slot(Generic[R]):
         self.is_read = change is None
 
 
+_Committed = list[tuple[_Slot[R], Written | NoChange]]
+
+
 class Pipeline(Generic[R]):
     """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
 
@@ -75,12 +84,16 @@ class Pipeline(Generic[R]):
         self._caller = caller
         self._replicas = replicas
         self._slots: deque[_Slot[R]] = deque()
+        self._slots_max = IN_FLIGHT_MAX if replicas is None else UNCONFIRMED_MAX
         self._bytes = 0
         self._run: list[_Slot[R]] = []
         """The latest operations, which have not started: all reads, or all writes."""
         self._read_batch_size = 1
         """Adapts to the size of the values, so that large ones are read a few at a time."""
         self._writes_in_flight: Counter[Key] = Counter()
+        self._uncommitted_count = 0
+        self._committed: _Committed[R] = []
+        """The writes of this event loop iteration that need a confirmation."""
         self._is_closed = False
         self._has_results = asyncio.Event()
         self._has_progress = asyncio.Event()
@@ -92,7 +105,11 @@ class Pipeline(Generic[R]):
         An unauthorized change also fails the changes that are submitted with it, so check each with
         ``require_key`` first.
         """
-        while len(self._slots) >= IN_FLIGHT_MAX or self._bytes >= BYTES_IN_FLIGHT_MAX:
+        while (
+            len(self._slots) >= self._slots_max
+            or self._uncommitted_count >= IN_FLIGHT_MAX
+            or self._bytes >= BYTES_IN_FLIGHT_MAX
+        ):
             if self._run:
                 await self.flush()
             else:
@@ -121,9 +138,7 @@ class Pipeline(Generic[R]):
         if run and run[0].is_read:
             await self._read_run(run)
             return
-        if run and self._replicas is not None:
-            await self._write_run_with_replicas(run, self._replicas)
-            return
+        self._uncommitted_count += len(run)
         for start in range(0, len(run), STAGING_GROUP_SIZE):
             slots = run[start : start + STAGING_GROUP_SIZE]
             self._writes_in_flight.update([slot.key for slot in slots])
@@ -160,24 +175,6 @@ class Pipeline(Generic[R]):
     async def _wait_for_progress(self) -> None:
         self._has_progress.clear()
         await self._has_progress.wait()
-
-    async def _write_run_with_replicas(self, run: list[_Slot[R]], replicas: ReplicaWait) -> None:
-        outcomes: list[Written | NoChange | Exception] = []
-        for start in range(0, len(run), STAGING_GROUP_SIZE):
-            slots = run[start : start + STAGING_GROUP_SIZE]
-            changes = [slot.change for slot in slots if slot.change is not None]
-            try:
-                outcomes += await operations.write_each(self._caller, changes, replicas)
-            except Exception as error:
-                outcomes += [error] * len(slots)
-        confirmed_run = await replicas.confirm()
-        for slot, outcome in zip(run, outcomes, strict=True):
-            assert slot.change is not None
-            confirmation = confirmed_run.of_change(slot.change)
-            if confirmation.is_goal_reached or isinstance(outcome, Exception):
-                self._finish(slot, outcome)
-            else:
-                self._finish(slot, Unconfirmed(outcome, confirmation))
 
     async def _read_run(self, run: list[_Slot[R]]) -> None:
         if self._replicas is not None and self._replicas.has_failed_to_catch_up:
@@ -228,8 +225,45 @@ class Pipeline(Generic[R]):
             remaining = self._writes_in_flight.pop(slot.key) - 1
             if remaining > 0:
                 self._writes_in_flight[slot.key] = remaining
-            self._finish(slot, outcome)
+            if self._replicas is None or isinstance(outcome, Exception):
+                self._finish(slot, outcome)
+            else:
+                if not self._committed:
+                    asyncio.get_running_loop().call_soon(self._begin_confirmations, self._replicas)
+                self._committed.append((slot, outcome))
+        self._uncommitted_count -= len(slots)
         self._has_progress.set()
+
+    def _begin_confirmations(self, replicas: ReplicaWait) -> None:
+        committed, self._committed = self._committed, []
+        group: _Committed[R] = []
+        group_bytes = 0
+        for slot, outcome in committed:
+            assert slot.change is not None
+            try:
+                replicas.record_outcome(slot.change, outcome)
+            except Exception as error:
+                self._finish(slot, error)
+                continue
+            group.append((slot, outcome))
+            group_bytes += slot.size
+            if group_bytes >= CONFIRMATION_BYTES or len(group) >= RUN_MAX:
+                replicas.begin_confirm(partial(self._on_confirmed, replicas, group))
+                group, group_bytes = [], 0
+        if group:
+            replicas.begin_confirm(partial(self._on_confirmed, replicas, group))
+
+    def _on_confirmed(self, replicas: ReplicaWait, group: _Committed[R], acks: WriteAckReport | None) -> None:
+        # A failure to catch up concerns only the deletes.
+        of_deletes, of_others = replicas.outcome_of(acks), Confirmation.of_acks(acks)
+        for slot, outcome in group:
+            assert slot.change is not None
+            confirmation = of_deletes if deletes_what_node_has_seen(slot.change) else of_others
+            is_key_missing = isinstance(outcome, NoChange) and not isinstance(slot.change, Write)
+            if confirmation.is_goal_reached or is_key_missing:
+                self._finish(slot, outcome)
+            else:
+                self._finish(slot, Unconfirmed(outcome, confirmation))
 
     def _finish(self, slot: _Slot[R], outcome: Outcome) -> None:
         slot.result, size = slot.encode(outcome)

@@ -1,165 +1,60 @@
-"""The waits of a request with ``copies``: for the writes of other nodes, and for their acknowledgments.
+"""The waits of a request with ``copies``, and its outcome, which the front ends only report.
 
 A read first *catches up*, so that this node has every write that enough nodes had stored, and then reads
-locally. A write is applied first, and then waits until enough nodes have it.
+locally. A write is applied first, and then waits until enough nodes have it (``dependencies.py``). A request
+for one ``kv`` or ``mv`` key catches up only on the rows that it reads.
 
 A delete does both, because it removes only what this node has seen: the additions of a member, the siblings
 of an ``mv`` key, the increments of a counter, the keys under a prefix. Even a ``kv`` key may be a counter, or
-have a later timestamp, on another node. Only a delete with a causal context names what it removes.
+have a later timestamp, on another node. Only a delete with a causal context names what it removes. With
+``majority`` or ``all``, so does any other write that depends on the state of its key (``must_catch_up``).
+A write that fails to catch up is applied to the local state, but is not a success.
 
-A delete that finds nothing to remove relies on earlier deletes, which may exist only on this node. It waits
-for those instead, or a later majority read at other nodes could still return the value. Each of these
-*dependencies* may be acknowledged by different nodes, since any two majorities overlap.
+The waits of a request share one time limit, toward which its own work does not count. A *bulk* request, which
+is a batch or a range delete, gets that time anew after each confirmation (``ack_queue.py``).
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from time import monotonic
 from typing import NamedTuple
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.session_token import DotSpans, widen_spans
 from kvgossip.node.interface.results import NoChange, Written
 from kvgossip.node.interface.status import ReadQuorumReport, WriteAckReport
-from kvgossip.node.read_path.view import read_view
+from kvgossip.node.replication.row_polls import must_catch_up, rows_read_by
 from kvgossip.node.replication.write_acks import AckGoal
-from kvgossip.node.write_path.operations import Change, Write
-from kvgossip.service.caller import ANTI_ENTROPY_AFTER_S, Caller, check_ready
+from kvgossip.node.write_path.operations import Change, Increment, Write
+from kvgossip.service.ack_queue import REPAIR_AFTER_S, AckQueue, GroupCallback, least_replicated
+from kvgossip.service.caller import ANTI_ENTROPY_AFTER_S, DEFAULT_WAIT_S, Caller, check_ready
+from kvgossip.service.dependencies import DotRange, dependencies_of, ranges_of_dots, ranges_of_spans
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.missing_copies import describe_missing
+from kvgossip.service.missing_copies import describe_failed_catch_up, describe_missing
 
-SILENT_NAMES_MAX = 10
-"""An error names at most this many of the nodes that did not respond."""
+ACK_RESERVE_S = 0.5
+"""The time that catching up leaves for a write's acknowledgments, or a third of a shorter total.
 
+It is added to the default wait. The sum must stay below the failover timeout of released clients.
+"""
+UNCONFIRMED_COMMITS_MAX = 16
+"""A range delete pauses when it is this far ahead of its confirmations."""
 
-class ReplicaWait:
-    """The state of one request. Its waits together take at most ``wait_s``; its own work does not count."""
-
-    def __init__(self, caller: Caller, goal: AckGoal, wait_s: float) -> None:
-        self.goal = goal
-        self.catch_up_report: ReadQuorumReport | None = None
-        """None unless the request has tried to catch up."""
-        self._caller = caller
-        self._remaining_s = wait_s
-        self._dependencies: DotSpans = {}
-        self._relies_on_earlier_writes = False
-
-    # -- catching up
-
-    async def catch_up(self) -> ReadQuorumReport:
-        """Fetch the writes that enough nodes have stored. Only the first call of a request does so."""
-        if self.catch_up_report is None:
-            with self._spending_time() as wait_ms:
-                self.catch_up_report = await self._caller.node.catch_up_with(self.goal, wait_ms=wait_ms)
-        return self.catch_up_report
-
-    async def prepare_read(self) -> ReadQuorumReport:
-        """Catch up, or raise ``OperationError``."""
-        report = await self.catch_up()
-        check_ready(self._caller.node)
-        if not report.is_goal_reached:
-            raise self.catch_up_error()
-        return report
-
-    async def prepare_writes(self, changes: Iterable[Change]) -> None:
-        """Catch up if a change needs that. A failure shows only in the result of ``confirm``."""
-        if any(map(_deletes_what_node_has_seen, changes)):
-            await self.catch_up()
-
-    @property
-    def has_failed_to_catch_up(self) -> bool:
-        return self.catch_up_report is not None and not self.catch_up_report.is_goal_reached
-
-    def catch_up_error(self) -> OperationError:
-        """Return the error for a read, after the request has failed to catch up."""
-        report = self.catch_up_report
-        assert report is not None
-        if report.is_behind:
-            return OperationError(
-                Reason.BEHIND_REPLICAS,
-                "enough nodes responded, but this node has not received all of their writes yet; retry, try"
-                " another node, or wait longer",
-            )
-        return OperationError(Reason.TOO_FEW_REPLICAS, _explain_too_few(report, self.goal))
-
-    # -- acknowledgments
-
-    def record_outcomes(
-        self, changes: Sequence[Change], outcomes: Sequence[Written | NoChange | KvGossipError]
-    ) -> None:
-        """Add the dependencies of changes that have been committed. Raises ``CorruptRowError``."""
-        caller = self._caller
-        for change, outcome in zip(changes, outcomes, strict=True):
-            if isinstance(outcome, Written):
-                self.record_write(outcome.dot)
-            elif isinstance(outcome, NoChange) and isinstance(change, Write):
-                self.record_earlier_writes(read_view(caller.node.replica, change.key, caller.wall_ms).dots())
-
-    def record_write(self, dot: Dot) -> None:
-        widen_spans(self._dependencies, dot.writer, dot.counter, dot.counter)
-
-    def record_earlier_writes(self, dots: Iterable[Dot] = (), spans: DotSpans | None = None) -> None:
-        """Add the writes that a delete has read, including the tombstones that left it nothing to do."""
-        for dot in dots:
-            self.record_write(dot)
-            self._relies_on_earlier_writes = True
-        for writer, (first, last) in (spans or {}).items():
-            widen_spans(self._dependencies, writer, first, last)
-            self._relies_on_earlier_writes = True
-
-    async def confirm(self) -> "Confirmation":
-        """Wait until enough nodes have the dependencies that were recorded since the previous call."""
-        reports = await self._find_copies()
-        acks = min(reports, key=lambda report: (report.is_goal_reached, report.count), default=None)
-        if self.has_failed_to_catch_up:
-            failure = (
-                f"the delete may have missed writes on other nodes, so repeat it: {self.catch_up_error()}"
-            )
-        else:
-            failure = _explain_missed_goal(acks)
-        return Confirmation(acks, self.catch_up_report, failure)
-
-    async def _find_copies(self) -> list[WriteAckReport]:
-        node = self._caller.node
-        spans, self._dependencies = self._dependencies, {}
-        needs_anti_entropy, self._relies_on_earlier_writes = self._relies_on_earlier_writes, False
-        with self._spending_time() as wait_ms:
-            queries = [
-                node.find_copies(
-                    Dot(writer, last), goal=replace(self.goal, first_counter=first), wait_ms=wait_ms
-                )
-                for writer, (first, last) in spans.items()
-            ]
-            if len(queries) <= 1 and not needs_anti_entropy:
-                return [await query for query in queries]
-            reports = asyncio.gather(*queries)
-            try:
-                # Gossip may have given up on an earlier write, and then only anti-entropy delivers it.
-                while not (await asyncio.wait([reports], timeout=ANTI_ENTROPY_AFTER_S))[0]:
-                    if node.is_ready:
-                        node.refresh()
-                return reports.result()
-            finally:
-                reports.cancel()
-
-    @contextmanager
-    def _spending_time(self) -> Iterator[int]:
-        """Yield the milliseconds that remain, and deduct the duration of the block."""
-        started_s = monotonic()
-        yield int(self._remaining_s * 1_000)
-        self._remaining_s = max(0.0, self._remaining_s - (monotonic() - started_s))
+_DELETE_WARNING = "the delete may have missed writes on other nodes, so repeat it"
+_WRITE_WARNING = "the write was based on the local state alone, and may have replaced a newer value"
+_INCREMENT_WARNING = f"{_WRITE_WARNING} or repeated an increment"
+_REJECTION_WARNING = "nothing was written, but only the local state was checked, which may be out of date"
 
 
 class Confirmation(NamedTuple):
     """Whether the changes of a request have reached enough nodes."""
 
-    acks: WriteAckReport | None
-    """The report of the least replicated dependency, or None if there was none."""
-    catch_up: ReadQuorumReport | None
-    """None if the request did not have to catch up."""
+    counts: tuple[int, int] | None
+    """The number of nodes that are known to agree, and the number of members. None if unknown."""
     failure: str
     """Why the goal was missed, and the remedy. Empty if it was reached."""
 
@@ -167,46 +62,194 @@ class Confirmation(NamedTuple):
     def is_goal_reached(self) -> bool:
         return not self.failure
 
-    def of_change(self, change: Change) -> "Confirmation":
-        """Narrow this to one change of a batch. A failure to catch up concerns only the deletes."""
-        if _deletes_what_node_has_seen(change):
-            return self
-        return Confirmation(self.acks, None, _explain_missed_goal(self.acks))
+    @staticmethod
+    def of_acks(acks: WriteAckReport | None) -> "Confirmation":
+        """Return the outcome of a write that did not have to catch up. None means no dependencies."""
+        if acks is None:
+            return Confirmation(None, "")
+        counts = (acks.count, len(acks.members)) if acks.members else None  # None if the node has stopped
+        return Confirmation(counts, "" if acks.is_goal_reached else describe_missing(acks))
+
+
+class ReplicaWait:
+    """The state of one request. Call one of the ``prepare`` methods before its work."""
+
+    def __init__(
+        self, caller: Caller, goal: AckGoal, *, max_wait_s: float | None, remaining_s: float
+    ) -> None:
+        """``max_wait_s`` is None by default. ``remaining_s`` is what earlier waits have left of the limit."""
+        self.goal = goal
+        self.catch_up_report: ReadQuorumReport | None = None
+        """None unless the request has tried to catch up."""
+        self._caller = caller
+        self._max_wait_s = max_wait_s
+        self._remaining_s = remaining_s
+        self._catch_up_failure = ""
+        self._warning = _DELETE_WARNING
+        """What a failure to catch up means for the request's writes."""
+        self._is_single_change = False
+        self._dependencies: list[Dot] = []
+        self._relies_on_earlier_writes = False
+        # The rest is used only by bulk requests.
+        self._queue: AckQueue | None = None
+        self._spans_read: DotSpans = {}
+        self._unconfirmed: deque[asyncio.Future[WriteAckReport | None]] = deque()
+        self._least_acks: WriteAckReport | None = None
+
+    # -- catching up
+
+    async def prepare_read(self, key: Key | None = None) -> None:
+        """Catch up, or raise ``OperationError``. Pass ``key`` if the request reads nothing else."""
+        keys = (key,) if key is not None and key[0] in (Kind.KV, Kind.MV) else ()
+        await self._catch_up(self._remaining_s, keys)
+        check_ready(self._caller.node)
+        if self.has_failed_to_catch_up:
+            raise self.catch_up_error()
+
+    async def prepare_write(self, change: Change) -> None:
+        """Catch up if the request's only change needs that. A failure shows in the result of ``confirm``."""
+        self._is_single_change = True
+        if deletes_what_node_has_seen(change):
+            await self._catch_up_for_write(rows_read_by(change))
+        elif must_catch_up(change, self.goal):
+            self._warning = _INCREMENT_WARNING if isinstance(change, Increment) else _WRITE_WARNING
+            await self._catch_up_for_write(rows_read_by(change), is_optional=True)
+
+    async def prepare_writes(self, changes: Iterable[Change]) -> None:
+        """``prepare_write`` for several elements of a set or map."""
+        if any(map(deletes_what_node_has_seen, changes)):
+            await self._catch_up_for_write(())
+
+    async def prepare_bulk(self) -> None:
+        """Catch up before a batch or a range delete."""
+        wait_s = DEFAULT_WAIT_S if self._max_wait_s is None else self._max_wait_s
+        report = await self._catch_up(self._remaining_s, ())
+        have_responded = report.is_goal_reached or report.is_behind
+        self._queue = AckQueue(self._caller.node, self.goal, wait_s, is_stalled=not have_responded)
 
     @property
-    def counts(self) -> tuple[int, int] | None:
-        """The number of nodes that are known to agree, and the number of members. None if unknown."""
-        if self.acks is not None:
-            return (self.acks.count, len(self.acks.members)) if self.acks.members else None
-        if self.catch_up is not None:  # this node has the state that it has found, whatever else is unknown
-            return max(self.catch_up.synced_count, 1), max(self.catch_up.member_count, 1)
-        return None
+    def has_failed_to_catch_up(self) -> bool:
+        return bool(self._catch_up_failure)
+
+    def catch_up_error(self) -> OperationError:
+        """Return the error for a read, after the request has failed to catch up."""
+        assert self.catch_up_report is not None
+        reason = Reason.BEHIND_REPLICAS if self.catch_up_report.is_behind else Reason.TOO_FEW_REPLICAS
+        return OperationError(reason, self._catch_up_failure)
+
+    @property
+    def rejection_warning(self) -> str:
+        """Why a write's failed precondition or missing key is in doubt. Empty if it is not."""
+        return f"{_REJECTION_WARNING}: {self._catch_up_failure}" if self._catch_up_failure else ""
+
+    async def _catch_up_for_write(self, keys: tuple[Key, ...], *, is_optional: bool = False) -> None:
+        plain_wait_s = self._remaining_s
+        if self._max_wait_s is None:
+            self._remaining_s += ACK_RESERVE_S
+        wait_s = self._remaining_s - min(ACK_RESERVE_S, self._remaining_s / 3)
+        if (await self._catch_up(wait_s, keys, is_optional=is_optional)).is_waived:
+            self._remaining_s = min(self._remaining_s, plain_wait_s)
+
+    async def _catch_up(
+        self, wait_s: float, keys: tuple[Key, ...], *, is_optional: bool = False
+    ) -> ReadQuorumReport:
+        node, started_s, wait_ms = self._caller.node, monotonic(), int(wait_s * 1_000)
+        report = await node.catch_up_with(self.goal, wait_ms=wait_ms, keys=keys, is_optional=is_optional)
+        self._remaining_s = max(0.0, self._remaining_s - (monotonic() - started_s))
+        if not report.is_waived:
+            self.catch_up_report = report
+            if not report.is_goal_reached:
+                self._catch_up_failure = describe_failed_catch_up(node, report, self.goal, wait_ms)
+        return report
+
+    # -- dependencies
+
+    def record_outcomes(
+        self, changes: Sequence[Change], outcomes: Sequence[Written | NoChange | KvGossipError]
+    ) -> None:
+        """Add the dependencies of changes that have been committed. Raises ``CorruptRowError``."""
+        for change, outcome in zip(changes, outcomes, strict=True):
+            if not isinstance(outcome, Exception):
+                self.record_outcome(change, outcome)
+
+    def record_outcome(self, change: Change, outcome: Written | NoChange) -> None:
+        has_caught_up = self.catch_up_report is not None and self.catch_up_report.is_goal_reached
+        self._dependencies += dependencies_of(self._caller, change, outcome, has_caught_up=has_caught_up)
+        if isinstance(outcome, NoChange):
+            self._relies_on_earlier_writes = True
+
+    def record_write(self, dot: Dot) -> None:
+        self._dependencies.append(dot)
+
+    def record_earlier_writes(self, dots: Iterable[Dot] = (), spans: DotSpans | None = None) -> None:
+        """Add the writes that a range delete has read, including tombstones that left it nothing to do."""
+        for writer, counter in dots:
+            widen_spans(self._spans_read, writer, counter, counter)
+        for writer, (first, last) in (spans or {}).items():
+            widen_spans(self._spans_read, writer, first, last)
+
+    def _take_ranges(self) -> list[DotRange]:
+        """Return the recorded dependencies. Those of a single change include no writes to other keys."""
+        dots, self._dependencies = self._dependencies, []
+        return ranges_of_dots(dots, None if self._is_single_change else self._caller.node.replica.clock)
+
+    # -- acknowledgments
+
+    async def confirm(self) -> Confirmation:
+        """Wait until enough nodes have the request's dependencies, and return its outcome."""
+        if self._queue is None:
+            return self.outcome_of(least_replicated(await self._find_copies()))
+        earlier = ranges_of_spans(self._spans_read, self._caller.node.replica.clock)
+        await self._enqueue([*self._take_ranges(), *earlier], unconfirmed_max=0)
+        return self.outcome_of(self._least_acks)
+
+    async def confirm_in_background(self) -> None:
+        """Start confirming the latest commit of a range delete. Wait only if too many are unconfirmed."""
+        await self._enqueue(self._take_ranges(), unconfirmed_max=UNCONFIRMED_COMMITS_MAX)
+
+    def begin_confirm(self, reply: GroupCallback) -> None:
+        """Start confirming what a batch has recorded since the previous call."""
+        assert self._queue is not None, "prepare_bulk was not called"
+        self._queue.add(self._take_ranges(), reply)
+
+    def outcome_of(self, acks: WriteAckReport | None) -> Confirmation:
+        """Combine the acknowledgments of some changes with the result of catching up for them."""
+        counts, failure = Confirmation.of_acks(acks)
+        report = self.catch_up_report
+        if acks is None and report is not None:  # this node, at least, has the state that it has found
+            counts = max(report.synced_count, 1), max(report.member_count, 1)
+        if self._catch_up_failure:
+            failure = f"{self._warning}: {self._catch_up_failure}"
+        return Confirmation(counts, failure)
+
+    async def _enqueue(self, ranges: Sequence[DotRange], *, unconfirmed_max: int) -> None:
+        assert self._queue is not None, "prepare_bulk was not called"
+        self._unconfirmed.append(asyncio.get_running_loop().create_future())
+        self._queue.add(ranges, self._unconfirmed[-1].set_result)
+        while len(self._unconfirmed) > unconfirmed_max:
+            acks = await asyncio.shield(self._unconfirmed.popleft())
+            self._least_acks = least_replicated((self._least_acks, acks))
+
+    async def _find_copies(self) -> list[WriteAckReport]:
+        node, wait_ms = self._caller.node, int(self._remaining_s * 1_000)
+        needs_anti_entropy = self._relies_on_earlier_writes or len(self._dependencies) > 1
+        queries = [
+            node.find_copies(Dot(writer, last), goal=replace(self.goal, first_counter=first), wait_ms=wait_ms)
+            for writer, first, last in self._take_ranges()
+        ]
+        if not needs_anti_entropy:
+            return [await query for query in queries]
+        delay_s = ANTI_ENTROPY_AFTER_S if self._relies_on_earlier_writes else REPAIR_AFTER_S
+        reports = asyncio.gather(*queries)
+        try:
+            # Gossip may have given up on an earlier write, and then only anti-entropy delivers it.
+            while not (await asyncio.wait([reports], timeout=delay_s))[0]:
+                if node.is_ready:
+                    node.refresh()
+            return reports.result()
+        finally:
+            reports.cancel()
 
 
-def _deletes_what_node_has_seen(change: Change) -> bool:
+def deletes_what_node_has_seen(change: Change) -> bool:
     return isinstance(change, Write) and change.value is None and change.context is None
-
-
-def _explain_missed_goal(acks: WriteAckReport | None) -> str:
-    return "" if acks is None or acks.is_goal_reached else describe_missing(acks)
-
-
-def _explain_too_few(report: ReadQuorumReport, goal: AckGoal) -> str:
-    if not report.member_count and goal.zone is not None:
-        return f"this node knows no member in the zone {goal.zone!r}; check the name with `kvgossip members`"
-    if not report.member_count:
-        return "this node has not found its cluster yet, so it cannot count the members; try another node"
-    if report.required_count > report.member_count:
-        return (
-            f"the request needs {report.required_count} nodes, but the cluster has only"
-            f" {report.member_count}; ask for fewer"
-        )
-    names = ", ".join(report.silent[:SILENT_NAMES_MAX])
-    if len(report.silent) > SILENT_NAMES_MAX:
-        names += f" and {len(report.silent) - SILENT_NAMES_MAX} more"
-    return (
-        f"{report.required_count} of {report.member_count} nodes must respond, but only"
-        f" {report.response_count} did (no response from {names}); try another node, wait longer,"
-        " start the missing nodes, or remove those that are gone for good with"
-        " `kvgossip forget`"
-    )

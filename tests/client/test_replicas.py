@@ -73,9 +73,9 @@ def mishandling_copies(server, *, rejects):
     """Make a node reject the parameter, as release 0.7.0 does, or ignore it, as a cache may."""
     wait_until_servable = adapters._wait_until_servable
 
-    async def mishandle(caller, request, query):
+    async def mishandle(caller, *arguments):
         if caller.node is not server.node:
-            await wait_until_servable(caller, request, query)
+            await wait_until_servable(caller, *arguments)
         elif rejects:
             raise ProblemError(Problem.UNKNOWN_PARAMETER, "'copies' is not supported; this endpoint accepts")
 

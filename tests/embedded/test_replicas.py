@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from kvgossip import Node, TooFewReplicasError, Unavailable
+from kvgossip import Conflict, Node, TooFewReplicasError, Unavailable
+from kvgossip.node.interface.status import ReadQuorumReport
 from tests.api.server import memory_node, serving
 from tests.service.three_nodes import peer_address
 from tests.waiting import until_async
@@ -56,5 +57,38 @@ def test_a_missed_goal_raises_as_it_does_in_a_client():
                 with pytest.raises(TooFewReplicasError):
                     await write()
             assert await node.get("k") is None
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_write_fails_if_the_node_stops_during_its_wait(monkeypatch, is_batch):
+    async def main():
+        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+            find_copies, held = node._node.begin_find_copies, []
+            monkeypatch.setattr(node._node, "begin_find_copies", lambda *query: held.append(query))
+            view = node.with_replicas("majority", max_wait=30)
+            write = asyncio.ensure_future(view.batch().set("k", 1).run() if is_batch else view.set("k", 1))
+            await until_async(lambda: held)
+        find_copies(*held[0])
+        with pytest.raises(TooFewReplicasError, match="stopped during the wait"):
+            await asyncio.wait_for(write, 60)
+
+    asyncio.run(main())
+
+
+def test_a_rejection_says_that_the_node_has_not_caught_up(monkeypatch):
+    async def catch_up_with(goal, **options):
+        return ReadQuorumReport(False, 3, 2, 1, 1, ("b", "c"))
+
+    async def main():
+        async with Node(node="e", peer_listen="127.0.0.1:0") as node:
+            view = node.with_replicas("majority")
+            assert await view.touch("k", 60) is False
+            monkeypatch.setattr(node._node, "catch_up_with", catch_up_with)
+            with pytest.raises(Unavailable, match="nothing was written"):
+                await view.touch("k", 60)
+            with pytest.raises(Conflict, match="nothing was written"):
+                await view.set("k", 1, if_match='"old"')
 
     asyncio.run(main())

@@ -90,7 +90,7 @@ def test_an_impossible_goal_is_explained(alone, copies, detail):
 
 
 def test_a_node_that_stays_behind_refuses_reads_and_accepts_deletes(alone, monkeypatch):
-    async def catch_up_with(goal, *, wait_ms):
+    async def catch_up_with(goal, **options):
         return ReadQuorumReport(False, 3, 2, 2, 1, ("c",))
 
     monkeypatch.setattr(alone.node, "catch_up_with", catch_up_with)
@@ -136,7 +136,7 @@ def test_a_delete_removes_what_only_other_nodes_had(nodes, case):
 def test_a_repeated_delete_waits_for_the_first(nodes, monkeypatch, case):
     """Catching up succeeds, so only the missing acknowledgments of the first delete can cause the 202."""
 
-    async def catch_up_with(goal, *, wait_ms):
+    async def catch_up_with(goal, **options):
         return ReadQuorumReport(True, 3, 2, 2, 2, ())
 
     (create_method, create_target, _), element, method, target, body = delete_case(case, "again")

@@ -51,7 +51,7 @@ async def post(caller: Caller, request: Request, _: Key, query: Query) -> Respon
     # them before the first await, or a revocation during that await would be missed.
     caller.permit.track_permissions(KEY_ACTIONS)
     if request.replicas is not None:
-        await request.replicas.catch_up()
+        await request.replicas.prepare_bulk()
     response = StreamingResponse(caller.node, request, 200, {"Content-Type": JSON_LINES_TYPE})
     session = request.session
     pipeline = Pipeline[bytes](caller, request.replicas)

@@ -1,9 +1,10 @@
 """PUT and DELETE of keys and elements, with their preconditions and acknowledgments.
 
-``If-Match`` and ``If-None-Match`` are evaluated against local state. Another node may have a different
-version, so a precondition is not a lock. It protects a client from its own mistakes and from other clients of
-the same node. The replica checks write preconditions against its latest state, including writes that are not
-yet committed; read preconditions are checked here. Both compare entry versions, regardless of representation.
+``If-Match`` and ``If-None-Match`` are evaluated against local state, which ``copies=majority`` or ``all``
+first brings up to date. Another node may accept a write at the same time, so a precondition is not a lock.
+It protects a client from its own mistakes and from other clients of the same node. The replica checks write
+preconditions against its latest state, including writes that are not yet committed; read preconditions are
+checked here. Both compare entry versions, regardless of representation.
 
 A client can wait for replicas, or query them later::
 
@@ -33,7 +34,7 @@ from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key, format_id
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import Written
-from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport
+from kvgossip.node.interface.status import MemberAckStatus
 from kvgossip.node.read_path.view import View
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
@@ -41,8 +42,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.service import operations, validation
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError
-from kvgossip.service.missing_copies import describe_missing
-from kvgossip.service.replica_wait import ReplicaWait
+from kvgossip.service.replica_wait import Confirmation
 from kvgossip.service.validation import parse_condition, parse_copies
 
 _SIBLING_HINT = (
@@ -190,23 +190,17 @@ def read_ack_goal(query: Query) -> AckGoal | None:
     return parse_copies(query[names[0]], names[0]) if names else None
 
 
-async def wait_for_acks(response: BufferedResponse, replicas: ReplicaWait) -> None:
-    """Wait until the goal is reached or the time is up, and add the replica count to the response."""
-    confirmation = await replicas.confirm()
-    _add_outcome(response, confirmation.counts, confirmation.failure)
-
-
-def add_acks(response: BufferedResponse, acks: WriteAckReport) -> None:
-    counts = (acks.count, len(acks.members)) if acks.members else None  # None if the node has stopped
-    _add_outcome(response, counts, "" if acks.is_goal_reached else describe_missing(acks))
-
-
-def _add_outcome(response: BufferedResponse, counts: tuple[int, int] | None, failure: str) -> None:
-    if counts is not None:
-        response.add_headers({COPIES_HEADER: "{}/{}".format(*counts)})
-    if failure:
+def add_confirmation(response: BufferedResponse, confirmation: Confirmation) -> None:
+    """Report the outcome of a write with ``copies``."""
+    if confirmation.counts is not None:
+        response.add_headers({COPIES_HEADER: "{}/{}".format(*confirmation.counts)})
+    if not confirmation.is_goal_reached:
         response.mark_accepted()
-        response.add_headers({MISSING_HEADER: quote(failure, safe=_UNESCAPED)})
+        response.add_headers(missing_headers(confirmation.failure))
+
+
+def missing_headers(explanation: str) -> dict[str, str]:
+    return {MISSING_HEADER: quote(explanation, safe=_UNESCAPED)} if explanation else {}
 
 
 async def get_acks(node: Node, request: Request, name: str) -> BufferedResponse:

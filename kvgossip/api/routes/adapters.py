@@ -73,6 +73,8 @@ class DataAdapter:
     scope: TargetScope = TargetScope.NONE
     kind: Kind = Kind.KV
     can_watch: bool = True
+    reads_one_row: bool = False
+    """True if a read with ``copies`` needs to catch up only on the row of its key."""
 
     async def dispatch(
         self, service: Service, route: Route, request: Request, path_suffix: str, raw_query: str
@@ -138,13 +140,13 @@ class DataAdapter:
 
     async def _run(self, caller: Caller, request: Request, key: Key, query: Query) -> Response:
         if query or not caller.can_serve_now():
-            await _wait_until_servable(caller, request, query)
+            await _wait_until_servable(caller, request, query, key if self.reads_one_row else None)
         response = await self.handler(caller, request, key, query)
         if request.replicas is not None and isinstance(response, BufferedResponse):
             if request.method in SAFE_METHODS:
                 response.add_headers(request.copies_headers())
             else:
-                await writes.wait_for_acks(response, request.replicas)
+                writes.add_confirmation(response, await request.replicas.confirm())
         return response
 
     def _enrich_error(self, error: ProblemError, caller: Caller, request: Request, key: Key) -> ProblemError:
@@ -154,6 +156,8 @@ class DataAdapter:
             error = ProblemError(error.problem, detail, headers=error.headers)
         if request.method in SAFE_METHODS and error.problem.status != 503:  # such as a 404 or a 412
             error.headers = {**error.headers, **request.copies_headers()}
+        elif request.replicas is not None and error.problem.status in (404, 412):
+            error.headers = {**error.headers, **writes.missing_headers(request.replicas.rejection_warning)}
         reply = request.session
         # BEHIND means that the node lacks writes that the session has seen; a cookie session is then reset.
         # NOT_READY and STALE (``max-staleness`` exceeded) return no data, so the client keeps its token.
@@ -189,18 +193,21 @@ def admin_endpoint_with_query(handler: Callable[[Node, Request, Query], Awaitabl
     return AdminAdapter(lambda node, request, name, query: handler(node, request, query))
 
 
-async def _wait_until_servable(caller: Caller, request: Request, query: Query) -> None:
+async def _wait_until_servable(
+    caller: Caller, request: Request, query: Query, only_key: Key | None = None
+) -> None:
     """Make the waits that precede the handler, and set ``request.replicas``. Raises ``OperationError``."""
     goal = writes.read_ack_goal(query)
     staleness_s = read_seconds(query, MAX_STALENESS_PARAMETER, default=None, at_most=STALENESS_S_MAX)
     may_wait = caller.has_session or goal is not None or staleness_s is not None
     wait_s = read_max_wait(query) if may_wait else DEFAULT_WAIT_S
+    max_wait_s = wait_s if MAX_WAIT_PARAMETER in query else None
     if staleness_s is not None or not caller.can_serve_now():
         wait_s = await caller.wait_until_servable(wait_s, staleness_s)
     if goal is not None:
-        request.replicas = ReplicaWait(caller, goal, wait_s)
+        request.replicas = ReplicaWait(caller, goal, max_wait_s=max_wait_s, remaining_s=wait_s)
         if request.method in SAFE_METHODS:
-            await request.replicas.prepare_read()
+            await request.replicas.prepare_read(only_key)
 
 
 def _reject_watch_parameters(route: Route, request: Request, path_suffix: str, raw_query: str) -> None:

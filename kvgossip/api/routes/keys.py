@@ -98,7 +98,7 @@ def _range_routes(
 KEY_ROUTES: tuple[Route, ...] = (
     *get_and_head(
         "/v1/kv/{key}",
-        DataAdapter(kv.get, TargetScope.KEY, Kind.KV),
+        DataAdapter(kv.get, TargetScope.KEY, Kind.KV, reads_one_row=True),
         READ,
         "Read or watch a last-write-wins key",
         raw_response("*/*", "The stored value", (*VERSION_HEADERS, "Kv-Expires")),
@@ -160,7 +160,7 @@ KEY_ROUTES: tuple[Route, ...] = (
     ),
     *get_and_head(
         "/v1/mv/{key}",
-        DataAdapter(mv.get, TargetScope.KEY, Kind.MV),
+        DataAdapter(mv.get, TargetScope.KEY, Kind.MV, reads_one_row=True),
         READ,
         "Read or watch a multi-value key",
         raw_response(

@@ -136,6 +136,8 @@ def _responses(route: Route) -> Json:
     for status, names in headers.items():
         if accepts_copies and (status < 400 or (route.method in SAFE_METHODS and status < 500)):
             names.add("Kv-Copies")
+        elif accepts_copies and status in (404, 412):
+            names.add("Kv-Missing")
     common_headers = (
         {*_COMMON_HEADERS, SESSION_HEADER, "Set-Cookie"}
         if SESSION_HEADER in route.headers

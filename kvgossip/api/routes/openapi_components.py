@@ -47,7 +47,10 @@ HEADERS: Mapping[str, Json] = {
         "The number of nodes that have the write or that the read reflects, and the number of members",
         "^[0-9]+/[0-9]+$",
     ),
-    "Kv-Missing": _header("With status 202, why the goal was missed and the remedy, percent-encoded"),
+    "Kv-Missing": _header(
+        "Why a write missed the goal of `copies`, and the remedy, percent-encoded. With status 404 or 412,"
+        " the node could not catch up, and has checked only its local state"
+    ),
     "Kv-Hint": _header("A warning that the write succeeded, but probably did not do what was intended"),
     "Kv-Siblings": _header("The number of values that the mv key has after the write", "^[0-9]+$"),
     "Kv-Unrecorded": _header("Present if the key has a history, but this write is missing from it", "^true$"),
@@ -212,7 +215,9 @@ PARAMETERS: Mapping[str, Json] = {
     "max-wait": _query(
         "max-wait",
         "How many seconds the node may wait to satisfy `copies`, `max-staleness` or a session. The default"
-        " is 1. A change of an account waits for all members, by default for 5",
+        " is 1, or 1.5 for a write that catches up first. For a batch or the delete of a prefix, set or map,"
+        " the wait restarts after each confirmation. A change of an account waits for all members, by"
+        " default for 5",
         {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S_MAX},
     ),
     "max-staleness": _query(
@@ -224,7 +229,8 @@ PARAMETERS: Mapping[str, Json] = {
         "copies",
         "A number of nodes, `majority`, `all` or `zone:NAME`. A write waits until they have stored it. A read"
         " reflects every write that they had stored when it began, or fails. A delete first catches up as a"
-        " read does",
+        " read does. With `majority` or `all`, so does a write to a kv or mv key that has a precondition,"
+        " resets a TTL or has an `Idempotency-Key`",
         _COPIES,
     ),
     "replicas": _query("replicas", "A synonym of `copies`", _COPIES),
