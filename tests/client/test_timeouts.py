@@ -31,6 +31,10 @@ def test_a_write_outlasts_the_wait_of_its_node(wait_s, added_s, failover_s):
     assert timeouts.peer_wait_s(calls.put("k", 1).request) == 0
 
 
+def test_a_job_has_time_to_catch_up_and_then_to_be_confirmed():
+    assert timeouts.peer_wait_s(ReplicaGoal(2, 30).apply(calls.delete_prefix("kv", "p")).request) == 60
+
+
 # -- batches
 
 

@@ -21,9 +21,12 @@ COUNT_WAIT_S = 30.0
 
 def peer_wait_s(request: Request) -> float:
     """Return what to add to the client's timeout, so that a 202 does not become an unknown outcome."""
-    if request.wait_s or request.method in ("GET", "HEAD") or not request.has_copies:
+    if request.method in ("GET", "HEAD") or not request.has_copies:
         return request.wait_s
-    return 0.0 if "&max-wait=" in request.target else DEFAULT_WRITE_WAIT_S
+    if "&max-wait=" not in request.target:
+        return max(request.wait_s, DEFAULT_WRITE_WAIT_S)
+    # A batch or a range delete may wait that long to catch up, and again for its first confirmation.
+    return request.wait_s * (2 if request.is_multi_key else 1)
 
 
 def fail_fast_timeout_s(request: Request, timeout_s: float) -> float:
