@@ -7,7 +7,8 @@ from threading import Event
 import pytest
 
 from kvgossip import AsyncClient, Client, UnreachableError
-from kvgossip.api.http_server.header_validation import HeadCache
+from kvgossip.api.fast_path import _parse_target
+from kvgossip.api.http_server.head_cache import HeadCache
 from kvgossip.api.http_server.request_reader import RequestReader
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -42,7 +43,8 @@ def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(serv
         reader = RequestReader(HeadCache())
         reader.receive(data)
         request = reader.next(None)
-        assert (request.key[1:], request.body) == (key.encode(), body)
+        parsed_key, _, _ = _parse_target(request.method, request.target)
+        assert (parsed_key[1:], request.body) == (key.encode(), body)
         assert request.head.fast_path_headers.session
 
 
