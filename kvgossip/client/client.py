@@ -97,7 +97,7 @@ class Client:
         Args:
             replicas: A number of nodes, ``"majority"``, ``"all"`` or ``"zone:NAME"``.
             max_wait: How long a node may wait for the others, up to a minute. The node's default is a second,
-                or 1.5 seconds in all for a write that has caught up first. In a batch or a prefix delete, the
+                or 1.5 seconds in all for a write that catches up first. In a batch or a prefix delete, the
                 wait begins anew after each confirmation.
         """
         client = copy(self)
