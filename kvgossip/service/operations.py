@@ -18,6 +18,7 @@ from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import NoChange, Rejected, Result, WriteOutcomes, Written
 from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.read_path.view import View, read_views
+from kvgossip.node.replication.row_polls import must_catch_up
 from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service import cached_reads
@@ -164,6 +165,7 @@ async def write(caller: Caller, change: Change, replicas: ReplicaWait | None = N
         and replicas.has_failed_to_catch_up
         and deletes_what_node_has_seen(change)
         and _is_failed_precondition(outcome)
+        and not must_catch_up(change, replicas.goal)  # such a rejection carries ``rejection_warning``
     ):
         raise replicas.catch_up_error()  # the state that failed the precondition may be out of date
     if isinstance(outcome, Exception):
