@@ -23,8 +23,7 @@ from kvgossip.service.dependencies import DotRange
 RANGES_IN_FLIGHT_MAX = 256
 """The peers are asked about at most this many ranges at a time."""
 REPAIR_AFTER_S = 0.2
-"""Anti-entropy is requested after this long without a confirmation. Gossip omits overwritten writes, and may
-have given up on old ones."""
+"""Anti-entropy is requested after this long without a confirmation. Gossip may have given up on a write."""
 
 GroupCallback = Callable[[WriteAckReport | None], None]
 """Receives the report of a group's least replicated range, or None if it has no ranges."""
@@ -37,8 +36,9 @@ class _PendingRange:
     """Set on the last range of a group."""
     report: WriteAckReport | None = None
     """The best result of its queries so far."""
+    query_count: int = 0
     has_final_query: bool = False
-    """True once a query has begun whose failure is the result."""
+    """True if a failure of the latest query is the result."""
     is_done: bool = False
 
 
@@ -49,7 +49,7 @@ class AckQueue:
         self._node = node
         self._goal = goal
         self._wait_ms = int(wait_s * 1_000)
-        self._is_stalled = is_stalled
+        self._is_stalled = is_stalled or not self._wait_ms
         self._loop = asyncio.get_running_loop()
         self._in_flight: deque[_PendingRange] = deque()
         self._waiting: deque[_PendingRange] = deque()
@@ -74,7 +74,7 @@ class AckQueue:
         while in_flight and in_flight[0].is_done:
             self._finish(in_flight.popleft())
         if in_flight and not in_flight[0].has_final_query:
-            # The deadline of a query is fixed, so restarting the wait takes a second one.
+            # The deadline of a query is fixed, so restarting the wait takes a new one.
             self._ask(in_flight[0], is_final=True)
         while self._waiting and len(in_flight) < RANGES_IN_FLIGHT_MAX:
             in_flight.append(self._waiting.popleft())
@@ -95,9 +95,12 @@ class AckQueue:
             pending.reply(least_replicated(reports))
 
     def _ask(self, pending: _PendingRange, *, is_final: bool) -> None:
+        pending.query_count += 1
         pending.has_final_query = is_final
         wait_ms = 0 if self._is_stalled else self._wait_ms
-        self._query(pending.dots, wait_ms, partial(self._handle_report, pending, is_final, wait_ms))
+        self._query(
+            pending.dots, wait_ms, partial(self._handle_report, pending, pending.query_count, wait_ms)
+        )
 
     def _query(self, dots: DotRange, wait_ms: int, reply: Callable[[WriteAckReport], None]) -> None:
         def defer(report: WriteAckReport) -> None:  # the node may reply before it returns
@@ -107,16 +110,23 @@ class AckQueue:
         self._node.begin_find_copies(Dot(dots.writer, dots.last), goal, wait_ms, defer)
 
     def _handle_report(
-        self, pending: _PendingRange, is_final: bool, wait_ms: int, report: WriteAckReport
+        self, pending: _PendingRange, query_number: int, wait_ms: int, report: WriteAckReport
     ) -> None:
         if pending.is_done:
             return
         pending.report = max(report, pending.report or report, key=_rank)
-        if report.is_goal_reached or is_final:
+        if report.is_goal_reached:
             pending.is_done = True
-            if wait_ms and not report.is_goal_reached:
+            self._in_flight[0].has_final_query = False  # restarts its wait: large values arrive in any order
+        elif query_number < pending.query_count:
+            return
+        elif pending.has_final_query:
+            pending.is_done = True
+            if wait_ms:
                 self._is_stalled = True
-            self._advance()
+        else:  # its own wait has not begun yet
+            self._ask(pending, is_final=self._is_stalled)
+        self._advance()
 
     def _probe(self, missed: DotRange) -> None:
         """Keep one query open for the first range that was missed, to notice when the peers are back."""

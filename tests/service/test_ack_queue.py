@@ -68,6 +68,27 @@ def test_the_wait_restarts_after_each_confirmation():
     asyncio.run(main())
 
 
+def test_queries_still_overlap_when_the_backlog_outlasts_the_wait():
+    async def main():
+        node = ScriptedNode(1, 2, 3)
+        await node.finish(3, is_reached=False)
+        assert [counter for counter, _ in node.queries] == [1, 2, 3]
+
+    asyncio.run(main())
+
+
+def test_a_confirmation_of_later_writes_restarts_the_wait_too():
+    async def main():
+        node = ScriptedNode(1, 2)
+        await node.finish(2, is_reached=True)
+        await node.finish(1, is_reached=False)
+        assert not node.results
+        await node.finish(1, is_reached=True)
+        assert node.results == [True, True]
+
+    asyncio.run(main())
+
+
 def test_a_dead_peer_is_awaited_once_and_again_after_it_returns():
     async def main():
         node = ScriptedNode(1, 2)
@@ -88,7 +109,8 @@ def test_a_group_fails_with_any_of_its_ranges():
         node = ScriptedNode()
         node.queue.add([DotRange(1, 1, 1), DotRange(1, 5, 5)], node.record)
         await node.finish(5, is_reached=True)
-        await node.finish(1, is_reached=False)
+        for _ in range(2):
+            await node.finish(1, is_reached=False)
         assert node.results == [False]
 
     asyncio.run(main())
