@@ -13,6 +13,7 @@ from unittest.mock import patch
 from kvgossip import Node
 from kvgossip.config import Tuning
 from kvgossip.runtime import node as runtime
+from kvgossip.runtime.event_loop import _loop_factory
 from kvgossip.runtime.peering.network import PeerNetwork
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import Message
@@ -55,7 +56,7 @@ class Inbox:
 
 class Cluster:
     def __init__(self, directory: Path) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = _loop_factory()()
         self.inboxes = {name: Inbox() for name in (*NAMES, "joiner")}
         self.embedded: dict[str, Node] = {}
         self.servers: dict[str, RunningServer] = {}
