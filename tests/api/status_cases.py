@@ -209,7 +209,7 @@ CAUSES = [
         202,
         "",
         "The write is stored, but has not yet reached as many nodes"
-        " as [`copies`](#waiting-for-replicas) requires.",
+        " as [`copies`](#waiting-for-replicas) requires, or the node failed to catch up before it.",
         request("PUT", "/v1/kv/cause?copies=2", X),
     ),
     Cause(204, "", "A PUT replaced an existing value.", after(CREATE_KEY, request("PUT", "/v1/kv/cause", X))),
