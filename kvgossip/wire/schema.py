@@ -86,6 +86,8 @@ EPOCH_MS_MAX = 60_000
 LEDGER_IDS_MAX = 16_384
 """The most changes to accounts that one message lists."""
 POLLED_ROWS_MAX = 8
+CONTROL_ROW_BYTES_MAX = 16 << 10
+"""A larger polled row waits behind queued writes, so that it does not delay probes on a slow link."""
 WRITE_WAIT_MS_MAX = 60_000
 """How long a node may be asked to wait for a write that it lacks."""
 
@@ -548,7 +550,7 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     _Row(100, messages.RowAsk, Traffic.CHECK, Lane.CONTROL, Locking.NONE).fields(
         number=_u64, rows=list_of(struct_of(messages.RowVersion, (_key, _u128)), items_max=POLLED_ROWS_MAX)
     ),
-    _Row(101, messages.RowTold, Traffic.CHECK, Lane.WRITES, Locking.WAITS).fields(
+    _Row(101, messages.RowTold, Traffic.CHECK, Lane.CONTROL, Locking.WAITS).fields(
         number=_u64, gc_horizon_id=_u64, entries=_entries, offers=_offers
     ),
 )
@@ -565,7 +567,11 @@ def traffic_of(message: messages.Message) -> Traffic:
 
 
 def lane_of(message: messages.Message) -> Lane:
-    """Return the row's lane, except that a replay is bulk traffic, so that it does not delay new writes."""
+    """Return the row's lane, or the next one for a replay and for a large polled row."""
     if type(message) is messages.RumorPush and push_kind(message.sequence) is PushKind.REPLAY:
         return Lane.BULK
+    if type(message) is messages.RowTold and any(
+        len(data) > CONTROL_ROW_BYTES_MAX for _, data in message.entries
+    ):
+        return Lane.WRITES
     return _BY_CLASS[type(message)].lane

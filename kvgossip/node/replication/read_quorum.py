@@ -36,6 +36,12 @@ GOSSIP_WAIT_MS = 50
 """How long gossip has to deliver the writes in a responder's clock before anti-entropy starts."""
 ROW_WAIT_MS = 10
 """The same before rows are polled. On a busy LAN, the missing writes are usually being committed."""
+SLOW_POLL_MS = 100
+BACKLOG_MS = 5_000
+"""For this long after a slow poll has found this node behind, rows are polled along with the clocks.
+
+A backlog also lengthens the round trip, and a write has no time for three of them.
+"""
 INCONCLUSIVE_MAX = 2
 """An optional wait gives up on a peer after this many attempts. One may just have met a GC round."""
 
@@ -65,7 +71,7 @@ class _Round:
     synced: set[ReplicaId] = field(default_factory=set)
     row_polls: dict[tuple[Key, ...], RowPoll] = field(default_factory=dict)
     ask_rows_at_ms: int | None = None
-    """When to send or repeat the row polls. None until enough members have responded."""
+    """When to send or repeat the row polls. None while this node is not known to be behind."""
     progress: tuple[int, int] = (0, 0)
     """The numbers of responders and of synced peers when the row polls were last looked at."""
 
@@ -145,6 +151,7 @@ class ReadQuorum:
         self._effects = effects
         self._has_found_cluster = has_found_cluster
         self._queues: dict[AckGoal, _Queue] = {}
+        self._backlog_until_ms = 0
 
     def has_work(self) -> bool:
         return bool(self._queues)
@@ -212,6 +219,7 @@ class ReadQuorum:
             required_count=goal.required_count(local_count + len(eligible)),
             retry_at_ms=now_ms,
             deadline_ms=min(read.deadline_ms for read in reads),
+            ask_rows_at_ms=now_ms + 1 if now_ms < self._backlog_until_ms else None,
         )
 
     def _continue(self, round_: _Round, now_ms: int) -> bool:
@@ -248,23 +256,25 @@ class ReadQuorum:
         return self._polls.has_writes_of(poll, replica)
 
     def _poll_rows(self, round_: _Round, now_ms: int) -> Collection[tuple[Key, ...]]:
-        """Ask the responders for rows if that is due. Return the keys of the reads that may be over now."""
-        responders = round_.responders()
+        """Ask for rows if that is due. Return the keys of the reads that may be over now."""
+        poll, responders = round_.poll, round_.responders()
+        if round_.is_enough(responders) and now_ms - poll.started_ms >= SLOW_POLL_MS:
+            self._backlog_until_ms = now_ms + BACKLOG_MS
         if round_.ask_rows_at_ms is None:
             if round_.is_enough(responders) and any(read.keys for read in round_.reads):
                 round_.ask_rows_at_ms = now_ms + ROW_WAIT_MS
             return ()
         is_due = now_ms >= round_.ask_rows_at_ms
         if is_due:
-            # The round has lasted at least one round trip, so this backs off from there.
-            round_.ask_rows_at_ms = now_ms + max(RETRY_MS, 2 * (now_ms - round_.poll.started_ms))
+            round_.ask_rows_at_ms = now_ms + max(RETRY_MS, 2 * (now_ms - poll.started_ms))  # backoff
             for read in round_.reads:
                 if read.keys and read.keys not in round_.row_polls:
                     round_.row_polls[read.keys] = self._row_polls.open(read.keys)
         progress = len(responders), len(round_.synced)
         if is_due or progress != round_.progress:
             round_.progress = progress
-            members = [round_.eligible[replica] for replica in responders if replica not in round_.synced]
+            asked = [*responders, *(replica for replica in poll.asked_ms if replica not in poll.reports)]
+            members = [round_.eligible[replica] for replica in asked if replica not in round_.synced]
             for row_poll in round_.row_polls.values():
                 row_poll.has_changed = True
                 for member in members:

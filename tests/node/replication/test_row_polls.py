@@ -12,6 +12,8 @@ from kvgossip.node.replication.row_polls import must_catch_up
 from kvgossip.node.replication.write_acks import AckGoal
 from kvgossip.node.write_path.operations import Condition, Increment, Touch, Write
 from kvgossip.wire import codec, messages
+from kvgossip.wire.handling import Lane
+from kvgossip.wire.schema import lane_of
 from tests.node.manual_replica import kv, run
 from tests.node.replication.test_read_quorum import (
     GOSSIP,
@@ -59,6 +61,12 @@ def test_read_fetches_its_row_once_and_nothing_else(size):
         assert (report.is_goal_reached, response.entries, response.offers) == (True, (), ())
 
 
+@pytest.mark.parametrize(("size", "lane"), [(10_000, Lane.CONTROL), (20_000, Lane.WRITES)])
+def test_small_row_overtakes_queued_pushes(size, lane):
+    (response,) = of_type(read(behind(b"x" * size))[1], messages.RowTold)
+    assert lane_of(response) is lane
+
+
 def test_large_row_overtakes_queued_transfers():
     nodes = cluster(2)
     for key in (*(kv(f"large/{number}") for number in range(6)), KEY):
@@ -79,6 +87,15 @@ def test_large_row_overtakes_queued_transfers():
 
     assert run_until_done(nodes, nodes[0], ticket, drops=record).is_goal_reached
     assert kv("large/5") not in asked[: asked.index(KEY)]
+
+
+def test_rows_are_polled_with_the_clocks_while_a_backlog_lasts():
+    nodes, no_clocks = behind(), is_a(messages.RumorPush, messages.ExchangeOpen, messages.HandoverTold)
+    assert not read(nodes, drops=no_clocks)[0].is_goal_reached
+    read(nodes, drops=is_a(messages.RumorPush, messages.ExchangeOpen, messages.RowTold))
+    assert read(nodes, drops=no_clocks)[0].is_goal_reached
+    run(nodes, read_quorum.BACKLOG_MS)
+    assert not of_type(read(nodes, drops=no_clocks)[1], messages.RowAsk)
 
 
 def test_current_node_polls_no_rows():
