@@ -25,10 +25,11 @@ GC_THRESHOLD = 30_000
 
 @pytest.fixture(scope="session", autouse=True)
 def no_accidental_pauses() -> Iterator[None]:
-    """Keep a delay of the test process from making its in-process nodes report a pause or a stalled loop."""
+    """Keep a delay of the test process from looking like a pause, a stalled loop or a slow disk."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kvgossip.runtime.pause_detector.PAUSE_MS", round(1_000 * DEADLINE_S))
         patch.setattr("kvgossip.runtime.telemetry.watchdog.STALL_S", DEADLINE_S)
+        patch.setattr("kvgossip.store.rocks.snapshot_transfer.SLOW_SYNC_S", DEADLINE_S)
         yield
 
 

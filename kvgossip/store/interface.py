@@ -226,7 +226,10 @@ class Store(Protocol):
         ...
 
     def import_snapshot(self) -> SnapshotImport:
-        """Return the place in which to stage another store's stream. There can be one at a time."""
+        """Return the place in which to stage another store's stream. There can be one at a time.
+
+        Raises ``StoreError`` if the disk does not suit a snapshot transfer.
+        """
         ...
 
     def ingest_snapshot(
@@ -235,8 +238,8 @@ class Store(Protocol):
         """Make a complete snapshot the content of this empty store. No commit may be in progress. Blocks.
 
         The metadata ``before`` is durable before any row, and ``after`` only after all rows. A crash leaves
-        all rows or none. Raises ``CommitRefusedError`` if nothing has changed. After any other
-        ``StoreError``, the store accepts no more writes.
+        all rows or none. Raises ``CommitRefusedError`` if nothing has changed, or all was rolled back. After
+        any other ``StoreError``, the store accepts no more writes.
         """
         ...
 

@@ -4,7 +4,7 @@ The stream is a sequence of msgpack items: a ``SnapshotHeader``, then groups of 
 with its *section*, and an end marker. The first section has the rows. The store's *layout* defines the
 others, which hold its indexes, so only stores with the same layout can exchange snapshots.
 
-The receiver decodes no entry. It recomputes the digest of each row, and accepts the snapshot only if they add
+The receiver merges no entry. It recomputes the digest of each row, and accepts the snapshot only if they add
 up to the Merkle root in the header. A copied tree alone would prove nothing about the rows.
 """
 
@@ -119,6 +119,11 @@ class SnapshotImport(ABC):
             max_map_len=0,
             max_ext_len=0,
         )
+
+    @property
+    def progress_count(self) -> int:
+        """The share of the whole stream that has arrived, including any indexes, as a number of rows."""
+        return self.row_count
 
     def feed(self, block: bytes) -> None:
         """Stage the next bytes of the stream.

@@ -22,13 +22,14 @@ CASES = [
 
 _WITH_LOW_THRESHOLD = (
     "import runpy, kvgossip.runtime.startup as startup; startup.SNAPSHOT_ROWS_MIN = 1;"
+    " import kvgossip.store.rocks.snapshot_transfer as transfer; transfer.SLOW_SYNC_S = float('inf');"
     " runpy.run_module('kvgossip', run_name='__main__')"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class EagerCode(Code):
-    """The present code, except that it asks for a snapshot of any size."""
+    """The present code, except that it asks for a snapshot of any size, however busy the disk is."""
 
     def python(self, *arguments: str) -> list[str]:
         assert arguments[:2] == ("-m", "kvgossip")

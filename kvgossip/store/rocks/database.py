@@ -157,12 +157,16 @@ class Database:
         """Move SST files into ``family``, atomically and durably. This holds the GIL."""
         # A file is placed above all that it overlaps. Under the deletes of an emptied index, every file would
         # land in level 0 and stall writes, so those are compacted away first.
-        compaction = CompactOptions()
-        compaction.set_bottommost_level_compaction(BottommostLevelCompaction.force())
-        self._families[family].compact_range(None, None, compaction)
+        self.drop_deleted(family)
         options = IngestExternalFileOptions()
         options.set_move_files(True)
         self._families[family].ingest_external_file(files, options)
+
+    def drop_deleted(self, family: Family) -> None:
+        """Compact a family that has hardly any live records, in one step. This reports no errors."""
+        options = CompactOptions()
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
+        self._families[family].compact_range(None, None, options)
 
     def scan_uncached(self, start: Key, *, rows_max: int, bytes_max: int) -> list[tuple[Key, bytes]]:
         """Return rows from ``start`` on, with one call into RocksDB for each. A corrupt block ends them."""

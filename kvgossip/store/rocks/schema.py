@@ -65,7 +65,8 @@ GC_INDEX_END = b"e"
 TREE_PREFIX = b"t"
 _TREE_END = b"u"
 _META_PREFIX = b"m"
-_HASHES_END = b"\xff" * (HASH_BYTES + 1)  # no kind of key starts with 255
+_FAMILY_END = b"\xff" * (HASH_BYTES + 1)
+"""Sorts after every record of every family, because no kind of key starts with 255."""
 
 ROW_OVERHEAD_BYTES_MAX = 2_600
 """The space that a row needs besides its data: its key twice, hash, summary, tree page and framing."""
@@ -193,9 +194,19 @@ def encode_clear_indexes(handles: Handles) -> WriteBatch:
     """Return a write batch that deletes all derived data."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
-    records.delete_range(b"", _HASHES_END, hashes)
+    records.delete_range(b"", _FAMILY_END, hashes)
     records.delete_range(TREE_PREFIX, _TREE_END, meta)
     records.delete_range(GC_INDEX_PREFIX, GC_INDEX_END, meta)
+    return records
+
+
+def encode_reset(meta_records: Iterable[tuple[bytes, bytes]], handles: Handles) -> WriteBatch:
+    """Return a write batch that leaves nothing in the database but ``meta_records``."""
+    records = WriteBatch(raw_mode=True)
+    for handle in handles.values():
+        records.delete_range(b"", _FAMILY_END, handle)
+    for key, data in meta_records:
+        records.put(key, data, handles[Family.META])
     return records
 
 

@@ -5,12 +5,19 @@ verified: the row summaries and the tree must add up to the Merkle root, and the
 the deadlines in the summaries. No other record of the *meta* family is accepted.
 
 The files are staged in the folder ``INCOMING``, which is deleted after a failure and at startup.
+
+rocksdict holds the GIL while it syncs or ingests such a file, so the whole process waits for the disk, and a
+thread would not help. ``check_disk`` therefore rejects a slow disk beforehand. One that starts to hang later
+freezes the node, which is still empty and unready.
 """
 
+import os
 import shutil
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import starmap, takewhile
+from math import ceil
 from pathlib import Path
 from threading import Lock
 
@@ -19,9 +26,11 @@ from xxhash import xxh3_64_intdigest
 
 from kvgossip.errors import EncodingError, StoreError, StoreFullError
 from kvgossip.model.digest import DIGEST_MASK
-from kvgossip.model.gc.deadline import TOMBSTONE_BIT
-from kvgossip.store.merkle_leaves import HEADER_RECORD
-from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE_BIT, gc_deadline_of
+from kvgossip.model.ids import Key
+from kvgossip.store.merkle_leaves import HEADER_RECORD, PAGE_BYTES, PAGE_LEAVES
+from kvgossip.store.merkle_tree import ROWS_PER_LEAF, Fingerprint, MerkleTree
 from kvgossip.store.rocks.database import Database, build_options
 from kvgossip.store.rocks.files import INCOMING
 from kvgossip.store.rocks.schema import (
@@ -49,6 +58,16 @@ LAYOUT = "rocksdb-1"
 _HASHES, _DEADLINES, _TREE = "hashes", "deadlines", "tree"
 _FAMILIES = {ROWS: Family.ENTRIES, _HASHES: Family.HASHES, _DEADLINES: Family.META, _TREE: Family.META}
 FILE_BYTES = 8 << 20
+SLOW_SYNC_S = 0.02
+"""An ingestion blocks the process for dozens of consecutive syncs, which must not look like a failure."""
+RECENT_SYNCS = 8
+"""The fastest of this many WAL syncs counts, because a busy host delays some on any disk."""
+_PREFETCH_BYTES = 128 << 10
+"""Linux may cut a longer request down to the device's read-ahead size, of which this is the default."""
+_FRAMING_BYTES = 5
+"""What msgpack adds to a small record."""
+_DECODED_BYTES_MAX = 4 << 10
+"""Beside a larger row, its record in the GC index is negligible."""
 _FIRST_TOMBSTONE = gc_index_key(TOMBSTONE_BIT)
 _TREE_HEADER_KEY = TREE_PREFIX + HEADER_RECORD.to_bytes(8)
 
@@ -116,6 +135,11 @@ class RocksImport(SnapshotImport):
         self._deadline_balance = 0
         """The hashes of the GC index records that the summaries imply, minus those of the actual ones."""
         self._tree_records: dict[int, bytes] = {}
+        self._progress = _Progress()
+
+    @property
+    def progress_count(self) -> int:
+        return self.row_count if self.is_complete else self._progress.count
 
     def discard(self) -> None:
         self._writer, self._tree_records = None, {}
@@ -125,11 +149,7 @@ class RocksImport(SnapshotImport):
         if header.disk_format not in FORMATS:
             raise EncodingError(f"this release cannot read the disk format {header.disk_format!r}")
         self._check_space(header.disk_bytes)
-        remove_staged_files(self._path)
-        try:
-            (self._path / INCOMING).mkdir(mode=0o700)
-        except OSError as error:
-            raise StoreError(f"{self._path / INCOMING} cannot be created: {error.strerror}") from None
+        _create_folder(self._path)
 
     def _stage(self, section: str, records: Sequence[Record]) -> None:
         if section == _HASHES:
@@ -142,6 +162,10 @@ class RocksImport(SnapshotImport):
             raise EncodingError(f"the snapshot has the unknown section {section!r}")
         if records:
             self._write(section, records)
+            assert self.header is not None
+            self._progress.add(
+                section, records, offset=self._unpacker.tell(), total_count=self.header.row_count
+            )
 
     def _finish(self, header: SnapshotHeader) -> None:
         summaries = Fingerprint(self._summary_sum & DIGEST_MASK, self._summary_count)
@@ -186,7 +210,8 @@ class RocksImport(SnapshotImport):
             if writer is not None and (
                 section != self._section or writer.file_size() >= FILE_BYTES // self._divisor
             ):
-                writer.finish()  # this also syncs the file
+                writer.finish()  # this also syncs the file, and evicts it from the page cache
+                _prefetch(self.files[_FAMILIES[self._section]][-1])
                 writer = self._writer = None
             if records:
                 if writer is None:
@@ -214,5 +239,81 @@ class RocksImport(SnapshotImport):
             raise StoreFullError(f"the disk of {self._path} has no space for {needed_bytes:,} more bytes")
 
 
+def check_disk(path: Path, sync_durations_s: Iterable[float]) -> None:
+    """Raise ``StoreError`` if the disk of the data directory ``path`` does not suit a snapshot transfer."""
+    fastest_s = min(sync_durations_s, default=0.0)
+    if fastest_s > SLOW_SYNC_S:
+        raise StoreError(f"the disk of {path} is slow: a sync takes {1_000 * fastest_s:.0f} ms")
+    # RocksDB ingests a file by linking it. Otherwise it fails, or copies all files while it holds the GIL.
+    folder = _create_folder(path)
+    try:
+        (folder / "probe").touch()
+        os.link(folder / "probe", folder / "link")
+    except OSError as error:
+        raise StoreError(f"a hard link cannot be created in {path}: {error.strerror}") from None
+    finally:
+        remove_staged_files(path)
+
+
 def remove_staged_files(path: Path) -> None:
     shutil.rmtree(path / INCOMING, ignore_errors=True)
+
+
+class _Progress:
+    """Estimates how much of a stream has arrived. With small values, the indexes are most of it.
+
+    The header has no size of the stream, so the indexes are extrapolated from one row of each group.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        """The received share of the stream, in rows. It never falls, and stays below the total."""
+        self._received_bytes = 0
+        self._row_count = 0
+        self._implied_bytes = 0.0
+        """The size of the rows so far, together with their index records."""
+
+    def add(self, section: str, records: Sequence[Record], *, offset: int, total_count: int) -> None:
+        """Count a group that ends at ``offset`` in the stream."""
+        size, self._received_bytes = offset - self._received_bytes, offset
+        remaining_bytes = 0.0
+        if section == ROWS:
+            key, data = records[len(records) // 2]
+            implied_bytes = size + len(records) * _index_bytes(Key(key), data)
+            self._row_count += len(records)
+            self._implied_bytes += implied_bytes
+            # Rows arrive in key order, so large ones suggest that more of them will follow.
+            row_bytes = max(self._implied_bytes / self._row_count, implied_bytes / len(records))
+            remaining_bytes = (total_count - self._row_count) * row_bytes
+        share = offset / max(self._implied_bytes + remaining_bytes, offset)
+        self.count = max(self.count, min(ceil(share * total_count), total_count - 1))
+
+
+def _index_bytes(key: Key, data: bytes) -> float:
+    """Return about how much the index records of a row add to the stream."""
+    tree_bytes = PAGE_BYTES / (PAGE_LEAVES * ROWS_PER_LEAF)
+    size = _FRAMING_BYTES + HASH_BYTES + len(key) + SUMMARY.size + tree_bytes
+    if len(data) <= _DECODED_BYTES_MAX and (deadline := gc_deadline_of(decode_entry(key, data))) != NEVER:
+        size += _FRAMING_BYTES + len(gc_index_key(deadline, key)) + 8  # the summary has the deadline too
+    return size
+
+
+def _create_folder(path: Path) -> Path:
+    remove_staged_files(path)
+    try:
+        (path / INCOMING).mkdir(mode=0o700)
+    except OSError as error:
+        raise StoreError(f"{path / INCOMING} cannot be created: {error.strerror}") from None
+    return path / INCOMING
+
+
+def _prefetch(name: str) -> None:
+    """Have the kernel read a file into the page cache in the background, as far as memory allows.
+
+    Otherwise the event loop of the ready node would wait for the disk on the first read of each block.
+    """
+    if not hasattr(os, "posix_fadvise"):  # macOS, where nothing was evicted either
+        return
+    with suppress(OSError), Path(name).open("rb", buffering=0) as file:
+        for offset in range(0, os.fstat(file.fileno()).st_size, _PREFETCH_BYTES):
+            os.posix_fadvise(file.fileno(), offset, _PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)

@@ -21,6 +21,7 @@ all derived data from *entries*.
 """
 
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -73,13 +74,21 @@ from kvgossip.store.rocks.schema import (
     GcIndexBounds,
     batch_bytes_max,
     encode_batch,
+    encode_reset,
     format_after,
     gc_index_key,
     meta_key,
 )
-from kvgossip.store.rocks.snapshot_transfer import LAYOUT, RocksExport, RocksImport, remove_staged_files
+from kvgossip.store.rocks.snapshot_transfer import (
+    LAYOUT,
+    RECENT_SYNCS,
+    RocksExport,
+    RocksImport,
+    check_disk,
+    remove_staged_files,
+)
 from kvgossip.store.rocks.startup import IndexRebuild, read_stored_state
-from kvgossip.store.snapshot_stream import SnapshotHeader, SnapshotImport
+from kvgossip.store.snapshot_stream import Record, SnapshotHeader, SnapshotImport
 
 STALL_MS_MAX = 10_000
 """A batch is rejected if a write stall lasts longer than this."""
@@ -138,6 +147,7 @@ class RocksStore:
             lambda: self._database, on_written=self._record_sequence, on_fatal=self._fail
         )
         self._synced_s = 0.0
+        self._sync_durations_s: deque[float] = deque(maxlen=RECENT_SYNCS)
         self._cache_bytes = cache_bytes
         self._owner = find_owner(path)
         try:
@@ -310,6 +320,7 @@ class RocksStore:
         def spare_bytes() -> int:
             return self._space.bytes_above_reserve() - (VALUES_BYTES_MIN - RESERVE_BYTES) // divisor
 
+        check_disk(self._database.path, self._sync_durations_s.copy())
         divisor = self._database.divisor
         return RocksImport(self._database.path, self.digest_seed, divisor, spare_bytes)
 
@@ -323,25 +334,57 @@ class RocksStore:
         assert self._pinned is None, "not while a batch is written"
         with self._write_lock:
             self._ensure_writable(0)
-            old_tree = {
-                int.from_bytes(number): b"" for number, _ in reads.scan_meta(self._view(), TREE_PREFIX)
-            }
+            try:
+                old_records = reads.scan_meta(self._view(), b"")
+            except StoreError as error:
+                raise CommitRefusedError(str(error)) from None
+            old_tree = {int.from_bytes(key[1:]): b"" for key, _ in old_records if key[:1] == TREE_PREFIX}
             self._commit_unpublished(Batch(meta=dict(before), leaves=old_tree))
             try:
-                for family, files in staged.files.items():
-                    if files:
-                        self._database.ingest(family, files)
-                header = {HEADER_RECORD: staged.tree_header}
-                self._commit_unpublished(
-                    Batch(meta=dict(after), leaves=header, tombstone_count=staged.tombstone_count)
-                )
-                self._gc_index_bounds = GcIndexBounds()
-                self._load()
-                self._sequence = self._database.sequence
+                self._ingest_files(staged, after)
+                return
             except Exception as error:  # rocksdict raises plain ``Exception``
-                raise self._fail(f"a snapshot could not be ingested: {error}") from None
+                reason = f"a snapshot could not be ingested: {error}"
             finally:
                 staged.discard()
+            try:
+                self._roll_back(old_records)
+            except StoreError:
+                raise self._fail(reason) from None
+            raise CommitRefusedError(reason)
+
+    def _ingest_files(self, staged: RocksImport, meta: Mapping[str, bytes | None]) -> None:
+        for family, files in staged.files.items():
+            if files:
+                self._database.ingest(family, files)
+        leaves = {HEADER_RECORD: staged.tree_header}
+        self._commit_unpublished(
+            Batch(meta=dict(meta), leaves=leaves, tombstone_count=staged.tombstone_count)
+        )
+        self._reload()
+
+    def _roll_back(self, meta_records: Sequence[Record]) -> None:
+        """Return atomically to the empty database that had ``meta_records``. Raises ``StoreError``."""
+
+        def encode() -> WriteBatch:
+            return encode_reset(meta_records, self._database.handles)
+
+        if self._fatal_reason is not None:
+            raise StoreError(self._fatal_reason)
+        self._record_sequence()
+        try:
+            self._commit(encode)
+        except CommitRefusedError:  # the same error has stopped RocksDB, which must be reopened
+            self._ensure_writable(0)
+            self._commit(encode)
+        self._reload()
+        for family in Family:
+            self._database.drop_deleted(family)  # the ordinary copy may need the space
+
+    def _reload(self) -> None:
+        self._gc_index_bounds = GcIndexBounds()
+        self._load()
+        self._record_sequence()
 
     def _commit_unpublished(self, batch: Batch) -> None:
         self._commit(lambda: encode_batch(batch, self._format, self._database.handles))
@@ -639,6 +682,7 @@ class RocksStore:
     def _commit(self, encode: Callable[[], WriteBatch]) -> None:
         """Make records durable. Raises as ``Store.write`` does."""
         self._write_with_retry(encode)
+        started_s = time.monotonic()
         try:
             self._database.sync()
         except FileLostError as error:
@@ -648,6 +692,7 @@ class RocksStore:
         except Exception as error:
             raise self._fail(f"a sync of the log failed: {error}") from None
         self._synced_s = time.monotonic()
+        self._sync_durations_s.append(self._synced_s - started_s)
 
     def _write_with_retry(self, encode: Callable[[], WriteBatch]) -> None:
         """Write a batch without syncing, and retry during a write stall.

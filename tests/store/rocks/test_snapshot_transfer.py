@@ -1,9 +1,14 @@
 """A database that ingests a snapshot equals its source, or is unchanged, whatever fails."""
 
+import errno
+import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -19,9 +24,11 @@ from kvgossip.model.gc.deadline import gc_deadline_of
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.store.interface import HASH_MAX, Batch, RowChange
 from kvgossip.store.memory import MemoryStore
-from kvgossip.store.rocks import disk_space
+from kvgossip.store.rocks import disk_space, snapshot_transfer
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.files import INCOMING
+from kvgossip.store.rocks.schema import Family
+from kvgossip.store.rocks.snapshot_transfer import RECENT_SYNCS, SLOW_SYNC_S
 from kvgossip.store.rocks.store import RocksStore
 from kvgossip.store.snapshot_stream import SnapshotImport
 
@@ -140,15 +147,125 @@ def test_a_crash_at_any_step_leaves_all_rows_or_none(
     ]
 
 
-def test_a_store_whose_ingestion_failed_accepts_no_writes(
-    source: RocksStore, target: RocksStore, tmp_path: Path
+@pytest.mark.parametrize("family", Family)
+def test_a_failed_ingestion_is_rolled_back(
+    source: RocksStore, target: RocksStore, tmp_path: Path, family: Family
+) -> None:
+    empty, staged = content_of(target), stage(target, stream_of(source))
+    next(tmp_path.glob(f"target/{INCOMING}/{family}*")).unlink()
+    with pytest.raises(CommitRefusedError, match="could not be ingested"):
+        target.ingest_snapshot(staged, before=BEFORE, after=AFTER)
+    assert sum(file.stat().st_size for file in tmp_path.glob("target/**/*.sst")) < 5_000
+    with closing(RocksStore(shutil.copytree(tmp_path / "target", tmp_path / "crash"), SEED)) as restarted:
+        assert restarted.data_loss_reason is None
+        for store in (target, restarted):
+            assert (content_of(store), dict(store.scan_meta(""))) == (empty, {"replica": b"target"})
+            commit(store, range(ROW_COUNT), {})
+            assert content_of(store) == content_of(source)
+
+
+def fail_calls(monkeypatch: pytest.MonkeyPatch, method: str, numbers: range, reason: str) -> None:
+    """Make some calls of a method of ``Database`` fail. They are numbered from 0."""
+    original, calls = getattr(Database, method), count()
+
+    def call(*args: object) -> None:
+        if next(calls) in numbers:
+            raise OSError(reason)
+        original(*args)
+
+    monkeypatch.setattr(Database, method, call)
+
+
+def test_a_rollback_reopens_a_database_that_has_stopped(
+    source: RocksStore, target: RocksStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    empty, staged = content_of(target), stage(target, stream_of(source))
+    fail_calls(monkeypatch, "write", range(1, 3), "IO error: Too many open files")
+    with pytest.raises(CommitRefusedError, match="Too many open files"):
+        target.ingest_snapshot(staged, before=BEFORE, after=AFTER)
+    assert content_of(target) == empty
+    commit(target, range(ROW_COUNT), {})
+    assert content_of(target) == content_of(source)
+
+
+@pytest.mark.parametrize(("method", "numbers"), [("sync", range(1, 2)), ("write", range(1, 4))])
+def test_a_store_that_cannot_roll_back_accepts_no_writes(
+    source: RocksStore, target: RocksStore, monkeypatch: pytest.MonkeyPatch, method: str, numbers: range
 ) -> None:
     staged = stage(target, stream_of(source))
-    next(tmp_path.glob(f"target/{INCOMING}/hashes*")).unlink()
+    fail_calls(monkeypatch, method, numbers, "IO error")
     with pytest.raises(OutcomeUnknownError):
         target.ingest_snapshot(staged, before=BEFORE, after=AFTER)
     with pytest.raises(CommitRefusedError, match="until it is restarted"):
         commit(target, range(1), {})
+
+
+def test_a_disk_without_hard_links_is_rejected(
+    target: RocksStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EPERM, "Operation not permitted")))
+    with pytest.raises(StoreError, match="hard link"):
+        target.import_snapshot()
+    assert not (tmp_path / "target" / INCOMING).exists()
+
+
+def test_a_disk_is_rejected_only_if_all_its_recent_syncs_were_slow(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s, durations_s = 0.0, iter([0.1, 0.1, 0.001, 5.0])
+
+    def sync(database: Database) -> None:
+        nonlocal now_s
+        now_s += next(durations_s, 0.1)
+
+    monkeypatch.setattr(snapshot_transfer, "SLOW_SYNC_S", SLOW_SYNC_S)  # which ``conftest.py`` has raised
+    monkeypatch.setattr("kvgossip.store.rocks.store.time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(Database, "sync", sync)
+    with closing(RocksStore(tmp_path, SEED)) as store:
+        commit(store, range(0), {})
+        with pytest.raises(StoreError, match="a sync takes 100 ms"):
+            store.import_snapshot()
+        for _ in range(RECENT_SYNCS):
+            commit(store, range(0), {})
+            store.import_snapshot()
+        commit(store, range(0), {})
+        with pytest.raises(StoreError, match="slow"):
+            store.import_snapshot()
+
+
+@pytest.mark.linux
+def test_every_finished_file_is_read_back_into_the_page_cache(
+    source: RocksStore, target: RocksStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ends: dict[int, int] = {}
+
+    def advise(descriptor: int, offset: int, size: int, advice: int) -> None:
+        file = os.fstat(descriptor)
+        assert (offset, advice) == (ends.get(file.st_ino, 0), os.POSIX_FADV_WILLNEED)
+        ends[file.st_ino] = min(offset + size, file.st_size)
+
+    monkeypatch.setattr(os, "posix_fadvise", advise)
+    monkeypatch.setattr(snapshot_transfer, "_PREFETCH_BYTES", 4_096)
+    stage(target, stream_of(source))
+    files = [file.stat() for file in (tmp_path / "target" / INCOMING).iterdir()]
+    assert ends == {file.st_ino: file.st_size for file in files} != {}
+
+
+@pytest.mark.parametrize("numbers", [range(900), range(0, 2_700, 3), range(1, 2_700, 3), range(2, 2_700, 3)])
+def test_progress_follows_the_bytes_of_rows_and_indexes(
+    target: RocksStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, numbers: range
+) -> None:
+    monkeypatch.setattr("kvgossip.store.snapshot_stream.GROUP_BYTES", 1_000)
+    with closing(RocksStore(tmp_path / "source", SEED)) as source:
+        commit(source, numbers, {})
+        stream = stream_of(source)
+    staged, previous = target.import_snapshot(), 0
+    for start in range(0, len(stream), 1_000):
+        assert previous <= staged.progress_count < len(numbers)
+        previous = staged.progress_count
+        assert previous / len(numbers) == pytest.approx(start / len(stream), abs=0.08)
+        staged.feed(stream[start : start + 1_000])
+    assert staged.progress_count == len(numbers)
 
 
 @pytest.mark.parametrize("section", ["rows", "hashes", "deadlines", "tree"])
