@@ -145,7 +145,7 @@ class SnapshotReceiver:
             while not transfer.staged.is_complete and transfer.received_count in transfer.early_blocks:
                 self._stage(transfer, transfer.early_blocks.pop(transfer.received_count), now_ms)
         except (EncodingError, StoreError) as error:
-            self._fail(str(error))
+            self._handle_error(error)
 
     def handle_send_failed(self, to: Address) -> None:
         self._offers.pop(to, None)
@@ -183,7 +183,7 @@ class SnapshotReceiver:
             )
             self._store.ingest_snapshot(transfer.staged, before=before, after=after)
         except (EncodingError, CommitRefusedError) as error:
-            self._fail(str(error))
+            self._handle_error(error)
             return None
         except StoreError as error:
             # The store now rejects every commit, so the restarted replica will not talk to its peers.
@@ -222,7 +222,12 @@ class SnapshotReceiver:
         assert source is not None
         hello = self._offers[source]
         self._session = (self._session + 1) % (1 << 64)
-        staged = self._store.import_snapshot()
+        try:
+            staged = self._store.import_snapshot()
+        except StoreError as error:
+            self._effects.log("snapshot-failed", peer=source, reason=str(error))
+            self.close()
+            return
         self._transfer = _Transfer(source, hello, self._session, staged, now_ms, now_ms)
         self._ask(self._transfer, now_ms)
 
@@ -245,7 +250,10 @@ class SnapshotReceiver:
         transfer.advanced_ms = now_ms
         if staged.header is not None:
             self._lag.on_snapshot_block(
-                staged.row_count, total_count=staged.header.row_count, size=len(block.data), now_ms=now_ms
+                staged.progress_count,
+                total_count=staged.header.row_count,
+                size=len(block.data),
+                now_ms=now_ms,
             )
         if transfer.received_count % BLOCKS_PER_REQUEST == 0:
             self._ask(transfer, now_ms)
@@ -259,6 +267,11 @@ class SnapshotReceiver:
             self.close()
         else:
             self._end()
+
+    def _handle_error(self, error: EncodingError | StoreError) -> None:
+        self._fail(str(error))
+        if isinstance(error, StoreError):  # a retry would use the same disk
+            self.close()
 
     def _fail(self, reason: str) -> None:
         assert self._transfer is not None

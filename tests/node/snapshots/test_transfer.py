@@ -2,10 +2,12 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from kvgossip.config import SNAPSHOTS_SINCE, Tuning
+from kvgossip.errors import StoreError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Now
@@ -18,6 +20,7 @@ from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.durability import DurableBeforeSeen
 from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.experiments.harness import Harness
+from kvgossip.store.memory import MemoryImport, MemoryStore
 from kvgossip.wire import codec
 from kvgossip.wire.messages import Hello, Message, SnapshotAsk, SnapshotBlock
 from tests.node.manual_replica import kv
@@ -146,10 +149,21 @@ def test_a_dead_source_leaves_the_node_empty_and_unready(copy: Copy) -> None:
 def test_a_full_disk_refuses_the_snapshot(copy: Copy) -> None:
     copy.run_to_the_middle()
     copy.new.disk.is_full = True
-    copy.run_until(lambda: copy.harness.count("snapshots_failed") == 2)
+    copy.run_until(lambda: copy.harness.count("snapshots_failed") == 1)
     assert copy.new.running.is_bootstrapping
     copy.new.disk.is_full = False
-    assert copy.finish() == (0, 2)
+    assert copy.finish() == (0, 1)
+
+
+def test_a_node_with_an_unsuitable_disk_does_not_ask(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MemoryStore, "import_snapshot", Mock(side_effect=StoreError("the disk is slow")))
+    assert copy.finish() == (0, 0)
+    assert not any(isinstance(message, SnapshotAsk) for message in copy.seen)
+
+
+def test_a_local_error_is_not_retried(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MemoryImport, "_stage", Mock(side_effect=StoreError("too many open files")))
+    assert copy.finish() == (0, 1)
 
 
 def test_a_write_on_the_receiver_ends_the_transfer(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
