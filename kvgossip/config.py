@@ -82,6 +82,8 @@ DELTA_TRANSFER_SINCE = 11
 """A node with at least this feature level sends a peer that is far behind what its node clock lacks."""
 ROW_POLLS_SINCE = 12
 """A node with at least this feature level can be asked for single rows."""
+SNAPSHOT_CANCEL_SINCE = 12
+"""A node with at least this feature level sends and accepts the cancellation of a snapshot transfer."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

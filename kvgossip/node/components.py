@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from kvgossip.config import SNAPSHOT_CANCEL_SINCE
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import AccountMode
@@ -52,6 +53,7 @@ from kvgossip.node.replication.row_polls import RowPolls
 from kvgossip.node.replication.stale_filter import StaleFilter
 from kvgossip.node.replication.write_acks import WriteAckTracker
 from kvgossip.node.scrubber import Scrubber
+from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.node.snapshots.receiver import SnapshotReceiver
 from kvgossip.node.snapshots.source import SnapshotSource
 from kvgossip.node.traffic_stats import TrafficStats
@@ -114,6 +116,11 @@ class Components:
         if self._members.peers:
             return True
         return not self.peers.cluster_check.may_find_peers
+
+    def supports_snapshot_cancel(self, address: Address) -> bool:
+        replica = self.peers.address_book.replica_at(address)
+        peer = None if replica is None else self._members.peers.get(replica)
+        return peer is not None and peer.member.features >= SNAPSHOT_CANCEL_SINCE
 
     def staleness_ms(self, now: Now) -> int | None:
         """Return the time since this node last had all the data of at least one peer.
@@ -267,6 +274,7 @@ class Components:
             self.horizon_state,
             tombstone_collector=self.tombstone_collector,
             is_transfer_pending=self._is_transfer_pending,
+            awaits_snapshot=lambda: self.snapshot_receiver.is_holding,
             is_delivering=self.disseminator.is_delivering,
             has_missed_writes=self._has_missed_writes,
             has_full_disk=lambda address: has_full_disk(self.peers, address),
@@ -301,11 +309,13 @@ class Components:
             outbox=self.outbox,
             first_number=self._identity.start_number,
         )
+        self._snapshot_canceler = SnapshotCanceler(self._members, self.outbox)
         self.read_quorum: ReadQuorum = ReadQuorum(
             self._members,
             self.clock_polls,
             self.row_polls,
             self.effects,
+            snapshots=self._snapshot_canceler,
             has_found_cluster=self.has_found_cluster,
         )
         self.freshness: Freshness = Freshness(
@@ -418,6 +428,7 @@ class Components:
             replica_at,
             self.group_commit,
             has_found_cluster=self.has_found_cluster,
+            snapshots=self._snapshot_canceler,
             outbox=self.outbox,
             effects=self.effects,
             rng=self._rng,
@@ -458,6 +469,7 @@ class Components:
             self.effects,
             profile=self.profile,
             is_complete=self._can_be_copied,
+            supports_cancel=self.supports_snapshot_cancel,
             is_limited=self.repair_limits.is_limited,
         )
         self.snapshot_receiver: SnapshotReceiver = SnapshotReceiver(
@@ -472,6 +484,7 @@ class Components:
             admission=self.admission,
             lag=self.lag,
             is_unused=self._is_unused,
+            is_fetching=self._is_fetching,
         )
 
     # -- callbacks between components
@@ -479,6 +492,9 @@ class Components:
     def _is_transfer_pending(self, now_ms: int) -> bool:
         """Return True if anti-entropy must wait for a replay of the log, or for a snapshot transfer."""
         return self.disseminator.is_replaying_log(now_ms) or self.snapshot_receiver.is_holding
+
+    def _is_fetching(self, now_ms: int) -> bool:
+        return self.exchanges.is_repairing(now_ms) or self.merger.is_fetching
 
     def _can_be_copied(self) -> bool:
         is_bootstrapping = self.bootstrap.is_incomplete or self.bootstrap.is_unready

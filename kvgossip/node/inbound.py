@@ -6,6 +6,9 @@ request reads.
 While a transaction holds the write lock, messages that may write are *deferred* to a queue. Once the lock is
 free, the node drains that queue in steps with ``receive_deferred``. Until the queue is empty, new messages of
 those types join it too, so that they do not overtake the older ones.
+
+During a snapshot transfer, the latest gossip pushes are *held* in another queue. If the transfer is canceled,
+they are merged at once, because a write that needs this node cannot wait for their retransmission.
 """
 
 from collections import deque
@@ -16,6 +19,8 @@ from kvgossip.model.ids import Address
 from kvgossip.model.ledger_row import ROW_PREFIX
 from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import LedgerMessage, LedgerRowsDropped, Now
+from kvgossip.node.lifecycle.bootstrap import BootstrapPhase
+from kvgossip.node.snapshots.receiver import NEEDED_BY_REQUEST, SLOW_LINK
 from kvgossip.node.write_path.pending_batch import RumorOrigin
 from kvgossip.wire import codec, messages
 from kvgossip.wire.handling import Locking
@@ -46,6 +51,7 @@ class InboundDispatcher:
         self._effects = components.effects
         self._group_commit = components.group_commit
         self._deferred = DeferredMessages()
+        self._held_pushes = DeferredMessages()
 
     def receive(self, sender: Address, data: bytes, now: Now) -> bool:
         """Handle a frame from ``sender``. Invalid content never raises an exception.
@@ -64,6 +70,9 @@ class InboundDispatcher:
                 self._defer(sender, message, member_updates, len(data), now)
                 return False
             self._receive(sender, message, member_updates, now)
+            if self._held_pushes.size_bytes and not self._components.snapshot_receiver.is_holding:
+                self._release_pushes(now)
+                return False
             return member_updates is None and isinstance(message, _GOSSIP_MESSAGES)
         except (RemoteError, CorruptRowError) as error:
             self._log_failure(sender, error)
@@ -78,6 +87,15 @@ class InboundDispatcher:
         for sender, message, _ in self._deferred.take(size_bytes):
             try:
                 self._receive(sender, message, None, now)
+            except (RemoteError, CorruptRowError) as error:
+                self._log_failure(sender, error)
+
+    def _release_pushes(self, now: Now) -> None:
+        """Merge the held pushes. They may be old, so they do not show that their senders are alive."""
+        for sender, push, _ in self._held_pushes.take(QUEUED_BYTES_MAX):
+            try:
+                if self._peers.handshake.accepts(sender, push) and not self._group_commit.is_locked:
+                    self._dispatch(sender, push, now)
             except (RemoteError, CorruptRowError) as error:
                 self._log_failure(sender, error)
 
@@ -112,7 +130,8 @@ class InboundDispatcher:
             self._deferred.drop_from(sender)
             self._components.repair_limits.handle_hello(sender, message)
             self._components.snapshot_receiver.handle_hello(sender, message)
-            self._peer_events.receive_hello(sender, message, now)
+            if self._peer_events.receive_hello(sender, message, now):
+                self._held_pushes.drop_from(sender)
             self._components.lag.on_hello(sender, message)
             if self._peers.address_book.is_handshake_complete(sender):
                 self._mark_reachable(sender, now_ms)
@@ -170,12 +189,15 @@ class InboundDispatcher:
                 self._components.snapshot_source.handle_request(sender, message, now_ms)
             case messages.SnapshotBlock():
                 self._components.snapshot_receiver.handle_block(sender, message, now_ms)
+            case messages.SnapshotCancel():
+                reason = SLOW_LINK if message.is_link_slow else NEEDED_BY_REQUEST
+                self._components.snapshot_receiver.cancel(sender, reason)
             case messages.RootAsk():
                 self._components.convergence_checks.handle_request(sender, message)
             case messages.RootAnswer():
                 self._components.convergence_checks.handle_response(sender, message)
             case messages.WriteAsk() | messages.RangeAsk():
-                self._components.write_acks.handle_request(sender, message, now_ms)
+                self._handle_write_request(sender, message, now_ms)
             case messages.WriteTold():
                 self._components.write_acks.handle_response(sender, message)
             case messages.RowAsk():
@@ -210,8 +232,7 @@ class InboundDispatcher:
             case messages.SentinelReferral():
                 self._effects.notify(message)
             case messages.LedgerAsk() | messages.LedgerTold():
-                if (replica := self._peers.address_book.replica_at(sender)) is not None:
-                    self._effects.notify(LedgerMessage(sender, replica, message))
+                self._handle_ledger_message(sender, message)
             case messages.Hello():
                 raise AssertionError("received before")  # ``_receive`` handles every Hello itself
             case _:
@@ -219,15 +240,41 @@ class InboundDispatcher:
                 self._components.lag.on_exchange_message(message)
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
 
+    def _handle_write_request(
+        self, sender: Address, request: messages.WriteAsk | messages.RangeAsk, now_ms: int
+    ) -> None:
+        """An older release cannot cancel a snapshot transfer, so its retry has that effect."""
+        components = self._components
+        is_stuck = components.snapshot_receiver.is_holding and components.write_acks.is_repeated(
+            sender, request
+        )
+        if is_stuck and not components.supports_snapshot_cancel(sender):
+            components.snapshot_receiver.cancel(sender, NEEDED_BY_REQUEST)
+        components.write_acks.handle_request(sender, request, now_ms)
+
+    def _handle_ledger_message(
+        self, sender: Address, message: messages.LedgerAsk | messages.LedgerTold
+    ) -> None:
+        """A command that changes an account waits until every member has stored it, even a joining one."""
+        replica = self._peers.address_book.replica_at(sender)
+        if replica is None:
+            return
+        is_command = isinstance(message, messages.LedgerAsk) and bool(message.account and message.changes)
+        if is_command:
+            self._components.snapshot_receiver.cancel(sender, NEEDED_BY_REQUEST)
+        is_copying = self._components.bootstrap.phase is BootstrapPhase.COPYING
+        self._effects.notify(LedgerMessage(sender, replica, message, precedes_copy=is_command and is_copying))
+
     def _handle_push(self, sender: Address, push: messages.RumorPush, now: Now) -> None:
         """Merge a gossip push, or one from the sender's replication log, which has a ``confirmation``.
 
         A replay is dropped if the sender's release is too old to respect this node's bandwidth limit.
-        While this node is overloaded, closed to writes or receiving a snapshot, it drops the entries, and the
-        sender retries.
+        While this node is overloaded or closed to writes, it drops the entries, and the sender retries.
         """
         if self._components.snapshot_receiver.is_holding:
             self._report_dropped(push)
+            if push.entries or push.offers:
+                self._held_pushes.add_evicting(sender, push, len(codec.encode(push, None)))
             return
         is_replay = push.confirmation == messages.REPLAY_MARKER
         if is_replay and self._components.repair_limits.would_ignore_limit(sender):
@@ -254,7 +301,7 @@ class DeferredMessage(NamedTuple):
 
 
 class DeferredMessages:
-    """A bounded queue of the messages that wait for the write lock.
+    """A bounded queue of the messages that wait for the write lock, or for a snapshot transfer.
 
     A message that does not fit is dropped. To its sender that is a lost frame, which a retry or anti-entropy
     repairs.
@@ -269,6 +316,11 @@ class DeferredMessages:
         if self.size_bytes + size_bytes <= QUEUED_BYTES_MAX:
             self._queue.append(DeferredMessage(sender, message, size_bytes))
             self.size_bytes += size_bytes
+
+    def add_evicting(self, sender: Address, message: Message, frame_bytes: int) -> None:
+        """Like ``add``, but drop the oldest messages to make room."""
+        self.take(self.size_bytes + frame_bytes + MESSAGE_OVERHEAD_BYTES - QUEUED_BYTES_MAX)
+        self.add(sender, message, frame_bytes)
 
     def take(self, size_bytes: int) -> list[DeferredMessage]:
         """Remove the oldest messages until they add up to ``size_bytes``, or none is left."""

@@ -52,8 +52,8 @@ class PeerEventHandler:
         self._logged_rejections, self._next_rejection_log_ms = 0, 0
         """How many rejected members have been logged, and the earliest time for the next log event."""
 
-    def receive_hello(self, sender: Address, hello: Hello, now: Now) -> None:
-        """Handle a peer's handshake message.
+    def receive_hello(self, sender: Address, hello: Hello, now: Now) -> bool:
+        """Handle a peer's handshake message. Return True if it is from a new process.
 
         It can reveal that the peer has restarted, that this node runs on a cloned data directory
         (``clone_reason``), or that the peer was a clone and has changed its ID (``previous_replica``).
@@ -77,6 +77,7 @@ class PeerEventHandler:
                 " continues as a new replica",
             )
         self._peers.handle_peer_activity(sender, now_ms)
+        return is_new_process
 
     @property
     def has_work(self) -> bool:

@@ -547,6 +547,10 @@ class Replica(ReplicaQueries):
 
     # -- inputs: snapshot transfer
 
+    def set_slow_link_source(self, is_link_slow: Callable[[Address], bool]) -> None:
+        """Tell the replica how to find out whether a link is too slow for a snapshot."""
+        self._components.snapshot_source.is_link_slow = is_link_slow
+
     @property
     def can_ingest_snapshot(self) -> bool:
         """True if the driver should call ``ingest_snapshot``, as soon as no ticket is outstanding."""
@@ -574,6 +578,7 @@ class Replica(ReplicaQueries):
         profile = replace(earlier.profile, peer=local.peer, api=local.api, tags=local.tags, seeds=self._seeds)
         self._start(profile, earlier.store, StartNumber(self._rng.getrandbits(64) or 1), now, lost_rows=False)
         self.set_problem_source(earlier.convergence_checks.read_problems)
+        self.set_slow_link_source(earlier.snapshot_source.is_link_slow)
         if local.redis is not None:
             self.offer_redis(local.redis)
             self._outbox.take()  # nothing is sent before the new generation is durable

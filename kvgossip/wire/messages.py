@@ -1009,6 +1009,13 @@ class SnapshotBlock:
     data: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class SnapshotCancel:
+    """Tells a joining node to copy by anti-entropy, because the link is slow or else a request needs it."""
+
+    is_link_slow: bool
+
+
 # -- replicated accounts (``runtime/accounts/ledger_sync.py``) -----------------------------------------------
 
 
@@ -1078,6 +1085,7 @@ Message = (
     | ChannelMessage
     | SnapshotAsk
     | SnapshotBlock
+    | SnapshotCancel
     | SentinelReferral
     | LedgerAsk
     | LedgerTold

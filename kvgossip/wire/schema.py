@@ -553,6 +553,10 @@ MESSAGE_TYPES: tuple[MessageType, ...] = (
     _Row(101, messages.RowTold, Traffic.CHECK, Lane.CONTROL, Locking.WAITS).fields(
         number=_u64, gc_horizon_id=_u64, entries=_entries, offers=_offers
     ),
+    # Snapshot transfer, continued
+    _Row(102, messages.SnapshotCancel, Traffic.EXCHANGE, Lane.CONTROL, Locking.NONE).fields(
+        is_link_slow=flag
+    ),
 )
 _BY_CLASS = {row.cls: row for row in MESSAGE_TYPES}
 

@@ -1,12 +1,17 @@
 """A node that restarts on a snapshot enforces the accounts in it, and keeps what it was configured with."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from kvgossip.model.member import AccountMode
+from kvgossip.node.replication.anti_entropy import ExchangeManager
+from kvgossip.node.snapshots.receiver import SnapshotReceiver
 from kvgossip.runtime import startup
+from kvgossip.runtime.accounts.ledger_rows import other_members
 from kvgossip.runtime.engine import Engine
+from kvgossip.runtime.transport.wan.tuning import SlowPathDetector
 from tests.service.account_cluster import AccountCluster, call, login_statuses, on_loop, wait_replicating
 from tests.waiting import until
 
@@ -45,3 +50,41 @@ def test_a_revoked_account_is_never_accepted(tmp_path: Path, monkeypatch: pytest
         local = on_loop(bare, lambda: bare.node.replica.members(bare.node.now()))[0].member
         assert (local.generation, local.tags) == (2, (("rack", "1"),))
         assert local.redis is not None
+
+
+@pytest.mark.long
+def test_a_joining_node_confirms_a_revocation_before_its_copy_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(startup, "SNAPSHOT_ROWS_MIN", 1)
+    with AccountCluster(tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
+        source = cluster.start("source", is_on_disk=True, accounts=cluster.file("source", replicates=True))
+        until(lambda: source.node.accounts.ledger, "the first node has opted in")
+        # Gossip will not bring this revocation, and repeating the command waits for it to be stored.
+        assert call(source, "DELETE", "/v1/accounts/app").status == 200
+        blocks: list[object] = []
+        with monkeypatch.context() as stalled:
+            stalled.setattr(SnapshotReceiver, "handle_block", lambda *args: blocks.append(args))
+            stalled.setattr(ExchangeManager, "receive", lambda *args: None)
+            joining = pool.submit(cluster.start, "new", source, is_on_disk=True)
+            until(lambda: blocks, "the snapshot has begun")
+            until(lambda: on_loop(source, lambda: other_members(source.node.replica)), "the node is a member")
+            response = call(source, "DELETE", "/v1/accounts/app?max-wait=20")
+        assert response.status == 200, response.body
+        wait_replicating(source, joining.result())
+        assert login_statuses("app", joining.result()) == [401]
+
+
+@pytest.mark.long
+@pytest.mark.linux
+def test_a_link_that_the_transport_finds_slow_gets_no_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(startup, "SNAPSHOT_ROWS_MIN", 1)
+    monkeypatch.setattr(SlowPathDetector, "observe", lambda *args: True)
+    with AccountCluster(tmp_path) as cluster:
+        source = cluster.start("source", is_on_disk=True, accounts=cluster.file("source", replicates=True))
+        until(lambda: source.node.accounts.ledger, "the first node has opted in")
+        new = cluster.start("new", source, is_on_disk=True)
+        wait_replicating(source, new)
+        assert not on_loop(new, new.node.counters).get("snapshots_ingested")

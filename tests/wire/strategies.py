@@ -240,6 +240,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.GatewayAnswer: st.builds(m.GatewayAnswer, names, st.sampled_from(m.GatewayOutcome)),
     m.RouteAsk: st.builds(m.RouteAsk, names),
     m.SnapshotAsk: st.builds(m.SnapshotAsk, u64, st.just("zone"), u32, u32),
+    m.SnapshotCancel: st.builds(m.SnapshotCancel, st.booleans()),
     m.SnapshotBlock: st.builds(m.SnapshotBlock, u64, u32, u64, st.binary(max_size=8)),
     m.SentinelReferral: st.builds(m.SentinelReferral, names, st.binary(max_size=8), st.booleans()),
     m.LedgerAsk: st.builds(m.LedgerAsk, u64, names, st.tuples(u64), st.tuples(st.binary(max_size=8))),

@@ -129,6 +129,8 @@ class LedgerMessage:
     sender: Address
     replica: ReplicaId
     message: LedgerAsk | LedgerTold
+    precedes_copy: bool = False
+    """True if a command waits for this node to store the changes, although its first copy is incomplete."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,6 +65,7 @@ class ExchangeManager:
         *,
         tombstone_collector: TombstoneCollector,
         is_transfer_pending: Callable[[int], bool],
+        awaits_snapshot: Callable[[], bool],
         is_delivering: Callable[[Address, int, int], bool],
         has_missed_writes: Callable[[int], bool],
         has_full_disk: IsDiskFull,
@@ -93,6 +94,7 @@ class ExchangeManager:
         self._horizon_state = horizon_state
         self._tombstone_collector = tombstone_collector
         self._is_transfer_pending = is_transfer_pending
+        self._awaits_snapshot = awaits_snapshot
         self._is_delivering = is_delivering
         self._has_missed_writes = has_missed_writes
         self._has_full_disk = has_full_disk
@@ -417,6 +419,8 @@ class ExchangeManager:
         """Return True if an exchange that this node opened, and ``peer`` accepted, may transfer entries."""
         if self._responder.sessions.is_receiving(now_ms):
             return False  # an exchange that a peer opened is already delivering entries here
+        if self._awaits_snapshot():
+            return False  # it was offered after this exchange had opened
         return not self._is_log_delivering_to(peer, peer_row_count, now_ms)
 
     def _may_receive_as_responder(self, sender: Address) -> bool:

@@ -95,6 +95,11 @@ class Merger:
         """How many entries were invalid or met a corrupt row."""
         return self._stager.rejected_count
 
+    @property
+    def is_fetching(self) -> bool:
+        """True while large entries are on their way."""
+        return bool(self._fetching)
+
     def begin(
         self,
         sender: Address,

@@ -24,6 +24,7 @@ from kvgossip.node.interface.status import ReadQuorumReport
 from kvgossip.node.replication.clock_polls import ClockPoll, ClockPolls
 from kvgossip.node.replication.row_polls import RowPoll, RowPolls
 from kvgossip.node.replication.write_acks import AckGoal, Quorum
+from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.protocol.swim.member_table import MemberTable
 
 ROUND_GAP_MS = 2
@@ -143,12 +144,14 @@ class ReadQuorum:
         effects: EffectQueue,
         *,
         has_found_cluster: Callable[[], bool],
+        snapshots: SnapshotCanceler,
     ) -> None:
         """``has_found_cluster`` returns False during seed discovery, when the cluster size is unknown."""
         self._table = table
         self._polls = polls
         self._row_polls = row_polls
         self._effects = effects
+        self._snapshots = snapshots
         self._has_found_cluster = has_found_cluster
         self._queues: dict[AckGoal, _Queue] = {}
         self._backlog_until_ms = 0
@@ -240,9 +243,22 @@ class ReadQuorum:
             self._polls.close(poll)
             return False
         if now_ms >= round_.retry_at_ms:
+            self._cancel_snapshots(round_, now_ms)
             self._ask(round_, now_ms)
         self._sync_if_due(round_, now_ms)
         return True
+
+    def _cancel_snapshots(self, round_: _Round, now_ms: int) -> None:
+        """A member that is receiving a snapshot normally counts by its empty clock, so wait for that."""
+        undecided = round_.poll.reports.keys() - round_.poll.targets.keys() - round_.synced
+        if undecided:
+            self._snapshots.cancel_if_needed(
+                round_.eligible.keys() - round_.synced,
+                missing_count=round_.required_count - round_.local_count - len(round_.synced),
+                started_ms=round_.poll.started_ms,
+                deadline_ms=round_.deadline_ms,
+                now_ms=now_ms,
+            )
 
     def _is_synced(self, poll: ClockPoll, replica: ReplicaId) -> bool:
         """Require the peer's GC horizon even after a complete exchange.

@@ -30,6 +30,7 @@ from kvgossip.node.interface.effects import Done, EffectQueue
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import MemberAckStatus, WriteAckReport, state_of
 from kvgossip.node.replication.zone_logs import LoggedWrite
+from kvgossip.node.snapshots.canceler import SnapshotCanceler
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable
@@ -86,6 +87,7 @@ class _AckQuery:
     """The members that count toward the goal."""
     required: int | None
     """How many eligible members must acknowledge the write. None for a query without a goal."""
+    started_ms: int
     deadline_ms: int
     retry_at_ms: int
     pending: dict[Address, ReplicaId]
@@ -134,6 +136,7 @@ class WriteAckTracker:
         group_commit: GroupCommit,
         *,
         has_found_cluster: Callable[[], bool],
+        snapshots: SnapshotCanceler,
         outbox: Outbox,
         effects: EffectQueue,
         rng: Random,
@@ -144,6 +147,7 @@ class WriteAckTracker:
         self._table = table
         self._replica_at = replica_at
         self._group_commit = group_commit
+        self._snapshots = snapshots
         self._outbox = outbox
         self._effects = effects
         self._rng = rng
@@ -188,6 +192,7 @@ class WriteAckTracker:
         elif query.is_complete:
             self._finish(query_id, query, is_reached=query.is_reached)
         else:
+            self._cancel_snapshots(query, now_ms)
             if logged is None or not self._rely_on_log(query, logged, now_ms):
                 self._send_requests(query_id, query, now_ms)
             self._wake_by(min(query.retry_at_ms, query.deadline_ms))
@@ -230,6 +235,10 @@ class WriteAckTracker:
             deadline_ms = now_ms + request.wait_ms
             self._waiting[sender, request.number] = WaitingRequest(request, deadline_ms)
             self._wake_by(deadline_ms)
+
+    def is_repeated(self, sender: Address, request: WriteAsk | RangeAsk) -> bool:
+        """Return True if this request is already waiting, so its query has lasted ``RETRY_MS``."""
+        return (sender, request.number) in self._waiting
 
     def handle_committed(self) -> None:
         """Acknowledge the held requests whose writes are now durable."""
@@ -313,6 +322,7 @@ class WriteAckTracker:
             first_counter=first_counter,
             eligible=eligible,
             required=required,
+            started_ms=now_ms,
             deadline_ms=now_ms + timeout_ms,
             retry_at_ms=now_ms + RETRY_MS,
             pending=dict(targets),
@@ -338,7 +348,18 @@ class WriteAckTracker:
             has_acknowledged = query.responses.get(replica, False)
             if not has_acknowledged:
                 query.pending[address] = replica
+        self._cancel_snapshots(query, now_ms)
         self._send_requests(query_id, query, now_ms)
+
+    def _cancel_snapshots(self, query: _AckQuery, now_ms: int) -> None:
+        if query.required is not None:
+            self._snapshots.cancel_if_needed(
+                query.eligible.difference(query.responses),
+                missing_count=query.required - query.ack_count,
+                started_ms=query.started_ms,
+                deadline_ms=query.deadline_ms,
+                now_ms=now_ms,
+            )
 
     def _queryable_members(self, *, is_range: bool) -> list[tuple[Address, ReplicaId]]:
         """Return the live peers. For a ``RangeAsk``, omit those whose protocol level is too old for it."""

@@ -5,6 +5,6 @@ them. It travels as a byte stream (``store/snapshot_stream.py``) in numbered *bl
 them outside its database, and *ingests* them once all are verified. It is only a faster start of the
 bootstrap (``node/lifecycle``), which still ends with anti-entropy.
 
-In reading order: ``receiver`` has the steps and the conditions, ``source`` sends the blocks, and ``metadata``
-decides which records travel.
+In reading order: ``receiver`` has the steps and the conditions, ``source`` sends the blocks, ``metadata``
+decides which records travel, and ``canceler`` ends a transfer that blocks a request.
 """

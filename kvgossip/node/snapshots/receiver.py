@@ -1,7 +1,7 @@
 """The receiving side of a snapshot transfer.
 
 1. A Hello announces enough rows, so the node asks its sender for a snapshot. It *holds* replication
-   meanwhile: it drops gossip and postpones anti-entropy, so that it stays empty.
+   meanwhile: it postpones gossip and anti-entropy, so that it stays empty.
 2. The store verifies and stages the blocks (``store/snapshot_stream.py``).
 3. Between two commits, the driver calls ``Replica.ingest_snapshot``, which ingests them and restarts the
    replica. No commit hook sees these rows, so all derived state is loaded as at any other start.
@@ -9,6 +9,7 @@
 
 The only safe receiver has stored nothing, has acknowledged nothing and serves nothing. That is checked after
 every input. In every other case, and after ``FAILURES_MAX`` failures, anti-entropy makes the whole copy.
+It also does if a peer cancels the transfer: for a request (``canceler.py``), or on a slow link.
 """
 
 from collections.abc import Callable
@@ -35,9 +36,14 @@ SNAPSHOT_ROWS_MIN = 20_000
 """Anti-entropy copies fewer rows within the second that every bootstrap waits for member records."""
 BLOCKS_PER_REQUEST = 2
 """Far fewer than the window, so that the source reads the next blocks while this node stages others."""
+INITIAL_WINDOW_BLOCKS = 4
+BLOCKS_PER_WINDOW_STEP = 12
+"""The window grows by one after this many blocks, so that little is wasted if the link proves slow."""
 FAILURES_MAX = 2
 REFUSALS_MAX = 4
 OFFERS_MAX = 16
+NEEDED_BY_REQUEST = "a request cannot reach enough nodes without this one"
+SLOW_LINK = "the link is slow"
 
 
 @dataclass(slots=True)
@@ -68,8 +74,12 @@ class SnapshotReceiver:
         admission: Admission,
         lag: LagMeter,
         is_unused: Callable[[], bool],
+        is_fetching: Callable[[int], bool],
     ) -> None:
-        """``is_unused`` returns True while this node is waiting for its first copy, and serves no client."""
+        """``is_unused`` returns True while this node is waiting for its first copy, and serves no client.
+
+        ``is_fetching(now_ms)`` returns True if rows are already on their way, which would spoil a snapshot.
+        """
         self._store = store
         self._group_commit = group_commit
         self._outbox = outbox
@@ -80,6 +90,7 @@ class SnapshotReceiver:
         self._admission = admission
         self._lag = lag
         self._is_unused = is_unused
+        self._is_fetching = is_fetching
         self._retry_ms = profile.tuning.exchange_timeout_ms
         self._timeout_ms = self._retry_ms * profile.tuning.exchange_tries_max
         self._session: int = start_number
@@ -166,7 +177,10 @@ class SnapshotReceiver:
         if self._store.tree.root.row_count:
             self._offers.clear()
         elif self._transfer is None and not self._cluster.is_changing and self.is_holding:
-            self._begin(now_ms)
+            if self._is_fetching(now_ms):
+                self._offers.clear()
+            else:
+                self._begin(now_ms)
 
     def ingest(self, wall_ms: int) -> Address | None:
         """Ingest the snapshot. Return its source if the store may have changed, and otherwise None."""
@@ -192,6 +206,12 @@ class SnapshotReceiver:
         self._effects.count("snapshots_ingested")
         self._effects.log("snapshot-ingested", peer=transfer.source, entries=transfer.staged.row_count)
         return transfer.source
+
+    def cancel(self, peer: Address, reason: str) -> None:
+        """Do without a snapshot at the request of ``peer``. This is not a failure."""
+        if self._transfer is not None:
+            self._effects.log("snapshot-canceled", peer=peer, reason=reason)
+        self.close()
 
     def close(self) -> None:
         """Leave the copy to anti-entropy."""
@@ -235,7 +255,8 @@ class SnapshotReceiver:
         transfer.asked_ms = now_ms
         if not transfer.staged.is_complete:
             count = transfer.received_count
-            request = SnapshotAsk(transfer.session, self._profile.zone, count, count + WINDOW_BLOCKS)
+            window = min(INITIAL_WINDOW_BLOCKS + count // BLOCKS_PER_WINDOW_STEP, WINDOW_BLOCKS)
+            request = SnapshotAsk(transfer.session, self._profile.zone, count, count + window)
             self._outbox.send(transfer.source, request)
 
     def _stage(self, transfer: _Transfer, block: SnapshotBlock, now_ms: int) -> None:

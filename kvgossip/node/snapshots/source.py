@@ -18,7 +18,7 @@ from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
 from kvgossip.store.snapshot_stream import SnapshotExport
-from kvgossip.wire.messages import SnapshotAsk, SnapshotBlock
+from kvgossip.wire.messages import SnapshotAsk, SnapshotBlock, SnapshotCancel
 
 WINDOW_BLOCKS = 16
 """The most blocks in flight, which bounds the memory of both sides and the work for one request."""
@@ -54,7 +54,11 @@ class SnapshotSource:
         profile: NodeProfile,
         is_complete: Callable[[], bool],
         is_limited: Callable[[Address], bool],
+        supports_cancel: Callable[[Address], bool],
     ) -> None:
+        self.is_link_slow: Callable[[Address], bool] = lambda peer: False
+        """Set by the driver. A low bandwidth shows only once blocks are being sent."""
+        self._supports_cancel = supports_cancel
         self._store = store
         self._group_commit = group_commit
         self._outbox = outbox
@@ -83,6 +87,9 @@ class SnapshotSource:
                 self._refuse(sender, request.session)
                 return
             transfer = self._transfers[sender] = _Transfer(request.session)
+        elif self.is_link_slow(sender):
+            self._cancel(sender, request.session)
+            return
         transfer.expires_ms = now_ms + self._timeout_ms
         allowed_count = min(request.allowed_count, transfer.sent_count + WINDOW_BLOCKS)
         transfer.allowed_count = max(transfer.allowed_count, allowed_count)
@@ -111,6 +118,8 @@ class SnapshotSource:
 
     def _may_begin(self, sender: Address, request: SnapshotAsk) -> bool:
         """A snapshot is larger than the rows alone and cannot resume, so it needs a cheap link."""
+        if self.is_link_slow(sender):
+            return False
         zone = self._profile.zone
         is_cheap = request.zone == zone and (zone != "" or not self._is_limited(sender))
         return is_cheap and self._profile.snapshot_rows_min > 0 and len(self._transfers) < TRANSFERS_MAX
@@ -136,6 +145,12 @@ class SnapshotSource:
         if len(data) < self._block_bytes:
             self._effects.count("snapshots_sent")
             self._end(peer)
+
+    def _cancel(self, peer: Address, session: int) -> None:
+        """After a refusal alone, the receiver would wait for the queued blocks, and try another source."""
+        if self._supports_cancel(peer):
+            self._outbox.send(peer, SnapshotCancel(is_link_slow=True))
+        self._refuse(peer, session)
 
     def _refuse(self, peer: Address, session: int) -> None:
         self._end(peer)

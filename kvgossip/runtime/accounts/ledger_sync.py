@@ -91,6 +91,8 @@ class LedgerSync:
         self._accounts, self._rows = accounts, accounts.rows
         self._replica, self._engine = replica, engine
         self._has_work = asyncio.Event()
+        self._is_awaited = False
+        """True if a command needs the held changes stored now. The first copy may bring them much later."""
         self._numbers = count(randbits(62))
         """Starts at random, so that a response to an earlier process matches no request."""
         self._inquiries: list[Inquiry] = []
@@ -138,7 +140,8 @@ class LedgerSync:
         for turn in count():
             await self._has_work.wait()
             await asyncio.sleep(GOSSIP_GRACE_S)
-            if not self._replica.is_bootstrapping:
+            is_awaited, self._is_awaited = self._is_awaited, False
+            if is_awaited or not self._replica.is_bootstrapping:
                 self.store()
             if self._accounts.quarantine:
                 self._accounts.review_quarantine()
@@ -192,6 +195,7 @@ class LedgerSync:
     def _handle_message(self, received: LedgerMessage) -> None:
         message = received.message
         self.hold(message.changes)
+        self._is_awaited |= received.precedes_copy and bool(self._rows.unstored)
         if isinstance(message, LedgerAsk):
             members = tuple(status.member.replica for status in other_members(self._replica))
             problem = self._replica.disk_problem or ""

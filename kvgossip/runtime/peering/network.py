@@ -95,6 +95,7 @@ class PeerNetwork:
         hello = PeerHello(secret.cluster, advertised.peer, instance=urandom(INSTANCE_BYTES), nonce=b"")
         self.transport = Transport(hello, config, handlers)
         engine.attach(self.transport)
+        replica.set_slow_link_source(self.transport.is_link_slow)
         self.pubsub = ClusterPubSub(replica, self.transport, pubsub_drops, rng, budget_bytes=pubsub_bytes_max)
         for kind in MemberEventKind:
             member_feed.add_hook(kind, remote_zones.handle_event)

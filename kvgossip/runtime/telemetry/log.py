@@ -144,6 +144,7 @@ _EVENTS_BY_LEVEL = {
         "script-log",
         "secrets-listed",
         "seed-resolved",
+        "snapshot-canceled",
         "snapshot-ingested",
         "snapshot-started",
         "waiting-for-seeds",

@@ -120,6 +120,10 @@ class Transport:
     def has_link(self, address: Address) -> bool:
         return self._peers.link_to(self._peers.resolve(address)) is not None
 
+    def is_link_slow(self, address: Address) -> bool:
+        link = self._peers.link_to(self._peers.resolve(address))
+        return link is not None and link.tuner.is_slow
+
     def link_ip_addresses(self, address: Address) -> tuple[str, str] | None:
         """Return the local and remote IP addresses of the link to ``address``, or None without a link."""
         link = self._peers.link_to(self._peers.resolve(address))

@@ -53,7 +53,7 @@ class LinkTuner:
         self._system_algorithm = self.congestion_control
         self._loop = asyncio.get_running_loop()
         self._detector = SlowPathDetector()
-        self._is_slow = False
+        self.is_slow = False
         self._next_sample_s = 0.0
         self._is_timer_set = False
         self._sample()
@@ -66,7 +66,7 @@ class LinkTuner:
         billed.
         """
         if self._compression is Compression.AUTO:
-            return self._is_slow or self._policy.is_in_other_zone(self._peer)
+            return self.is_slow or self._policy.is_in_other_zone(self._peer)
         return self._compression is Compression.ALWAYS
 
     @property
@@ -92,8 +92,8 @@ class LinkTuner:
         sample = tcp.read_path(self._sock.get_extra_info("socket"))
         if sample is None:
             return
-        was_slow, self._is_slow = self._is_slow, self._detector.observe(sample, now_s)
-        if self._is_slow != was_slow and self._policy.congestion_control is CongestionControl.AUTO:
+        was_slow, self.is_slow = self.is_slow, self._detector.observe(sample, now_s)
+        if self.is_slow != was_slow and self._policy.congestion_control is CongestionControl.AUTO:
             self._switch_algorithm()
         # Keep sampling while the kernel has a backlog, even if no further frame is sent.
         if sample.has_unsent:
@@ -115,9 +115,9 @@ class LinkTuner:
         # There is nothing to switch if the platform reports no algorithm, or already defaults to BBR.
         if self._system_algorithm is None or self._system_algorithm.startswith(BBR):
             return
-        algorithm = BBR if self._is_slow else self._system_algorithm
+        algorithm = BBR if self.is_slow else self._system_algorithm
         error = tcp.set_congestion_control(self._sock.get_extra_info("socket"), algorithm)
-        self.bbr_error = error if self._is_slow else ""
+        self.bbr_error = error if self.is_slow else ""
 
 
 class RemoteZonePeers:
