@@ -246,6 +246,16 @@ class ReplicaQueries:
         return self._bootstrap.incomplete_reason
 
     @property
+    def bootstrap_remedy(self) -> str | None:
+        """What an operator can do if this node waits for data that may never arrive, or None."""
+        return self._bootstrap.remedy
+
+    @property
+    def may_skip_restore_sync(self) -> bool:
+        """True if this restored node has found no peer to sync with, so an operator may end its wait."""
+        return self._bootstrap.may_skip_restore_sync
+
+    @property
     def has_bootstrap_source(self) -> bool:
         """True if this node is incomplete and can currently reach a peer with a complete copy."""
         return self._bootstrap.has_source

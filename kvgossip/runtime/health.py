@@ -29,8 +29,20 @@ def not_ready_reason(node: Node) -> str | None:
     """Why the node rejects all requests for data, phrased to follow "the node", or None."""
     if node.is_ready:
         return None
-    replica = node.replica
-    return replica.why_incomplete if replica.is_bootstrapping else DESCRIPTIONS[HealthProblem.NOT_SERVING]
+    if node.replica.is_bootstrapping:
+        return _with_remedy(node, node.replica.why_incomplete)
+    return DESCRIPTIONS[HealthProblem.NOT_SERVING]
+
+
+def explain_incomplete(node: Node) -> str | None:
+    """Return ``Node.why_incomplete``, with the remedy if waiting may not help."""
+    return _with_remedy(node, node.why_incomplete)
+
+
+def _with_remedy(node: Node, reason: str | None) -> str | None:
+    if reason is None or (remedy := node.replica.bootstrap_remedy) is None:
+        return reason
+    return f"{reason} ({remedy})"
 
 
 def _find_service_problems(node: Node) -> Iterator[Finding]:
@@ -67,8 +79,8 @@ def _find_peer_problems(node: Node) -> Iterator[Finding]:
     replica, faults = node.replica, node.faults
     if replica.is_incomplete:
         waived = Reaction.DECLINES_SENTINEL if node.settings.serve_incomplete else Reaction.WARNS
-        yield _finding(HealthProblem.DATA_INCOMPLETE, node.why_incomplete)._replace(waived=waived)
-    elif reason := node.why_incomplete:
+        yield _finding(HealthProblem.DATA_INCOMPLETE, explain_incomplete(node))._replace(waived=waived)
+    elif reason := explain_incomplete(node):
         yield Finding(HealthProblem.MAYBE_INCOMPLETE, reason)
     if not node.has_joined:
         yield _finding(HealthProblem.NOT_JOINED)

@@ -3,6 +3,7 @@
 from kvgossip.node.interface.results import Rejected, RejectReason
 from kvgossip.runtime.accounts.ledger_rows import ChangeId, id_of, write_of
 from kvgossip.runtime.clock import wait_until
+from kvgossip.runtime.health import explain_incomplete
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.writes.abandoned_writes import SETTLE_S, Origin
 from kvgossip.runtime.writes.write_batcher import ABANDONED
@@ -84,7 +85,9 @@ def check_replicated(node: Node) -> None:
     """Raise ``OperationError`` unless this node has a complete copy of the replicated accounts."""
     check_ready(node)
     if node.replica.is_incomplete:
-        raise OperationError(Reason.INCOMPLETE, f"the node {node.why_incomplete}; wait, or try another node")
+        raise OperationError(
+            Reason.INCOMPLETE, f"the node {explain_incomplete(node)}; wait, or try another node"
+        )
     if not node.accounts.ledger:
         problem = node.accounts.problem
         remedy = "to opt in, run `kvgossip account replicate --accounts FILE` on the host of one node"

@@ -61,8 +61,7 @@ def _compare(members: Sequence[Member]) -> Iterator[AccountWarning]:
         yield AccountWarning(
             "suspended",
             names,
-            f"accounts are suspended on {abbreviate(names)}: such a node {SUSPENDED_REASON}; if no such"
-            " member has survived, run `kvgossip account confirm`",
+            f"accounts are suspended on {abbreviate(names)}: such a node {SUSPENDED_REASON}",
         )
 
 

@@ -19,6 +19,7 @@ from kvgossip.api.http.response import Response
 from kvgossip.api.streaming_response import StreamingResponse
 from kvgossip.errors import StoreError
 from kvgossip.runtime.backup import BackupStream
+from kvgossip.runtime.health import explain_incomplete
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import Permit
 from kvgossip.service.caller import check_disk_responds, check_ready
@@ -45,8 +46,8 @@ async def get(node: Node, request: Request, query: Query) -> Response:
     if partial_reason and not allows_partial:
         raise ProblemError(
             Problem.INCOMPLETE,
-            f"the node {partial_reason}; back up another node, or save the data that this one has with"
-            f" `kvgossip backup --allow-partial` (?{ALLOW_PARTIAL})",
+            f"the node {explain_incomplete(node)}; back up another node, or save the data that this one has"
+            f" with `kvgossip backup --allow-partial` (?{ALLOW_PARTIAL})",
         )
     if node.backups.open_count >= BACKUPS_MAX:
         raise ProblemError(

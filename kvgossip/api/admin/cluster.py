@@ -9,7 +9,7 @@ POST leave             leave the cluster gracefully, as on SIGTERM
 PUT  tags              replace this node's tags until it restarts
 
 ``declare-complete`` lets an incomplete node report absent keys again, when its missing data is permanently
-lost (``service/completeness.py``).
+lost (``service/completeness.py``). It also lets a restored node serve when it finds no peer to sync with.
 """
 
 import json
@@ -36,6 +36,7 @@ from kvgossip.model.member import STOPPING
 from kvgossip.node.interface.status import MemberRoot
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_loopback_address
 from kvgossip.runtime.backlog import wait_for_backlog
+from kvgossip.runtime.clock import wait_until
 from kvgossip.runtime.health import assess
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.rejection_messages import self_address_reason
@@ -45,6 +46,8 @@ TAGS_BYTES_MAX = 16 << 10
 DRAIN = "drain"
 """The query parameter of ``leave``: how many seconds to wait for peers to receive this node's writes."""
 DRAIN_S_MAX = 86_400
+SEED_WAIT_S_MAX = 5.0
+"""How long ``declare-complete`` is held on a restored node that has only just started."""
 
 
 async def members(node: Node, request: Request) -> BufferedResponse:
@@ -169,19 +172,21 @@ async def join(node: Node, request: Request, address: str) -> BufferedResponse:
 
 async def declare_complete(node: Node, request: Request) -> BufferedResponse:
     """Accept the local copy as complete, unless the node can still finish its bootstrap."""
+    await wait_until(lambda: not _is_trying_seeds(node), SEED_WAIT_S_MAX)
     if node.replica.has_bootstrap_source:
         raise ProblemError(
             Problem.INCOMPLETE,
             "a complete node is reachable and the copy is in progress; follow it with `kvgossip status`. If"
             " that node has just failed, retry in a minute",
         )
-    if node.replica.is_incomplete and node.replica.is_bootstrapping:
-        raise ProblemError(
-            Problem.INCOMPLETE,
-            f"the node {node.replica.why_incomplete}; it is waiting for a node to copy from,"
-            " so retry once `kvgossip status` shows that it serves clients",
-        )
-    check_ready(node)
+    if not node.replica.may_skip_restore_sync:
+        if node.replica.is_incomplete and node.replica.is_bootstrapping:
+            raise ProblemError(
+                Problem.INCOMPLETE,
+                f"the node {node.replica.why_incomplete}; it is still looking for a node to copy from, so"
+                " retry in a minute",
+            )
+        check_ready(node)
     was_incomplete = node.replica.is_incomplete
     if (rejection := await node.declare_complete()) is not None:
         raise ProblemError(Problem[rejection.reason.name], rejection.detail)
@@ -192,6 +197,12 @@ async def declare_complete(node: Node, request: Request) -> BufferedResponse:
             "unreached_seeds": list(node.unreached_seeds()),
         }
     )
+
+
+def _is_trying_seeds(node: Node) -> bool:
+    """Return True if a restored node has found no peer, but its seeds have not had time to respond."""
+    replica = node.replica
+    return replica.is_restoring and replica.bootstrap_remedy is not None and not replica.may_skip_restore_sync
 
 
 async def leave(node: Node, request: Request, query: Query) -> BufferedResponse:

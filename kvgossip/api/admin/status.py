@@ -16,7 +16,7 @@ from kvgossip.api.http.response import BufferedResponse, Json, json_response
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key, Kind, format_id
-from kvgossip.runtime.health import assess, not_ready_reason
+from kvgossip.runtime.health import assess, explain_incomplete, not_ready_reason
 from kvgossip.runtime.node import Node
 
 _DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
@@ -46,7 +46,7 @@ async def get(node: Node, request: Request) -> BufferedResponse:
             ],
             "troubles": list(reported_problems(node.replica.troubles, is_stalled=bool(stalls))),
             "read_only_because": status.read_only_because,
-            "incomplete_because": node.why_incomplete,
+            "incomplete_because": explain_incomplete(node),
             "serve_incomplete": node.settings.serve_incomplete,
             **join_status_json(node),
             "members": _members_json(node),

@@ -1,4 +1,4 @@
-"""``kvgossip declare-complete``: accept a partially bootstrapped node's data as complete."""
+"""``kvgossip declare-complete``: accept the data of a partially bootstrapped or restored node as complete."""
 
 import argparse
 
@@ -11,7 +11,8 @@ def add_command(commands: Commands) -> None:
         "declare-complete",
         help="accept a node's incomplete copy of the data as complete",
         description="A node that lost its source while bootstrapping rejects requests that depend on the"
-        " absence of a key. Use this command only if all nodes with a complete copy are permanently lost."
+        " absence of a key, and a node that was restored from a backup does not serve until it has synced."
+        " Use this command only if all nodes with a complete copy are permanently lost."
         " The keys that were not copied then count as absent, so watchers drop them. It cannot be undone.",
         epilog="example: kvgossip declare-complete --url http://n4.example:7700",
     )

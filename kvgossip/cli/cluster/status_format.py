@@ -106,7 +106,8 @@ def describe_status(status: StatusJson, key_count: int | None) -> Iterator[tuple
     yield "health", "; ".join(_health(status, list(others)))
     for detail in others.values():
         yield "warning", f"this node {detail}"
-    if status["is_ready"] and HealthProblem.DATA_INCOMPLETE in status["troubles"]:
+    has_remedy = "declare-complete" in (status.get("incomplete_because") or "")
+    if status["is_ready"] and HealthProblem.DATA_INCOMPLETE in status["troubles"] and not has_remedy:
         yield "warning", INCOMPLETE_REMEDY
     if HealthProblem.DISK_STALLED in status["troubles"]:
         yield "warning", f"its data is getting stale: {DISK_STALLED_REMEDY}"

@@ -97,7 +97,8 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, needs_confir
     if not members:
         print(
             "the backup is so old that its member list may be out of date, so the list was not restored:"
-            " start the node with --seeds, unless all other nodes are lost"
+            " start the node with --seeds and, if all other nodes are lost, then run"
+            " `kvgossip declare-complete`"
         )
     return ExitCode.OK
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from kvgossip.cli.terminal.stdout import StdoutError
 from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.health import not_ready_reason
 from kvgossip.runtime.node import Node
 
 NOTICE_DELAY_S = 3.0
@@ -22,7 +23,7 @@ async def print_when_ready(node: Node, redis: Endpoint | None) -> None:
     has_printed_notice = False
     while node.replica.is_bootstrapping:
         if not has_printed_notice and loop.time() >= notice_at_s:
-            _print(node, redis, f"is not serving yet, because it {node.replica.why_incomplete}")
+            _print(node, redis, f"is not serving yet, because it {not_ready_reason(node)}")
             has_printed_notice = True
         await asyncio.sleep(_POLL_S)
     accepts_writes = node.replica.read_only_because is None

@@ -14,6 +14,7 @@ committed. This is the *handover*.
 
 In reading order: ``bootstrap`` is the state machine of the bootstrap, ``bootstrap_peers`` tracks which peers
 can be a source, and ``copy_progress`` decides how long to wait for one and when the copy is done.
+``restore_wait`` decides how long a restored node waits for a survivor.
 ``writer_id_check`` verifies that a restarted node can reuse its writer ID, ``catch_up`` decides when it is
 current again, and ``graceful_leave`` runs the handover.
 """

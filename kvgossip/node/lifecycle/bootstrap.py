@@ -17,7 +17,7 @@ joins the cluster of a seed that announces data, and is ``COMPLETE`` after one s
     COPYING       rarely   its syncs have brought all remaining data   COMPLETE     handle_synced
                            no other node is known or configured        COMPLETE     _advance_copying
     RESTORED      no       it has synced with a peer                   COMPLETE     handle_synced
-                           no other node has survived                  COMPLETE     _is_sole_survivor
+                           no other node has survived                  COMPLETE     restore_wait.py
     COMPLETE      yes
 
 A join leads to ``COPYING`` from every phase but ``RESTORED`` (``_handle_join``). An empty node also goes
@@ -37,11 +37,12 @@ from kvgossip.node.interface.effects import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_peers import (
     BOOTSTRAP_PROBLEMS,
     DISCOVERY_MS,
-    SOURCE_TIMEOUT_MS,
+    NO_SEED_REMEDY,
     BootstrapPeers,
     SeedWait,
 )
-from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE, CopyProgress
+from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE, NO_SOURCE_REMEDY, CopyProgress
+from kvgossip.node.lifecycle.restore_wait import RestoreWait
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.membership.local_cluster import Introducer, Join
 from kvgossip.node.write_path.group_commit import GroupCommit
@@ -114,7 +115,7 @@ class Bootstrap:
             send_hello=send_hello,
             wait_for_seeds_ms=wait_for_seeds_ms,
         )
-        self._rejected_ms: int | None = None
+        self._restore = RestoreWait(self._peers, self._cluster, effects, now_ms)
         self._now_ms = now_ms
         """The time of the last call to ``advance``."""
         self._phase_started_ms = now_ms
@@ -189,6 +190,19 @@ class Bootstrap:
         return str(self.phase)
 
     @property
+    def remedy(self) -> str | None:
+        """How an operator can end a wait that may never end by itself, or None if there is no such wait."""
+        if self.phase is BootstrapPhase.RESTORED:
+            return self._restore.remedy
+        if self.phase is BootstrapPhase.COPYING:
+            return NO_SOURCE_REMEDY if self._copy.has_timed_out else None
+        return NO_SEED_REMEDY if self.phase is BootstrapPhase.ALONE and self._has_remote_seeds() else None
+
+    @property
+    def may_skip_restore_sync(self) -> bool:
+        return self.phase is BootstrapPhase.RESTORED and self._restore.may_be_overridden
+
+    @property
     def health_problems(self) -> tuple[str, ...]:
         match self.phase:
             case BootstrapPhase.DISCOVERING:
@@ -217,6 +231,8 @@ class Bootstrap:
                 return self._peers.records_due_ms
             case BootstrapPhase.COPYING if not self._peers.has_source:
                 return self._copy.next_step_ms()
+            case BootstrapPhase.RESTORED:
+                return self._restore.next_step_ms()
         return None
 
     # -- inputs
@@ -268,7 +284,7 @@ class Bootstrap:
 
     def handle_rejected(self, now_ms: int) -> None:
         """Record that a peer rejected this node, for example over its secret, and so is still running."""
-        self._rejected_ms = now_ms
+        self._restore.handle_rejected(now_ms)
 
     def declare_complete(self, now_ms: int) -> None:
         """Accept the local copy as complete at the request of an operator."""
@@ -322,12 +338,16 @@ class Bootstrap:
                 if self._table.has_live:
                     self.phase = BootstrapPhase.CONFIRMING
                     self._phase_started_ms = now_ms
+                else:
+                    self._seed_wait.log_remedy_if_due(now_ms - self._phase_started_ms)
             case BootstrapPhase.CONFIRMING:
                 self._advance_confirming(now_ms)
             case BootstrapPhase.COPYING:
                 self._advance_copying(now_ms)
-            case BootstrapPhase.RESTORED if self._is_sole_survivor(now_ms):
+            case BootstrapPhase.RESTORED if self._restore.is_sole_survivor(now_ms):
                 self._finish("there is no other node to catch up with")
+            case BootstrapPhase.RESTORED:
+                self._restore.update_remedy(now_ms)
 
     # -- outputs
 
@@ -452,21 +472,6 @@ class Bootstrap:
             self._copy.escalate_if_due(now_ms)
         else:
             self._finish("there is no other node to catch up with")
-
-    def _is_sole_survivor(self, now_ms: int) -> bool:
-        """Return True if no node can have newer data than the backup from which this one was restored."""
-        if self._rejected_ms is not None and now_ms < self._rejected_ms + SOURCE_TIMEOUT_MS:
-            return False  # a peer that rejects connections is still running
-        if self._cluster.is_adoption_planned:
-            return False  # a peer has responded, and is admitted once the store is rehashed
-        others = self._peers.other_members()
-        if any(peer.claim.is_present for peer in others):
-            return False  # SWIM considers a member alive or suspect
-        if not self._peers.has_seeds():
-            return True  # no member is up, and there is no other address to try
-        if not others:
-            return False  # a node that knows no members waits for its seeds without a time limit
-        return now_ms >= self._phase_started_ms + SOURCE_TIMEOUT_MS
 
     def _request_missing_hellos(self, now_ms: int) -> None:
         """Request another Hello from peers not known to be in this cluster, as Hellos can be lost."""

@@ -40,6 +40,9 @@ CONNECT_MS_MAX = 20_000
 """How long an empty node waits while it is connecting to a seed. Covers the DNS and connect timeouts."""
 SOURCE_TIMEOUT_MS = 30_000
 """How long a copying or restored node waits for a source, which may be lost, before it serves its data."""
+NO_SEED_REMEDY = (
+    "start a seed, correct --seeds or, if all are permanently lost, run `kvgossip declare-complete`"
+)
 
 
 def reports_complete(peer: TrackedMember) -> bool:
@@ -308,6 +311,7 @@ class SeedWait:
         """The duration given by ``--wait-for-seeds``, or 0 if it is unset or does not apply."""
         self._next_retry_ms: int | None = None
         """None during the first ``DISCOVERY_MS``, in which a delay is normal."""
+        self._is_remedy_pending = True
         self.connecting_seeds: Sequence[Address] = ()
         """The seeds that may still respond: their DNS lookup is running, or a connection may yet succeed."""
 
@@ -372,8 +376,18 @@ class SeedWait:
 
     def log_timeout(self) -> None:
         cause, timeout = self._describe_cause(), self._describe_timeout()
-        reason = f"{cause} within {timeout}: this node is now serving, but may lack data; check --seeds"
+        advice = NO_SEED_REMEDY if self._has_remote_seeds() else "check --seeds"
+        reason = f"{cause} within {timeout}: this node is now serving, but may lack data; {advice}"
         self._effects.log("seeds-silent", reason=reason)
+        self._is_remedy_pending = False
+
+    def log_remedy_if_due(self, alone_ms: int) -> None:
+        """Warn once if this node has served alone for longer than the nodes of a cluster take to start."""
+        if self._is_remedy_pending and alone_ms >= SOURCE_TIMEOUT_MS:
+            self._is_remedy_pending = False
+            if self._has_remote_seeds():
+                reason = f"this node has joined none of its seeds, and may lack their data; {NO_SEED_REMEDY}"
+                self._effects.log("seeds-silent", reason=reason)
 
     def _log_waiting(self) -> None:
         cause, timeout = self._describe_cause(), self._describe_timeout()

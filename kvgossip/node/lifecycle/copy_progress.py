@@ -44,6 +44,10 @@ The introducer may fall silent before it becomes a member. Without this record, 
 only other bootstrapping nodes would conclude that no complete copy exists, and would accept its partial copy.
 """
 _SOURCE_HEADER = struct.Struct(">Q??")
+NO_SOURCE_REMEDY = (
+    "restore the connection to a complete node or, if all of them are permanently lost, run"
+    " `kvgossip declare-complete`"
+)
 
 
 class _Stage(Enum):
@@ -151,8 +155,7 @@ class CopyProgress:
             self._effects.log(
                 "copy-incomplete",
                 reason="no node with a complete copy is reachable, so this node serves only the keys that it"
-                " has; restore the connection or, if those nodes are permanently lost, run"
-                " `kvgossip declare-complete`",
+                f" has; {NO_SOURCE_REMEDY}",
             )
 
     def next_step_ms(self) -> int | None:

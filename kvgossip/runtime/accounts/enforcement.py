@@ -32,15 +32,19 @@ MEMBERSHIP_LAG_MS = 2_000
 """How long after a quarantined row its sender may still be missing from the members."""
 INLINE_DIGEST_MAX = 500
 """The digest of more accounts than this is computed in a thread, and published a moment after the change."""
+_CONFIRM = "run `kvgossip account confirm` as a new account from the node's --accounts file"
 SUSPENDED_REASON = (
     "accepts no replicated account until it has synced with a member that does, because it may lack a"
-    " revocation"
+    f" revocation (if no such member has survived, {_CONFIRM})"
 )
 QUARANTINE_REASON = (
     "accepts no grant from a merged cluster until a member that accepts it, or every member, has responded,"
-    " because it may lack a revocation"
+    " because it may lack a revocation (start the absent members, or remove them with `kvgossip forget`)"
 )
-DAMAGED_REASON = "accepts no replicated account, because it cannot read a stored change to one"
+DAMAGED_REASON = (
+    "accepts no replicated account, because it cannot read a stored change to one (connect it to a healthy"
+    f" member or, if there is none, {_CONFIRM})"
+)
 
 
 class NodeAccounts:

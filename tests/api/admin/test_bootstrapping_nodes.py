@@ -121,6 +121,13 @@ def alone() -> Iterator[RunningServer]:
             yield server
 
 
+def test_a_node_that_reaches_no_seed_names_a_remedy_that_works(alone: RunningServer) -> None:
+    until(lambda: b"kvgossip declare-complete" in alone.get("/v1/backup").body)
+    assert "kvgossip declare-complete" in str(alone.get("/v1/status").json()["incomplete_because"])
+    assert run(alone, "declare-complete") == ExitCode.OK
+    assert alone.get("/v1/backup").status == 200
+
+
 def test_allow_partial_exports_what_the_node_has(
     alone: RunningServer, capsys: Captured, tmp_path: Path
 ) -> None:

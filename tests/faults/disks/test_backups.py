@@ -52,7 +52,7 @@ def restore(backup: Path, node: NodeProcess) -> None:
 def restore_alone(backup: Path, node: NodeProcess) -> None:
     """Restore a node that will find no peer. It waits until they are all down, but not for its seeds."""
     assert isinstance(node, ForkedNode)
-    node.constants["kvgossip.node.lifecycle.bootstrap.SOURCE_TIMEOUT_MS"] = 1_000
+    node.constants["kvgossip.node.lifecycle.restore_wait.SOURCE_TIMEOUT_MS"] = 1_000
     restore(backup, node)
 
 
