@@ -10,6 +10,7 @@
 The only safe receiver has stored nothing, has acknowledged nothing and serves nothing. That is checked after
 every input. In every other case, and after ``FAILURES_MAX`` failures, anti-entropy makes the whole copy.
 It also does if a peer cancels the transfer: for a request (``canceler.py``), or on a slow link.
+The same goes for an unsuitable disk, and for any error of the local store.
 """
 
 from collections.abc import Callable
@@ -245,7 +246,7 @@ class SnapshotReceiver:
         try:
             staged = self._store.import_snapshot()
         except StoreError as error:
-            self._effects.log("snapshot-failed", peer=source, reason=str(error))
+            self._effects.log("snapshot-canceled", peer=source, reason=str(error))
             self.close()
             return
         self._transfer = _Transfer(source, hello, self._session, staged, now_ms, now_ms)

@@ -58,7 +58,7 @@ LAYOUT = "rocksdb-1"
 _HASHES, _DEADLINES, _TREE = "hashes", "deadlines", "tree"
 _FAMILIES = {ROWS: Family.ENTRIES, _HASHES: Family.HASHES, _DEADLINES: Family.META, _TREE: Family.META}
 FILE_BYTES = 8 << 20
-SLOW_SYNC_S = 0.02
+SLOW_SYNC_S = 0.03
 """An ingestion blocks the process for dozens of consecutive syncs, which must not look like a failure."""
 RECENT_SYNCS = 8
 """The fastest of this many WAL syncs counts, because a busy host delays some on any disk."""
