@@ -95,6 +95,11 @@ def is_channel_frame(frame: bytes) -> bool:
     return len(frame) > 2 and frame[2] in _CHANNEL_TYPE_NUMBERS and frame[1] in _SHORT_ARRAY_HEADERS
 
 
+def is_frame_of(frame: bytes, message_type: type[messages.Message]) -> bool:
+    """Return True if a frame begins like a message of this type, without decoding it."""
+    return len(frame) > 2 and frame[2] == _TYPE_NUMBERS[message_type] and frame[1] in _SHORT_ARRAY_HEADERS
+
+
 def all_fields(message: messages.Message) -> tuple[Any, ...]:
     """Return the type number and all fields, including the empty trailing ones that ``encode`` omits.
 

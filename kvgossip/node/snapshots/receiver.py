@@ -37,9 +37,6 @@ SNAPSHOT_ROWS_MIN = 20_000
 """Anti-entropy copies fewer rows within the second that every bootstrap waits for member records."""
 BLOCKS_PER_REQUEST = 2
 """Far fewer than the window, so that the source reads the next blocks while this node stages others."""
-INITIAL_WINDOW_BLOCKS = 4
-BLOCKS_PER_WINDOW_STEP = 12
-"""The window grows by one after this many blocks, so that little is wasted if the link proves slow."""
 FAILURES_MAX = 2
 REFUSALS_MAX = 4
 OFFERS_MAX = 16
@@ -256,8 +253,9 @@ class SnapshotReceiver:
         transfer.asked_ms = now_ms
         if not transfer.staged.is_complete:
             count = transfer.received_count
-            window = min(INITIAL_WINDOW_BLOCKS + count // BLOCKS_PER_WINDOW_STEP, WINDOW_BLOCKS)
-            request = SnapshotAsk(transfer.session, self._profile.zone, count, count + window)
+            # The first window is one burst. If it shows the source a slow link, no more is in flight.
+            allowed_count = WINDOW_BLOCKS if count < WINDOW_BLOCKS else count + WINDOW_BLOCKS
+            request = SnapshotAsk(transfer.session, self._profile.zone, count, allowed_count)
             self._outbox.send(transfer.source, request)
 
     def _stage(self, transfer: _Transfer, block: SnapshotBlock, now_ms: int) -> None:

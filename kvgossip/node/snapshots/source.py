@@ -20,8 +20,11 @@ from kvgossip.store.interface import Store
 from kvgossip.store.snapshot_stream import SnapshotExport
 from kvgossip.wire.messages import SnapshotAsk, SnapshotBlock, SnapshotCancel
 
-WINDOW_BLOCKS = 16
-"""The most blocks in flight, which bounds the memory of both sides and the work for one request."""
+WINDOW_BLOCKS = 24
+"""The most blocks in flight, which bounds the memory of both sides and the work for one request.
+
+Even compressed, they must fill a slow link for long enough that the transport notices.
+"""
 BLOCK_BYTES_MAX = 64 << 10
 """Reading a block delays clients for about a millisecond."""
 TRANSFERS_MAX = 4
@@ -147,7 +150,7 @@ class SnapshotSource:
             self._end(peer)
 
     def _cancel(self, peer: Address, session: int) -> None:
-        """After a refusal alone, the receiver would wait for the queued blocks, and try another source."""
+        """After a refusal alone, the receiver would try another source."""
         if self._supports_cancel(peer):
             self._outbox.send(peer, SnapshotCancel(is_link_slow=True))
         self._refuse(peer, session)

@@ -11,7 +11,9 @@ Pub/sub frames take turns with replication, byte for byte, and can use only half
 from collections import deque
 from dataclasses import dataclass
 
+from kvgossip.wire.codec import is_frame_of
 from kvgossip.wire.handling import Lane
+from kvgossip.wire.messages import SnapshotBlock, SnapshotCancel
 
 CONTROL_BYTES_MAX = 1 << 20
 WRITES_BYTES_MAX = 4 << 20
@@ -89,6 +91,8 @@ class SendQueue:
         fifo = self._lanes[lane]
         if fifo is self._bulk and len(frame) >= DEDUP_BYTES_MIN and frame in fifo.frames:
             return True  # a request timed out and was repeated while its response waited here
+        if self._bulk.frames and is_frame_of(frame, SnapshotCancel):
+            self._drop_snapshot_blocks()
         cost = len(frame) + _FRAME_OVERHEAD_BYTES
         budget_bytes = self._budget.bytes_max // 2 if fifo is self._pubsub else self._budget.bytes_max
         if fifo.queued_bytes + cost > fifo.bytes_max or self._budget.queued_bytes + cost > budget_bytes:
@@ -139,6 +143,12 @@ class SendQueue:
         frames = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
         other.clear()
         return sum(not self.push(frame, lane) for frame, lane in frames)
+
+    def _drop_snapshot_blocks(self) -> None:
+        """On a slow link, the blocks of a canceled transfer would delay the copy that replaces it."""
+        for frame in [self._take(self._bulk) for _ in range(len(self._bulk.frames))]:
+            if not is_frame_of(frame, SnapshotBlock):
+                self.push(frame, Lane.BULK)
 
     def _take(self, fifo: _Fifo) -> bytes:
         frame = fifo.frames.popleft()

@@ -122,7 +122,7 @@ class Transport:
 
     def is_link_slow(self, address: Address) -> bool:
         link = self._peers.link_to(self._peers.resolve(address))
-        return link is not None and link.tuner.is_slow
+        return link is not None and link.tuner.measure_is_slow()
 
     def link_ip_addresses(self, address: Address) -> tuple[str, str] | None:
         """Return the local and remote IP addresses of the link to ``address``, or None without a link."""

@@ -6,6 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Address
 from kvgossip.node.components import Components
@@ -44,6 +45,7 @@ class Join:
         harness.run(2_000)
         self.joining: list[SimNode] = []
         self.tamper: Tamper = lambda message: message
+        self.value_bytes = 100
         self._write_count = 0
         receive = Replica.receive
 
@@ -77,7 +79,9 @@ class Join:
 
     def write(self, goal: AckGoal = MAJORITY, wait_ms: int = DEFAULT_WAIT_MS) -> bool:
         self._write_count += 1
-        key = self.harness.write(self.first, f"order {self._write_count}")
+        name = f"order {self._write_count}"
+        key, value = kv(name), Value(name.encode().ljust(self.value_bytes))
+        self.harness.cluster.requests.write(self.first, key, value, None, lambda _: None)
         self.harness.wait(lambda: self.harness.has_key(self.first, key), 1_000, step_ms=1)
         dot: Dot = decode_entry(key, self.first.running._components.group_commit.find(key)).dot
         reports: list[WriteAckReport] = []
@@ -109,6 +113,18 @@ def test_a_replacement_acknowledges_majority_writes_during_its_copy(join: Join, 
     assert [join.write(), join.read(), join.write()] == [True] * 3
     assert join.joining[0].running.is_bootstrapping
     assert not join.harness.count("snapshots_failed")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("earlier_count", [0, 5, 14])
+def test_a_replacement_acknowledges_a_large_value(join: Join, earlier_count: int) -> None:
+    join.replace_third()
+    join.value_bytes = 300 << 10
+    for _ in range(earlier_count):
+        assert join.write(AckGoal(2))
+        join.harness.run(500)
+    assert join.transfer_count == 1
+    assert join.write()
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replica import Replica
-from kvgossip.node.snapshots.receiver import INITIAL_WINDOW_BLOCKS
+from kvgossip.node.snapshots.source import WINDOW_BLOCKS
 from kvgossip.node.traffic_stats import ANTI_ENTROPY
 from kvgossip.node.write_path.metadata import META_UNINDEXED
 from kvgossip.node.write_path.operations import Write
@@ -116,7 +116,7 @@ def test_the_source_sends_no_more_than_it_was_asked_for(copy: Copy) -> None:
     copy.tamper = lambda message: None if isinstance(message, SnapshotBlock) else message
     copy.harness.cluster.start(copy.new)
     copy.harness.run(3_000)
-    assert sum(isinstance(message, SnapshotBlock) for message in copy.seen) == INITIAL_WINDOW_BLOCKS
+    assert sum(isinstance(message, SnapshotBlock) for message in copy.seen) == WINDOW_BLOCKS
 
 
 @pytest.mark.parametrize("is_lost", [True, False])

@@ -13,6 +13,7 @@ from kvgossip.runtime.transport.send_queue import (
     ByteBudget,
     SendQueue,
 )
+from kvgossip.wire import codec, messages
 from kvgossip.wire.handling import Lane
 
 
@@ -109,3 +110,15 @@ def test_a_large_bulk_frame_is_not_queued_while_an_identical_one_waits() -> None
     assert drain(queue) == [first, other]
     assert queue.push(first, Lane.BULK)
     assert drain(queue) == [first]
+
+
+def test_canceling_a_snapshot_drops_only_its_blocks() -> None:
+    budget = ByteBudget()
+    queue = SendQueue(budget)
+    block = codec.encode(messages.SnapshotBlock(1, 0, 0, b"rows"))
+    cancel = codec.encode(messages.SnapshotCancel(is_link_slow=True))
+    for frame in (b"first", block, b"second", block):
+        queue.push(frame, Lane.BULK)
+    queue.push(cancel, Lane.CONTROL)
+    assert list(iter(queue.pop, None)) == [cancel, b"first", b"second"]
+    assert budget.queued_bytes == 0

@@ -53,7 +53,7 @@ class LinkTuner:
         self._system_algorithm = self.congestion_control
         self._loop = asyncio.get_running_loop()
         self._detector = SlowPathDetector()
-        self.is_slow = False
+        self._is_slow = False
         self._next_sample_s = 0.0
         self._is_timer_set = False
         self._sample()
@@ -66,13 +66,20 @@ class LinkTuner:
         billed.
         """
         if self._compression is Compression.AUTO:
-            return self.is_slow or self._policy.is_in_other_zone(self._peer)
+            return self._is_slow or self._policy.is_in_other_zone(self._peer)
         return self._compression is Compression.ALWAYS
 
     @property
     def congestion_control(self) -> str | None:
         """The algorithm in use; None where the platform does not report it."""
         return tcp.read_congestion_control(self._sock.get_extra_info("socket"))
+
+    def measure_is_slow(self) -> bool:
+        """Return True if the path is slow. A burst that queues in a router shows only after sampling ends."""
+        round_trip_s = tcp.read_round_trip_s(self._sock.get_extra_info("socket"))
+        if not self._is_slow and round_trip_s is not None and round_trip_s >= LONG_SMOOTHED_ROUND_TRIP_S:
+            self._sample()
+        return self._is_slow
 
     def encode(self, frame: bytes, now_s: float) -> bytes:
         if now_s >= self._next_sample_s:
@@ -92,8 +99,8 @@ class LinkTuner:
         sample = tcp.read_path(self._sock.get_extra_info("socket"))
         if sample is None:
             return
-        was_slow, self.is_slow = self.is_slow, self._detector.observe(sample, now_s)
-        if self.is_slow != was_slow and self._policy.congestion_control is CongestionControl.AUTO:
+        was_slow, self._is_slow = self._is_slow, self._detector.observe(sample, now_s)
+        if self._is_slow != was_slow and self._policy.congestion_control is CongestionControl.AUTO:
             self._switch_algorithm()
         # Keep sampling while the kernel has a backlog, even if no further frame is sent.
         if sample.has_unsent:
@@ -115,9 +122,9 @@ class LinkTuner:
         # There is nothing to switch if the platform reports no algorithm, or already defaults to BBR.
         if self._system_algorithm is None or self._system_algorithm.startswith(BBR):
             return
-        algorithm = BBR if self.is_slow else self._system_algorithm
+        algorithm = BBR if self._is_slow else self._system_algorithm
         error = tcp.set_congestion_control(self._sock.get_extra_info("socket"), algorithm)
-        self.bbr_error = error if self.is_slow else ""
+        self.bbr_error = error if self._is_slow else ""
 
 
 class RemoteZonePeers:
