@@ -355,6 +355,15 @@ class ReplicaQueries:
         table = self._peers.membership.table
         return not table.has_live and bool(table.expected_members())
 
+    @property
+    def has_live_majority(self) -> bool:
+        """True if enough members are live for a request with ``copies=majority``."""
+        return self._peers.membership.table.has_live_majority
+
+    def is_merge_refused(self, now: Now) -> bool:
+        """True if this node keeps rejecting a node of the cluster that it was probably meant for."""
+        return self._peers.cluster_check.is_merge_refused(now.monotonic_ms)
+
     def is_foreign_node(self, address: Address) -> bool:
         """True if the node that was reached at ``address`` belongs to another cluster."""
         return self._peers.cluster_check.foreign_nodes.is_at(address)

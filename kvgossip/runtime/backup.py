@@ -23,7 +23,7 @@ from kvgossip.node.lifecycle.bootstrap import META_BOOTSTRAP, META_RESTORED
 from kvgossip.node.lifecycle.copy_progress import META_BOOTSTRAP_SOURCE
 from kvgossip.node.membership.handshake import META_ACCOUNTS, META_ADDRESS
 from kvgossip.node.membership.local_cluster import META_CLUSTER, META_FORMER_CLUSTER
-from kvgossip.node.membership.peer_registry import META_MEMBERS
+from kvgossip.node.membership.peer_registry import META_MEMBERS, META_SUCCESSORS
 from kvgossip.node.membership.seed_discovery import META_DISCOVERY, META_WAITING_SINCE
 from kvgossip.node.membership.ttl_format import META_AWAITS_SEEDS
 from kvgossip.node.replacement_log import META_REPLACEMENTS
@@ -38,7 +38,7 @@ from kvgossip.store.interface import Snapshot, Store
 EXCLUDED_META_KEYS = frozenset(
     {
         *(META_REPLICA, META_GENERATION, META_WRITER, META_CORRECTION, META_CLUSTER, META_DISCOVERY),
-        *(META_WAITING_SINCE, META_AWAITS_SEEDS, META_ACCOUNTS, META_ADDRESS),
+        *(META_WAITING_SINCE, META_AWAITS_SEEDS, META_ACCOUNTS, META_ADDRESS, META_SUCCESSORS),
         *(META_RESTORED, META_BOOTSTRAP, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
     }
 )

@@ -54,6 +54,7 @@ class ManualReplica:
         delta_dots_min: int | None = None,
     ) -> None:
         """``name`` is the host name, and also the node name unless ``display_name`` is given."""
+        self.display_name = display_name
         self.address = Address(f"{name}:1")
         self.store = MemoryStore(SECRET.digest_seed) if store is None else store
         self.tuning = tuning
@@ -208,7 +209,15 @@ class ManualReplica:
         name = self.address.split(":")[0]
         wall_ms = self.wall_ms + self.ms if wall_ms is None else wall_ms
         store = self.store.reopen()
-        return ManualReplica(name, store=store, seeds=seeds, tuning=self.tuning, start=start, wall_ms=wall_ms)
+        return ManualReplica(
+            name,
+            store=store,
+            seeds=seeds,
+            tuning=self.tuning,
+            start=start,
+            wall_ms=wall_ms,
+            display_name=self.display_name,
+        )
 
 
 def run(

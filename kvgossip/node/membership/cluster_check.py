@@ -12,12 +12,12 @@ A node that loses admits no new peer at first. It adopts the identity (``local_c
 handshake once that is on disk.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from shlex import quote
 
-from kvgossip.config import FEATURES
+from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.cluster_identity import ClusterIdentity
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import DATA_INCOMPLETE
@@ -38,6 +38,8 @@ LOG_DELAY_MS = 5_000
 For example, a seed may advertise a different address from the one that was dialed. Until this node has
 matched the two, it does not recognize the seed, and rejects its Hello.
 """
+SILENT_ROUNDS_MAX = 8
+"""A silent node is presumed gone after this many ``seed_interval_ms`` per seed, since seeds take turns."""
 
 
 class Verdict(Enum):
@@ -59,13 +61,16 @@ class ClusterCheck:
         table: MemberTable,
         store: Store,
         effects: EffectQueue,
+        tuning: Tuning,
     ) -> None:
         self.local_cluster = local_cluster
         self.seed_discovery = seed_discovery
         self._table = table
         self._store = store
         self._effects = effects
-        self.foreign_nodes = ForeignNodes(effects, seed_discovery.seeds, cluster_name=local_cluster.name)
+        self.foreign_nodes = ForeignNodes(
+            effects, seed_discovery.seeds, tuning, cluster_name=local_cluster.name
+        )
         self._wall_ms = 0
         self.join_targets: dict[Address, StartNumber | None] = {}
         """The targets of ``kvgossip join``, each with the run of the node there once the merge has happened.
@@ -89,6 +94,22 @@ class ClusterCheck:
         """True if a seed or the target of a ``join`` may lead to another node."""
         has_join_target = any(address != self._table.local_member.peer for address in self.join_targets)
         return has_join_target or bool(self.seed_discovery.seeds.silent())
+
+    def is_merge_refused(self, now_ms: int) -> bool:
+        """Return True if this node keeps rejecting a node of the cluster that it was probably meant for.
+
+        That is a seed, or a node that this one met while it was young, unless it has ever had a member. The
+        peers of a recreated first node are an example. Any other is a stranger, and no health problem.
+        """
+        return any(
+            node.cluster != self.local_cluster.next_identity.id
+            and (self.seed_discovery.seeds.leads_to(address) or (node.was_met_young and self._is_unattached))
+            for address, node in self.foreign_nodes.persistent(now_ms)
+        )
+
+    @property
+    def _is_unattached(self) -> bool:
+        return not self._table.peers and not self.seed_discovery.is_settled
 
     def add_join_target(self, address: Address) -> None:
         """Record an operator's request to merge with the cluster of the node at ``address``."""
@@ -168,7 +189,9 @@ class ClusterCheck:
         verdict = self._decide(sender, hello, local_start)
         is_barred = is_quarantined and verdict is Verdict.ADOPT and self._is_outsider(hello)
         if verdict is Verdict.REJECT or is_barred:
-            self.foreign_nodes.record(sender, hello.cluster, now.monotonic_ms, is_barred=is_barred)
+            self.foreign_nodes.record(
+                sender, hello.cluster, now.monotonic_ms, is_barred=is_barred, is_young=self._is_young
+            )
             return False
 
         self.foreign_nodes.remove(sender)
@@ -314,14 +337,21 @@ class _ForeignNode:
     """When to log the node, or None if it has been logged."""
     is_barred: bool
     """True if only the local node's unconfirmed accounts prevent the merge."""
+    was_met_young: bool
+    """True if the local cluster was young at the first rejection. A split does not end when it gets older."""
+    first_ms: int
+    last_ms: int
+    """The times of the first and last rejection since the node was last presumed gone."""
+    is_reachable: bool = True
 
 
 class ForeignNodes:
     """The nodes most recently rejected for belonging to another cluster, by advertised address."""
 
-    def __init__(self, effects: EffectQueue, seeds: SeedList, *, cluster_name: str) -> None:
+    def __init__(self, effects: EffectQueue, seeds: SeedList, tuning: Tuning, *, cluster_name: str) -> None:
         self._effects = effects
         self._seeds = seeds
+        self._tuning = tuning
         self._cluster_name = cluster_name
         self._nodes: dict[Address, _ForeignNode] = {}
 
@@ -333,11 +363,31 @@ class ForeignNodes:
         """Return True if dialing ``address`` leads to a node whose last Hello was rejected."""
         return any(self._seeds.is_among(advertised, (address,)) for advertised in self._nodes)
 
-    def record(self, sender: Address, cluster: bytes, now_ms: int, *, is_barred: bool = False) -> None:
+    def persistent(self, now_ms: int) -> Iterator[tuple[Address, _ForeignNode]]:
+        """Yield the nodes that were rejected again after ``LOG_DELAY_MS``, and are still there."""
+        for address, node in self._nodes.items():
+            is_there = node.is_reachable and not self._is_silent(node, now_ms)
+            if is_there and node.last_ms >= node.first_ms + LOG_DELAY_MS:
+                yield address, node
+
+    def handle_send_failed(self, to: Address) -> None:
+        for advertised, node in self._nodes.items():
+            if self._seeds.is_among(advertised, (to,)):
+                node.is_reachable = False
+
+    def record(
+        self, sender: Address, cluster: bytes, now_ms: int, *, is_barred: bool, is_young: bool
+    ) -> None:
         self._effects.count("strangers_met")
         known = self._nodes.get(sender)
         if known is None or known.cluster != cluster or (is_barred and not known.is_barred):
-            self._nodes[sender] = _ForeignNode(cluster, now_ms + LOG_DELAY_MS, is_barred)
+            self._nodes[sender] = _ForeignNode(
+                cluster, now_ms + LOG_DELAY_MS, is_barred, is_young, first_ms=now_ms, last_ms=now_ms
+            )
+        else:
+            if self._is_silent(known, now_ms):
+                known.first_ms = now_ms
+            known.last_ms, known.is_reachable = now_ms, True
         if len(self._nodes) > REMEMBERED_MAX:
             del self._nodes[next(iter(self._nodes))]
 
@@ -358,6 +408,10 @@ class ForeignNodes:
 
     def check_invariants(self) -> None:
         assert len(self._nodes) <= REMEMBERED_MAX
+
+    def _is_silent(self, node: _ForeignNode, now_ms: int) -> bool:
+        round_ms = self._tuning.seed_interval_ms * max(len(self._seeds.addresses), 1)
+        return now_ms - node.last_ms > max(SILENT_ROUNDS_MAX * round_ms, LOG_DELAY_MS)
 
     def _log(self, sender: Address) -> None:
         is_seed = self._seeds.leads_to(sender)

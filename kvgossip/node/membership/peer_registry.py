@@ -6,6 +6,7 @@ the change and stages it for the next commit, so that a restarted node still kno
 A frame counts as a sign of life only for the replica that sent a Hello from its address.
 """
 
+import struct
 from collections.abc import Sequence
 from dataclasses import replace
 from random import Random
@@ -31,7 +32,12 @@ from kvgossip.protocol.anti_entropy.full_disk_filter import fits_full_disk
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.address_book import AddressBook
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, MemberChange
-from kvgossip.protocol.swim.membership import FORGET_AFTER_PROBES, Membership
+from kvgossip.protocol.swim.membership import (
+    FORGET_AFTER_PROBES,
+    Membership,
+    ReplacedMembers,
+    ReplacementEvidence,
+)
 from kvgossip.store.interface import Store
 from kvgossip.wire import messages
 from kvgossip.wire.messages import MemberMessage, RumorPush
@@ -40,6 +46,7 @@ from kvgossip.wire.push_kinds import (
 )
 
 META_MEMBERS = "member/"
+META_SUCCESSORS = "successors"
 MESSAGES_WITH_RECORDS = (messages.MemberAck, messages.MemberAck2, messages.MemberNews)
 
 
@@ -72,12 +79,13 @@ class PeerRegistry:
         )
         self.membership.former_address = local_member.former_address
         self.absent_members = AbsentMembers(self.membership, rows, tuning)
+        self._successors = StoredSuccessors(self.membership.replaced, store, group_commit)
         table, is_new = self.membership.table, local_member.identity.is_new
         discovery = SeedDiscovery(store, group_commit, table)
         self.local_cluster = LocalCluster(
             store, group_commit, effects, discovery, name=cluster, is_new=is_new, rng=rng, wall_ms=now.wall_ms
         )
-        self.cluster_check = ClusterCheck(self.local_cluster, discovery, table, store, effects)
+        self.cluster_check = ClusterCheck(self.local_cluster, discovery, table, store, effects, tuning)
         self.handshake = Handshake(
             local_member, self.address_book, self.membership, self.cluster_check, outbox
         )
@@ -149,9 +157,11 @@ class PeerRegistry:
         replica = self.address_book.replica_at(sender)
         if replica is not None and self.address_book.is_handshake_complete(sender):
             self.membership.handle_peer_activity(replica, now_ms)
+            self._successors.stage_if_changed()
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         self.handshake.discard_buffered(to)
+        self.cluster_check.foreign_nodes.handle_send_failed(to)
         self.membership.handle_send_failed(to, now_ms)
 
     def handle_new_identity(self) -> None:
@@ -161,6 +171,7 @@ class PeerRegistry:
 
     def handle_timer(self, now: Now) -> None:
         self.membership.handle_timer(now.monotonic_ms)
+        self._successors.stage_if_changed()
         for dropped in self.absent_members.age_out(now):
             self._release_address(dropped)
         self.ttl_format.handle_timer()
@@ -188,6 +199,10 @@ class PeerRegistry:
             if change.kind not in ("alive", "suspect"):
                 self._stage(change.member.replica)
         self.absent_members.discard_reported_downtimes()
+        self.membership.replaced.handle_joined(
+            change.member for change in changes if change.kind == "joined" and change.claim.is_present
+        )
+        self._successors.stage_if_changed()
         for replica in self.membership.table.take_dropped():
             self._stage(replica)
         for change in changes:
@@ -202,6 +217,7 @@ class PeerRegistry:
         self._local_member.stage()
         self.local_cluster.stage()
         self.ttl_format.stage()
+        self._successors.stage()
         for replica in self.membership.table.peers:
             self._stage(replica)
 
@@ -389,6 +405,31 @@ class AbsentMembers:
     def discard_reported_downtimes(self) -> None:
         """Call this once all pending membership changes have been passed to ``handle_change``."""
         self._reported_gone_since_ms.clear()
+
+
+class StoredSuccessors:
+    """Keeps the evidence of ``ReplacedMembers`` on disk, in a record that older releases ignore."""
+
+    _ROW = struct.Struct(">QIQ")
+    """The predecessor, its generation, and the successor."""
+
+    def __init__(self, replaced: ReplacedMembers, store: Store, group_commit: GroupCommit) -> None:
+        self._replaced = replaced
+        self._group_commit = group_commit
+        data = store.get_meta(META_SUCCESSORS) or b""
+        rows = () if len(data) % self._ROW.size else self._ROW.iter_unpack(data)
+        self._staged = {old: ReplacementEvidence(generation, new) for old, generation, new in rows}
+        replaced.evidence.update(self._staged)
+
+    def stage_if_changed(self) -> None:
+        if self._replaced.evidence != self._staged:
+            self.stage()
+
+    def stage(self) -> None:
+        if self._staged or self._replaced.evidence:
+            self._staged = dict(self._replaced.evidence)
+            data = b"".join(self._ROW.pack(old, *seen) for old, seen in self._staged.items())
+            self._group_commit.stage_meta(META_SUCCESSORS, data or None)
 
 
 # -- members with a full disk

@@ -148,6 +148,12 @@ class MemberRows:
         member_count = 1 + len(self.peers) - len(self._departed)
         return 2 * self.present_count > member_count
 
+    @property
+    def has_live_majority(self) -> bool:
+        """Like ``has_majority``, but a member that is present only according to the disk is missing."""
+        member_count = 1 + len(self.peers) - len(self._departed)
+        return 2 * (1 + len(self._live_by_replica())) > member_count
+
     def expected_fingerprint(self) -> int:
         """Return the fingerprint of the set of expected members, including this node.
 

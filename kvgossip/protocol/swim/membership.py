@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import Tuning
-from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import EPHEMERAL_TAG, Member, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_by_zone
@@ -54,7 +54,7 @@ class Membership:
         """The address that this node advertised in its previous run."""
         self._next_reconnect_ms = self._next_seed_ms = now_ms
         self.table = MemberTable(local_member, stored_rows, tuning=tuning, disseminate=self._disseminate)
-        self._replaced = ReplacedMembers(self.table, tuning)
+        self.replaced = ReplacedMembers(self.table, tuning)
         self.health = LocalHealth(tuning)
         self.updates = MemberUpdateQueue(tuning, outbox, self.choose_addresses)
         self.state_sync = MemberStateSync(self.table, tuning=tuning, rng=rng, outbox=outbox)
@@ -80,7 +80,7 @@ class Membership:
         return self._rng.choice(healthy) if healthy else None
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
-        return self._replaced.successors()
+        return self.replaced.successors()
 
     def phi(self, replica: ReplicaId, now_ms: int) -> float:
         """Return the member's phi suspicion level, or 0 if this process has never heard from it."""
@@ -154,6 +154,7 @@ class Membership:
         if peer is None:
             return
         self.table.record_heard(peer, now_ms)
+        self.replaced.discard_evidence(replica)
         peer.phi.record_frame(now_ms, self._tuning)
         self.failure_detector.handle_peer_activity(replica)
         self.table.confirm(replica)
@@ -218,7 +219,7 @@ class Membership:
         if now_ms >= self._next_reconnect_ms:
             self._next_reconnect_ms = now_ms + self._jittered(self._tuning.probe_interval_ms)
             self._reconnect(now_ms)
-            for replica in self._replaced.find_forgettable(now_ms):
+            for replica in self.replaced.find_forgettable(now_ms):
                 self.forget(replica)
         self.updates.handle_timer(now_ms, self.table.present_count)
 
@@ -306,6 +307,13 @@ class _Replacement(NamedTuple):
     """True if this node has enough evidence to forget the predecessor."""
 
 
+class ReplacementEvidence(NamedTuple):
+    """This node's own observation that ``successor`` has followed one generation of a member."""
+
+    generation: Generation
+    successor: ReplicaId
+
+
 class ReplacedMembers:
     """Finds members that can never return, because a new replica with the same name has replaced them.
 
@@ -326,21 +334,52 @@ class ReplacedMembers:
 
     A node that knows the predecessor only second-hand cannot tell when its last frame was sent. Under rule 2,
     such a node reports the successor, but leaves the forgetting to other nodes.
+
+    The times and addresses behind the rules are lost in a restart, so their outcome is kept in ``evidence``,
+    which the node stores. A frame from the predecessor, or news of its restart, disproves it.
     """
 
     def __init__(self, table: MemberTable, tuning: Tuning) -> None:
         self._table = table
         self._wait_ms = FORGET_AFTER_PROBES * tuning.probe_interval_ms
         self._since_ms: dict[ReplicaId, int] = {}
+        self.evidence: dict[ReplicaId, ReplacementEvidence] = {}
+        """By predecessor."""
+
+    def handle_joined(self, members: Iterable[Member]) -> None:
+        """Record the evidence for rule 2 at once, because a crashed predecessor may not be down yet."""
+        joined = {(new.name, _port(new)): new for new in members if new.replica in self._table.peers}
+        for old in self._table.known() if joined else ():
+            new = joined.get((old.member.name, _port(old.member)))
+            if new is None or new.replica == old.member.replica:
+                continue
+            if not old.is_second_hand and self._joined_after(new, old):
+                self._record_evidence(old.member.replica, successor=new.replica)
+
+    def discard_evidence(self, replica: ReplicaId) -> None:
+        self.evidence.pop(replica, None)
 
     def find_forgettable(self, now_ms: int) -> list[ReplicaId]:
         """Return the members to forget now. Call this once per probe interval."""
-        replaced = [found.predecessor for found in self._replacements() if found.may_forget]
+        replaced = {found.predecessor: found.successor for found in self._replacements() if found.may_forget}
+        self.evidence = {old: seen for old, seen in self.evidence.items() if self._recorded_successor(old)}
+        for predecessor, successor in replaced.items():
+            self._record_evidence(predecessor, successor=successor)
         self._since_ms = {replica: self._since_ms.get(replica, now_ms) for replica in replaced}
         return [replica for replica, since_ms in self._since_ms.items() if now_ms >= since_ms + self._wait_ms]
 
     def successors(self) -> dict[ReplicaId, ReplicaId]:
         return {found.predecessor: found.successor for found in self._replacements()}
+
+    def _record_evidence(self, predecessor: ReplicaId, *, successor: ReplicaId) -> None:
+        generation = self._table.peers[predecessor].member.generation
+        self.evidence[predecessor] = ReplacementEvidence(generation, successor)
+
+    def _recorded_successor(self, predecessor: ReplicaId) -> ReplicaId | None:
+        peer, seen = self._table.peers.get(predecessor), self.evidence.get(predecessor)
+        if peer is None or seen is None or peer.is_forgotten or peer.member.generation != seen.generation:
+            return None
+        return seen.successor
 
     def _replacements(self) -> Iterator[_Replacement]:
         table = self._table
@@ -363,6 +402,12 @@ class ReplacedMembers:
             if member.peer in (predecessor.peer, absent.redirects_to):
                 return _Replacement(predecessor.replica, member.replica, may_forget=True)
         candidates = [member for member in same_name if _port(member) == _port(predecessor)]
+        for member in same_name:
+            if member.replica == self._recorded_successor(predecessor.replica) and candidates in (
+                [],
+                [member],
+            ):
+                return _Replacement(predecessor.replica, member.replica, may_forget=True)
         if len(candidates) != 1 or not self._joined_after(candidates[0], absent):
             return None
         return _Replacement(predecessor.replica, candidates[0].replica, may_forget=not absent.is_second_hand)

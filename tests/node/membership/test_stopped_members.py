@@ -187,3 +187,49 @@ def test_a_member_replaced_by_a_new_disk_counts_until_it_is_forgotten(host: str,
     assert counted(n1) == ["n2", "n3", "n3"]
     run(nodes, FORGET_AFTER_PROBES * with_tuning().probe_interval_ms + 5_000)
     assert counted(n1) == ["n2", "n3"]
+
+
+FORGET_MS = FORGET_AFTER_PROBES * with_tuning().probe_interval_ms + 20_000
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("is_crash", [False, True])
+def test_the_evidence_for_a_replacement_survives_restarts(is_crash: bool) -> None:
+    n1, n2 = cluster(2)
+    if not is_crash:
+        depart(n2, [n1])
+    run([n1], 10)
+    nodes = [n1, ManualReplica("other", display_name="n2", seeds=["n1"], start=10)]
+    for start in (20, 30):
+        run(nodes, 1_000)
+        nodes = [node.crash_and_restart(start=start + index) for index, node in enumerate(nodes)]
+    assert counted(nodes[0]) == ["n2", "n2"]
+    run(nodes, FORGET_MS)
+    assert [counted(node) for node in nodes] == [["n2"], ["n1"]]
+    assert nodes[0].store.get_meta("successors") is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_witnessed", [False, True])
+def test_a_member_that_ran_beside_another_of_its_name_is_not_replaced(is_witnessed: bool) -> None:
+    n1, n2 = cluster(2)
+    other = ManualReplica("other", display_name="n2", seeds=["n1"], start=10)
+    run([n1], 10)
+    run([n1, other], 1_000)
+    witnesses = [n1, other] if is_witnessed else [other]
+    if not is_witnessed:
+        n2 = n2.crash_and_restart(start=11)
+        n2.replica.handle_seeds([other.address], n2.now)
+    run([n2, *witnesses], 5_000)
+    depart(n2, witnesses)
+    n1 = n1.crash_and_restart(start=20)
+    run([n1, other], FORGET_MS)
+    assert counted(n1) == ["n2", "n2"]
+
+
+def test_members_that_are_alive_only_on_disk_make_no_majority() -> None:
+    n1, n2, _ = cluster(3)
+    n1 = n1.crash_and_restart(start=10)
+    assert not n1.replica.has_live_majority
+    run([n1, n2], 2_000)
+    assert n1.replica.has_live_majority

@@ -83,9 +83,9 @@ def node_with_duplicate_name(address: str) -> SwimNode:
 
 def is_forgotten(node1: SwimNode) -> bool:
     node1.table.declare(OLD, DOWN)
-    return not node1.membership._replaced.find_forgettable(
-        100
-    ) and node1.membership._replaced.find_forgettable(100 + WAIT_MS) == [OLD]
+    return not node1.membership.replaced.find_forgettable(100) and node1.membership.replaced.find_forgettable(
+        100 + WAIT_MS
+    ) == [OLD]
 
 
 def test_same_name_joining_after_the_last_frame_is_a_successor() -> None:
@@ -114,13 +114,13 @@ def test_name_shared_by_several_live_members_identifies_no_successor() -> None:
 def test_waiting_period_restarts_if_the_successor_goes_down() -> None:
     node1 = cluster_after_replacement()[0]
     late_ms = WAIT_MS - 1_000
-    assert not node1.membership._replaced.find_forgettable(0)
+    assert not node1.membership.replaced.find_forgettable(0)
     node1.table.declare(ReplicaId(4), DOWN)
-    assert not node1.membership._replaced.find_forgettable(late_ms)
+    assert not node1.membership.replaced.find_forgettable(late_ms)
     node1.receive(SwimNode(successor()), update_message(claim(4, DOWN.ALIVE, incarnation=1)), late_ms)
-    assert not node1.membership._replaced.find_forgettable(late_ms + 1)
-    assert not node1.membership._replaced.find_forgettable(WAIT_MS + 1)
-    assert node1.membership._replaced.find_forgettable(late_ms + 1 + WAIT_MS) == [OLD]
+    assert not node1.membership.replaced.find_forgettable(late_ms + 1)
+    assert not node1.membership.replaced.find_forgettable(WAIT_MS + 1)
+    assert node1.membership.replaced.find_forgettable(late_ms + 1 + WAIT_MS) == [OLD]
 
 
 @pytest.mark.parametrize("state", [DOWN, LEFT])
